@@ -35,7 +35,8 @@ struct Audit {
 }
 
 impl Background {
-    /// Builds the status from two sources: the backup reports in the members' tags, and the agent's statistics.
+    /// Builds the status of backups and of the audit log. The backup status comes from the members' gossip tags. The
+    /// audit status comes from the agent's statistics.
     pub(crate) fn of(members: &[Member], agent: &AgentInfo) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let lost = agent.stat("audit", "lost").and_then(|lost| lost.parse().ok());

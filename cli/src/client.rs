@@ -61,9 +61,10 @@ impl Answer {
         Err(Error::Status { status: self.status, text })
     }
 
-    /// Returns the body if the status is 200, or `None` if it is 404. Any other status is an error. The error omits the
-    /// response text, unless the text explains why the request is invalid. Consul's client does the same when it reads
-    /// keys.
+    /// Returns the body if the status is 200, or `None` if it is 404. Any other status is an error.
+    ///
+    /// The error includes the response text only if that text explains why the request is invalid. This matches how
+    /// Consul's client reports failed key reads.
     pub fn found(self) -> Result<Option<Bytes>, Error> {
         if self.status == StatusCode::NOT_FOUND { Ok(None) } else { self.ok().map(Some).map_err(Error::without_text) }
     }

@@ -17,7 +17,8 @@ pub(crate) fn failure(message: &str) {
     }
 }
 
-/// Returns the list of valid policies if `message` reports an invalid policy in an ACL rule.
+/// Returns the valid values for an ACL rule's `policy` field, such as `read` and `write`. Returns `None` unless
+/// `message` is an error about an invalid value in that field.
 fn policy_words(message: &str) -> Option<&'static str> {
     let (kind, _) = message.split_once("Invalid ")?.1.split_once(" policy: ")?;
     match kind {
@@ -34,8 +35,8 @@ fn unreachable_agent(message: &str) -> Option<String> {
     })
 }
 
-/// Returns whether the error `message` describes the rejected request `refusal`. The command may instead have continued
-/// after the rejection and failed for another reason.
+/// Returns whether the command's error `message` was caused by the rejected request `refusal`. This is not always the
+/// case, because a command can continue after a rejection and then fail for another reason.
 fn is_reported(refusal: &Refusal, message: &str) -> bool {
     let text = refusal.text.trim();
     message.contains(&format!("response code: {}", refusal.status.as_u16()))

@@ -140,8 +140,8 @@ fn read_option(
     Ok(())
 }
 
-/// Consumes a Consul option that Lictor does not support. The option is ignored if its value asks for what Lictor does
-/// anyway. Any other value is an error.
+/// Consumes a Consul option that Lictor does not support. If the option's value matches Lictor's fixed behavior, the
+/// option is ignored. Any other value is an error.
 fn skip_missing(
     option: &MissingOption,
     value: Option<&str>,

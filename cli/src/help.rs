@@ -15,7 +15,7 @@ use crate::{flags, missing, out};
 
 mod groups;
 
-/// The argument of `lictor help` that selects the description of the connection options.
+/// The help topic that describes the connection options, as in `lictor help connection`.
 pub(crate) const CONNECTION_TOPIC: &str = "connection";
 
 /// The column at which descriptions are wrapped.
@@ -39,7 +39,7 @@ pub(crate) fn on_request(definition: &Command, path: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Prints the descriptions of the connection options of all commands.
+/// Prints the help for the connection options, collected from all commands.
 pub(crate) fn connection(definition: &Command) -> ExitCode {
     let mut options: Vec<_> = flags::all_options(definition).into_iter().filter(|arg| is_for_connection(arg)).collect();
     options.sort_by_key(|option| option.get_long());

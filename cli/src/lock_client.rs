@@ -20,8 +20,8 @@ pub struct Terms {
     /// How long a lock stays unavailable if its session ends without releasing it. `None` selects the servers' default
     /// of 15 s.
     pub lock_delay: Option<Duration>,
-    /// The maximum number of consecutive retries after a failed request, one second apart. When the retries run out, a
-    /// waiting client gives up, and a holder treats the lock as lost.
+    /// The maximum number of consecutive retries of a failed request. Retries are one second apart. If all of them
+    /// fail, a client that is waiting for the lock gives up, and a client that holds the lock treats it as lost.
     pub retries: u32,
 }
 
@@ -144,8 +144,9 @@ pub trait LockClient: Sized {
     /// Waits until the session has acquired the lock or `cancelled` completes.
     async fn wait(&self, session: &str, cancelled: Pin<&mut impl Future<Output = ()>>) -> Result<Acquisition, Error>;
 
-    /// Returns whether `session` holds the lock, and the current index of the lock's keys. This is a blocking query: it
-    /// first waits for the keys to change after `index`. Pass 0 to skip the wait.
+    /// Checks whether `session` holds the lock. Returns the answer and the current index of the lock's keys.
+    ///
+    /// This is a blocking query: it first waits for the keys to change after `index`. Pass 0 to skip the wait.
     async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), client::Error>;
 
     /// Releases the session's lock.

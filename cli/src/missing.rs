@@ -22,8 +22,8 @@ pub(crate) struct MissingOption {
     commands: &'static [&'static str],
     /// Whether the option is a switch, which takes no value.
     pub(crate) is_switch: bool,
-    /// The values that are accepted even though the option is unsupported, because they ask for what Lictor does
-    /// anyway.
+    /// The values that this otherwise unsupported option accepts. They are harmless, because they match Lictor's fixed
+    /// behavior.
     pub(crate) accepted: &'static [&'static str],
     /// The reason why the option is not supported, and the alternative if there is one.
     pub(crate) why: &'static str,

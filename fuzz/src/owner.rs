@@ -56,7 +56,8 @@ impl Owner {
         }
     }
 
-    /// Makes a call and returns its reply, or `None` if there is no reply within `MAX_STEPS` timeouts.
+    /// Makes a call and returns its reply. Gives up and returns `None` after advancing the clock `MAX_STEPS` times
+    /// without a reply.
     pub(crate) fn call(&mut self, call: Call) -> Option<Reply> {
         self.last_call += 1;
         let id = CallId(self.last_call);

@@ -24,8 +24,8 @@ fn member(number: u8) -> Gossip {
     Gossip::new(Options::default(), identity, Rng::seeded(number.into()), Instant::ZERO).expect("a good identity")
 }
 
-/// Delivers the input's parts as packets, alternating between datagrams and streams. One receiver has an encryption
-/// key, and the other does not.
+/// Fuzzes the handling of gossip packets. Splits the input into packets, and delivers them alternately as datagrams and
+/// over streams. Each packet goes to two members: one with an encryption key, and one without.
 pub(crate) fn gossip(input: &[u8]) {
     let (mut plain, mut sealed) = (member(1), member(2));
     let keyring = Keyring::new([Key::new(&[7; 16]).expect("a key")]).expect("a keyring");

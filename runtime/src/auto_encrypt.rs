@@ -22,8 +22,8 @@ pub(crate) const ENTRANCE: u8 = b'E';
 /// The timeout for a whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The label for exporting keying material from the TLS session. The export gives both sides the same secret, which is
-/// used to prove possession of a gossip key.
+/// The label for the TLS keying material exporter. Client and server export the same secret from their TLS session.
+/// That secret is an input to the client's proof that it holds a gossip key.
 const KEY_PROOF_LABEL: &[u8] = b"EXPORTER-lictor-auto-encrypt";
 
 async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {

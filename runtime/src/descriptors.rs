@@ -11,9 +11,8 @@ use rustix::process::{Resource, getrlimit};
 /// checks and commands.
 const RESERVE: usize = 96;
 
-/// The maximum number of descriptors reserved for uses other than connections. The reserve reaches this size if the
-/// process's descriptor limit is high. It is then large enough for all checks and commands that may run at the same
-/// time.
+/// The maximum number of file descriptors that are reserved for uses other than connections. This is enough for all
+/// checks and commands that can run concurrently. A process with a low descriptor limit reserves fewer.
 const MAX_RESERVE: usize = 768;
 
 /// The number of equal parts into which the descriptor budget is divided. [`TAKEN`] of these parts are assigned to
@@ -24,7 +23,7 @@ const TAKEN: usize = 58;
 /// The maximum number of HTTP connections, regardless of the descriptor limit.
 const MAX_HTTP: usize = 16_384;
 
-/// A kind of socket that has a share of the descriptors.
+/// A category of sockets. Each category has its own share of the process's file descriptor limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
     /// Client connections to the HTTP API, across all listeners.
@@ -47,8 +46,8 @@ pub enum Share {
 }
 
 impl Share {
-    /// The descriptor budget for each kind of socket. Each row holds the kind, its number of parts out of `PARTS`, and
-    /// its maximum number of descriptors.
+    /// The file descriptor budget for each kind of socket, as `(kind, share, maximum)`. A kind gets `share / PARTS` of
+    /// the available descriptors, but no more than `maximum`.
     const ALL: [(Self, usize, usize); 8] = [
         (Self::Http, 24, MAX_HTTP),
         (Self::Server, 14, 16_384),
@@ -66,8 +65,8 @@ impl Share {
         self.of(limit())
     }
 
-    /// Returns advice for the operator on what to do when this share is used up. The text is a clause for a log
-    /// message.
+    /// Returns what the operator should do when this share of the file descriptors is used up. The text is meant to be
+    /// embedded in a log message.
     pub(crate) fn remedy(self) -> &'static str {
         if self.size() < self.of(usize::MAX) {
             "raise the hard limit on open files (ulimit -Hn, or LimitNOFILE= under systemd) and restart the agent"

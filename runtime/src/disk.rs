@@ -27,7 +27,8 @@ pub(crate) use system::{create_directory, is_full, parent, sync_directory};
 use crate::event::{Event, Inline};
 use crate::panic_abort;
 
-/// The maximum number of tasks that share one sync. It bounds the latency of the first task in a batch.
+/// The maximum number of disk tasks that are batched into one sync. The limit bounds how long the batch's first task
+/// has to wait.
 const BATCH: usize = 1024;
 
 /// The delay before retrying a write that failed because the disk was full.
@@ -120,7 +121,8 @@ impl DiskLink {
         }
     }
 
-    /// Removes and returns the queued completions of in-memory storage.
+    /// Drains the completion events that the in-memory storage has queued for the agent. Returns nothing if the storage
+    /// is on disk.
     pub(crate) fn take_answers(&mut self) -> Vec<Input> {
         match self {
             Self::Memory(answers) => std::mem::take(answers),
@@ -187,8 +189,9 @@ struct Worker {
     events: Sender<Event>,
     /// A hook for running an idle agent directly on the log thread, which avoids waking the agent's thread.
     inline: Option<Arc<dyn Inline>>,
-    /// The number of inputs that the log thread has sent to the agent. The thread may bypass the agent's queue only
-    /// after the agent has received this many inputs, so that inputs stay in order.
+    /// The number of inputs that the log thread has sent to the agent. The thread may deliver an input directly,
+    /// bypassing the agent's queue. To preserve the order, it does so only when the agent has received all earlier
+    /// inputs.
     answers: u64,
     abort: Arc<AtomicBool>,
     /// Whether the last report to the agent said that the disk is full.

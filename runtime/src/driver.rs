@@ -76,7 +76,8 @@ struct Stopping {
     at_latest: Instant,
 }
 
-/// Hasher for call IDs. They come from a counter, so no client can choose colliding IDs.
+/// A fast hasher for call IDs. It needs no HashDoS protection, because the IDs come from a counter and clients cannot
+/// choose them.
 #[derive(Default)]
 struct CounterHasher(u64);
 

@@ -28,8 +28,8 @@ pub(crate) enum Event {
     Input(Input),
     /// A request for statistics, with the channel for the response.
     Statistics(oneshot::Sender<Statistics>),
-    /// A signal that makes the agent's thread recompute how long to sleep. Another thread sends it after running the
-    /// agent, if the agent's next timeout is now earlier.
+    /// A signal that makes the agent's thread recompute how long to sleep. Other threads can also run the agent, and
+    /// they send this signal if doing so has moved the agent's next timeout earlier.
     Wake,
     /// A request for a graceful shutdown.
     Shutdown,
@@ -43,10 +43,10 @@ pub(crate) trait Inline: Debug + RefUnwindSafe + Send + Sync {
     /// Handles a call if the agent is idle. Otherwise returns the event, which the caller must queue.
     fn try_call(&self, event: Event) -> Option<Event>;
 
-    /// Tries to tell the agent directly, without queuing, that the write `seq` is durable. Returns whether that
-    /// succeeded.
+    /// Tries to notify the agent that the write `seq` is durable, bypassing the event queue. Returns whether the agent
+    /// was notified.
     ///
-    /// `queued` is the number of inputs that the disk thread has sent so far. The agent must have received all of them,
-    /// and must be idle.
+    /// This works only if the agent is idle and has received all earlier inputs from the disk thread. `queued` is the
+    /// total number of those inputs.
     fn try_persisted(&self, seq: WriteSeq, queued: u64) -> bool;
 }

@@ -43,16 +43,19 @@ pub const COMMAND: &str = "guard-command";
 /// A path to this program's executable. The path works even if the file was replaced or removed.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
-/// The argument that puts the command in its own process group.
+/// The command-line argument that tells the guard process to run the command in a new process group.
 const GROUP: &str = "group";
-/// The argument that keeps the command in the owner's process group.
+/// The argument that tells the guard not to create a process group for the command. The command stays in the group of
+/// the process that spawned the guard.
 const ALONE: &str = "alone";
-/// The argument for a command without standard input.
+/// The command-line argument that tells the guard process to run its command without standard input.
 const NO_INPUT: &str = "no-input";
-/// The argument for a command that has standard input. The input's file descriptor is passed over the socket.
+/// The command-line argument that tells the guard process to give the command a standard input. The guard receives the
+/// file descriptor for that input over its socket.
 const INPUT: &str = "input";
 
-/// The argument that gives the command the same open file limit as the owner.
+/// The argument that tells the guard not to change the open file limit. The command then inherits the limit of the
+/// process that spawned the guard.
 const SAME: &str = "same";
 
 /// The byte that tells the guard to leave the command's remaining processes running. It is sent in place of a signal
@@ -66,11 +69,12 @@ const ENDED: u8 = b'E';
 /// The length of a message from the guard.
 const MESSAGE_BYTES: usize = 5;
 
-/// A program that can act as a guard.
+/// The executable to run as a guard process. A guard starts a command, and kills it when the process that requested the
+/// command exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
     program: PathBuf,
-    /// The open file limit for commands, if it differs from the owner's limit.
+    /// The limit on open files for guarded commands, or `None` to inherit the calling process's limit.
     files: Option<u64>,
 }
 
@@ -89,7 +93,8 @@ impl Guard {
         Self { files, ..self }
     }
 
-    /// Returns a guard that runs the current program, which must meet the requirement of [`new`](Self::new).
+    /// Creates a guard that uses the current program as the guard process. See [`new`](Self::new) for the arguments
+    /// that the program must handle.
     ///
     /// # Errors
     /// Fails if the program's path cannot be found.
@@ -164,11 +169,12 @@ pub struct Guarded {
 }
 
 impl Guarded {
-    /// Starts a guard. [`started`](Self::started) reports whether the guard could start the command. `prepare` sets the
-    /// command's outputs and environment. Must be called within a tokio runtime.
+    /// Starts a guard process, which in turn starts the command. Call [`started`](Self::started) to learn whether the
+    /// command has started. The `prepare` callback sets the command's outputs and environment. This function must be
+    /// called within a tokio runtime.
     ///
     /// # Errors
-    /// Fails if the guard cannot be started.
+    /// Fails if the guard process cannot be started.
     pub fn spawn(guard: &Guard, order: &Order<'_>, prepare: impl FnOnce(&mut Command)) -> io::Result<Self> {
         let (ours, theirs) = StdUnixStream::pair()?;
         if let Some(input) = order.input {
@@ -209,9 +215,10 @@ impl Guarded {
         self.number
     }
 
-    /// Sends a signal to the command's process group. If the command does not lead a group, only the command receives
-    /// the signal. If the command has exited, the signal reaches the remaining processes of its group. If the guard is
-    /// gone, the signal is sent directly.
+    /// Sends a signal to the command's process group, even if the command itself has exited. If the command is not a
+    /// group leader, only the command receives the signal.
+    ///
+    /// The signal normally goes through the guard process. It is sent directly if the guard is gone.
     ///
     /// # Errors
     /// Fails if there is no process to receive the signal.

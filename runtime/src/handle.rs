@@ -1,4 +1,5 @@
-//! The interface for front ends: an async function that takes a call and returns its reply.
+//! The interface through which front ends, such as the HTTP server, reach the agent. It is an async function that takes
+//! a call and returns the reply.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -69,8 +69,8 @@ impl SharedDriver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tries to run a batch with one event on this thread. Returns the event unprocessed if the driver is locked or
-    /// `is_idle` returns false.
+    /// Tries to process `event` on the calling thread, as a batch of its own. Returns `None` on success. Hands the
+    /// event back if another thread holds the driver's lock, or if `is_idle` returns `false`.
     #[inline]
     fn try_run(&self, event: Event, is_idle: impl FnOnce(&Driver) -> bool) -> Option<Event> {
         let Ok(mut guard) = self.state.try_lock() else { return Some(event) };

@@ -21,7 +21,8 @@ pub(crate) struct NoticeLog {
     suppressed: u64,
     /// The index of the last token change that `log_tokens` has examined.
     tokens_changed: Index,
-    /// The tokens that have already been examined for warnings, with their modify indexes.
+    /// The tokens that have already been checked for ignored rules, each with its modify index at the time. This
+    /// prevents repeated warnings about an unchanged token.
     named_tokens: BTreeMap<String, Index>,
     /// The index of the last snapshot restore that the logger has seen. It prevents logging a restore twice, or logging
     /// a restore from before startup.

@@ -1,11 +1,11 @@
 //! Runs local commands and manages their process groups.
 //!
 //! A command is finished when it has exited *and* no process holds its output open. As in Consul, background processes
-//! that share the command's output count as part of the command. Processes with a separate output or process group are
-//! not affected.
+//! that share the command's output count as part of the command. A background process with its own output or its own
+//! process group is left alone.
 //!
-//! If the agent is killed, each command's guard kills the command (see [`crate::guard`]). Without guards, the commands
-//! keep running until they exit.
+//! A guard process can supervise each command, and kills the command if the agent dies (see [`crate::guard`]). A
+//! command without a guard outlives the agent.
 
 pub(crate) mod children;
 
@@ -47,8 +47,8 @@ type Env = [(String, String)];
 /// Dropping this value kills all processes in the group.
 pub(crate) struct Group {
     leader: Option<Leader>,
-    /// Whether the group has been signalled to terminate. If so, its remaining processes are killed when the leader
-    /// exits.
+    /// Whether the process group has been signalled to terminate. If so, all remaining processes in the group are
+    /// killed when the group's leader exits.
     is_ending: bool,
     tasks: TaskTracker,
 }
@@ -108,7 +108,7 @@ impl Group {
         }
     }
 
-    /// Waits for the leader to exit. The group cannot be signalled afterwards.
+    /// Waits for the process group's leader to exit. Afterwards, no more signals can be sent to the group.
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = match &mut self.leader {
             Some(Leader::Child(child, _)) => child.wait().await?,
@@ -132,7 +132,7 @@ impl Group {
         Ok(status)
     }
 
-    /// Stops a guard, and reaps it in the background.
+    /// Stops the guard process that supervises a command, and reaps that process in the background.
     fn end_guard(&self, guarded: Guarded) {
         if let Some(mut guard) = guarded.end() {
             self.tasks.spawn_last(async move {

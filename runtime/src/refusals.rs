@@ -7,7 +7,7 @@ use lictor_core::admission::{LINE_EVERY, Repeated};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
 
-/// The log state for the rejected connections of one port.
+/// The state for rate-limited logging of the connections that one port rejects.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     port: u16,

@@ -53,7 +53,8 @@ impl TaskTracker {
         Self { guard: guard.map(Arc::new), ..self }
     }
 
-    /// Returns the guard, if one is set. The guard kills running commands if the agent is killed.
+    /// Returns the guard process, if there is one. If the agent is killed, this process kills the commands that the
+    /// agent has started.
     pub(crate) fn guard(&self) -> Option<&Guard> {
         self.guard.as_deref()
     }

@@ -35,9 +35,11 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The idle time before TCP keepalive probes start. The probes detect peers that have vanished.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// How long sent bytes may remain unacknowledged before the connection is closed. This timeout speeds up recovery from
-/// a partition. With TCP's default backoff, a partition of one minute could leave a connection silent for another
-/// minute after it heals. A peer that has only paused reading gets more time: see [`window`].
+/// How long sent bytes may remain unacknowledged before the connection is closed. A peer that has only paused reading
+/// gets more time: see [`window`].
+///
+/// This timeout speeds up recovery from a network partition. With TCP's default backoff, a connection could stay silent
+/// for another minute after a one-minute partition has healed.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
 /// Sets the socket options for a peer connection. If an option cannot be set, the connection still works but detects

@@ -32,8 +32,8 @@ pub struct Timer {
 pub struct Times {
     /// The histogram of all recorded durations, in seconds.
     pub histogram: proto::Histogram,
-    /// The durations in seconds of the operations that finished in the last minute, oldest first. Limited to the latest
-    /// 1,024.
+    /// The duration of each operation that finished in the last minute, in seconds, oldest first. At most the latest
+    /// 1,024 are kept.
     pub recent: Vec<f64>,
 }
 

@@ -28,10 +28,10 @@ pub(crate) struct Newcomer {
 }
 
 impl Newcomer {
-    /// Starts the server, which joins the WAN pool through `contacts`.
+    /// Starts a server that bootstraps a new cluster and joins the WAN pool through `contacts`.
     ///
-    /// The server's configuration is based on `like`. Pass the configuration of a server in the datacenter whose name
-    /// the newcomer should claim.
+    /// `like` is the configuration of an existing server. The new server copies that configuration, and so claims the
+    /// same datacenter name.
     pub(crate) fn start(like: &Config, wan: Wan, contacts: &[SocketAddr], seed: u64, now: Instant) -> Self {
         let (id, address) = (PeerId::numbered(u64::MAX - 1), SocketAddr::new(wan.address.ip(), 8300));
         let mut config = Config { id, name: NAME.to_owned(), address, wan: Some(wan), ..like.clone() };

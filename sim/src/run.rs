@@ -32,7 +32,8 @@ pub enum Kernel {
     /// the operating system for the time or for random numbers. Available only in builds with `--cfg madsim`.
     #[cfg(madsim)]
     Madsim,
-    /// Runs without madsim. If the trace differs from the madsim trace, an external input has affected the run.
+    /// Runs the simulation without the madsim runtime. Both kernels must produce the same trace. A difference means
+    /// that something outside the simulation has affected the run.
     Plain,
 }
 
@@ -87,7 +88,8 @@ impl Failure {
         Self { at, found_by, what: if is_plain { violation.text } else { violation.into() } }
     }
 
-    /// Returns the rule, the subjects and the description. For a plain-text failure, the rule is the checker's name.
+    /// Parses this failure into a `Violation`, which has a rule name, subjects and a description. If the failure is
+    /// only plain text, the checker's name serves as the rule name.
     #[must_use]
     pub fn violation(&self) -> Violation {
         Violation::decode(&self.what, self.found_by)

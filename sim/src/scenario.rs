@@ -45,8 +45,8 @@ pub struct Scenario {
     /// Maximum duration of a pause or partition. Set only in scenarios where these faults can last much longer than an
     /// election.
     long_ms: Option<u64>,
-    /// The share of plans that use small snapshot limits, so that agents compact their logs frequently. `Some(n)` means
-    /// one plan in `n`.
+    /// How often a plan uses small snapshot limits: `Some(n)` means one plan in `n`. Small limits make agents compact
+    /// their logs frequently.
     small_in: Option<u64>,
     /// Minimum size of a snapshot chunk. Scenarios with a larger store need larger chunks, or transfers would take too
     /// long.
@@ -73,8 +73,8 @@ impl Scenario {
     }
 }
 
-/// The odds that a seed enables access control, as one in this number. A scenario name with the `+acl` suffix enables
-/// access control for every seed.
+/// How often access control is enabled: for one in this many seeds. If the scenario name has the `+acl` suffix, access
+/// control is enabled for every seed.
 const ACCESS_CONTROL_IN: u64 = 4;
 
 /// The number of client agents in a scenario.

@@ -204,7 +204,8 @@ counts! {
         rejoined: "rejoined",
         /// Disk damage that had no effect.
         harmless: "harmless",
-        /// Damage to the most recent writes that the simulator undid, because no agent could have detected it.
+        /// Cases of undetectable damage to the most recent writes. The simulator undoes such damage, because no agent
+        /// could notice it.
         unnoticed: "undetectable",
         /// Disks that lost writes after confirming them.
         lies: "disks lost synced writes",
@@ -218,7 +219,7 @@ counts! {
         died: "crashed while leaving",
         /// Times that all servers were replaced while the client agents were cut off.
         all_replaced: "all servers replaced",
-        /// Damage that was not injected because it could have destroyed the quorum.
+        /// The number of faults that the simulator skipped because they could have cost the cluster its quorum.
         skipped: "skipped",
     }
 }

@@ -89,7 +89,8 @@ fn one(seed: u64, options: &Options) -> Report {
     if options.check_determinism { with_determinism(&plan, report) } else { report }
 }
 
-/// Repeats the run twice. If a trace differs, records the mismatch as the report's failure.
+/// Checks determinism by running `plan` two more times. If either trace differs from the original, the returned report
+/// has the mismatch as its failure.
 #[must_use]
 pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
     for kernel in [Kernel::default(), Kernel::Plain] {
@@ -100,7 +101,8 @@ pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
     report
 }
 
-/// Returns whether the repeated run `again` matches `report`. If not, records the mismatch as the failure of `report`.
+/// Checks determinism by comparing a run (`report`) with its repetition (`again`). Returns whether the two match.
+/// Records a mismatch in `report.failure`.
 pub(crate) fn compare(report: &mut Report, again: &Report, how: &str) -> bool {
     if again.trace == report.trace && again.failure == report.failure {
         return true;

@@ -164,8 +164,8 @@ fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
 }
 
-/// Returns a message that lists the unreached coverage marks of this process. Returns `None` if all marks were reached
-/// or `--all-reached` is not set.
+/// Returns a message that lists the coverage marks missed by all seeds in this process. Returns `None` if no mark was
+/// missed, or if `--all-reached` is not set.
 fn coverage_gaps(args: &SwarmArgs) -> Option<String> {
     let missed = if args.all_reached { unreached() } else { Vec::new() };
     (!missed.is_empty()).then(|| format!("not reached by any seed:\n  {}", missed.join("\n  ")))

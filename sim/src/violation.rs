@@ -54,8 +54,8 @@ pub struct Violation {
 pub enum Subject {
     /// A datacenter, numbered from 0. The summary omits events from other datacenters.
     Datacenter(usize),
-    /// A host, numbered from 0. The first two hosts that a violation lists are the suspects. The failure summary
-    /// searches the suspects' events for the violation's other subjects.
+    /// A host, numbered from 0. The failure summary focuses on the first two hosts that a violation lists. It searches
+    /// their events for the violation's other subjects, such as keys or log entries.
     Host(usize),
     /// A raft server. A server's number differs from its host's number if the host has been replaced. Reports convert
     /// this subject to `Host`.
@@ -64,15 +64,16 @@ pub enum Subject {
     Term(Term),
     /// A log entry. The summary shows which hosts committed, stored and truncated the entry.
     Entry(Index),
-    /// A log entry that the violation's first `Host` subject applied. The summary shows when that host committed the
-    /// entry.
+    /// A log entry applied by the first host that the violation lists. The failure summary shows when that host
+    /// committed the entry.
     Applied(Index),
     /// A log entry that should not exist. The summary shows when the entry was first appended and committed.
     Duplicate(Index),
-    /// The disk of the first host among the subjects. The summary shows its most recent writes.
+    /// A host's disk. This refers to the first host in the violation's list of subjects. The failure summary shows the
+    /// most recent writes to that disk.
     Disk,
-    /// The snapshots of the first two hosts among the subjects. The summary shows the most recent snapshots that these
-    /// hosts took, sent or installed.
+    /// Marks the violation as involving snapshots. For the first two hosts that the violation names, the summary shows
+    /// the latest snapshots that they took, sent or installed.
     Snapshot,
     /// A session ID. The summary shows the session's creation, last renewal and end.
     Session(String),
@@ -83,17 +84,18 @@ pub enum Subject {
     /// The name or ID of any other object, such as a node or a service. The summary shows the first and last calls that
     /// mention the object.
     Name(String),
-    /// A call. The summary shows its response, or its start if it was never answered.
+    /// A client call. The failure summary shows the call's response. For an unanswered call, the summary shows the
+    /// request instead.
     Call(CallId),
-    /// The number of a value written by a key-value client. The summary shows the call and the messages that carry the
-    /// value.
+    /// A value that a key-value client wrote, identified by its operation number. The failure summary shows the write's
+    /// call and all messages that carry the value.
     Write(u64),
     /// A source location. Panics at different locations count as different failures.
     Code(String),
 }
 
 impl Subject {
-    /// Returns the subject for a key. Invalid UTF-8 is replaced.
+    /// Creates a `Subject::Key` from the key's bytes, using a lossy UTF-8 conversion.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
         Self::Key(String::from_utf8_lossy(key.as_ref()).into_owned())
     }
@@ -108,7 +110,7 @@ impl Subject {
         Self::Token(id.to_string())
     }
 
-    /// Returns the subject for any other named object.
+    /// Creates a `Subject::Name`, for an object that has no variant of its own, such as a node or a service.
     pub fn name(name: impl fmt::Display) -> Self {
         Self::Name(name.to_string())
     }
@@ -182,7 +184,8 @@ impl Violation {
         self.subjects.iter().find_map(|subject| if let Subject::Datacenter(n) = subject { Some(*n) } else { None })
     }
 
-    /// Returns whether both violations break the same rule. Panics must also have the same source location.
+    /// Returns whether two violations count as the same failure. They must break the same rule. If they are panics,
+    /// they must also come from the same source location.
     #[must_use]
     pub fn is_alike(&self, other: &Self) -> bool {
         let is_code = |subject: &&Subject| matches!(subject, Subject::Code(_));

@@ -55,7 +55,8 @@ impl WanPlan {
         Self { others, latency_ms: (latency / 2, latency), loss_ppm: *rng.pick(&[0, 1_000, 20_000]), cuts }
     }
 
-    /// Returns an event for each link cut that has started by `now`. All cuts end by `healed`.
+    /// Returns an event for each outage between datacenters that has started by `now`. `healed` is the time at which
+    /// any remaining outages end.
     pub(crate) fn cuts_until(&self, now: Instant, healed: Instant) -> Recording {
         let event = |cut: &Cut| {
             let at = Instant::from_millis(cut.at_ms);
@@ -75,8 +76,8 @@ pub(crate) struct Datacenters {
     plan: WanPlan,
     pub(crate) worlds: Vec<World>,
     rng: Rng,
-    /// The datacenter that the newcomer, a server from an unrelated cluster, will impersonate. The newcomer starts once
-    /// all other datacenters know the real one.
+    /// The datacenter whose name will be claimed by a server from an unrelated cluster. That server starts only after
+    /// all other datacenters have discovered the real owner of the name.
     taken_name: Option<usize>,
     /// The server that has claimed an existing datacenter's name. Its datacenter number is `worlds.len()`.
     newcomer: Option<Newcomer>,
@@ -157,8 +158,8 @@ impl Datacenters {
         }
     }
 
-    /// Starts a newcomer that claims a datacenter's name. Does nothing until the real datacenter's ID is on the disks
-    /// of all servers in the other datacenters.
+    /// Starts a server that falsely claims the name of an existing datacenter, if a fault has requested this. The start
+    /// is postponed until every server in the other datacenters has saved the real datacenter's ID to disk.
     fn maybe_take_name(&mut self) {
         for remote in self.worlds.iter_mut().filter_map(World::remote_mut) {
             self.taken_name = remote.taken_name.take().or(self.taken_name);
@@ -183,7 +184,8 @@ impl Datacenters {
         self.taken_name = None;
     }
 
-    /// Processes the newcomer's due events and delivers its messages. Links to the newcomer are never cut.
+    /// Runs one step of the newcomer, a foreign server that claims an existing datacenter's name. Delivers the
+    /// newcomer's messages regardless of network partitions.
     fn run_newcomer(&mut self) {
         let Some(newcomer) = &mut self.newcomer else { return };
         let (from, (_, address)) = (self.worlds.len(), newcomer.identity());
@@ -196,7 +198,8 @@ impl Datacenters {
         }
     }
 
-    /// Delivers a parcel to the newcomer. Gossip is allowed, but a request from a server is a violation.
+    /// Delivers WAN traffic to the newcomer, a server that falsely claims to belong to an existing datacenter. Other
+    /// servers may gossip with the newcomer, but sending it a request is a violation.
     fn deliver_to_newcomer(&mut self, from: usize, parcel: Parcel) -> CheckOutcome {
         let at = self.now + self.rng.micros(self.latency());
         let Some(newcomer) = &mut self.newcomer else { return Ok(()) };
@@ -229,7 +232,7 @@ impl Datacenters {
         (low * 1_000, high * 1_000)
     }
 
-    /// Delivers the parcels that datacenter `from` has sent, subject to latency, loss and link cuts.
+    /// Delivers the outgoing messages of datacenter `from`. Simulates latency, packet loss and cut links.
     fn route(&mut self, from: usize) -> CheckOutcome {
         for (to, parcel) in self.worlds[from].take_parcels() {
             let (to, is_network) = match to {
@@ -275,7 +278,8 @@ impl Datacenters {
                 && self.plan.cuts.iter().any(|cut| (cut.from, cut.to) == (from, to) && is_now(cut))
     }
 
-    /// Allows the access control drills to start once all datacenters have converged and all servers see each other.
+    /// Signals that the token revocation tests may start. Does nothing until all datacenters have converged and all
+    /// servers see each other.
     fn maybe_begin_drills(&self) {
         let mut board = self.worlds[0].record.shared.lock::<Board>();
         if !board.is_calm && board.converged.len() == self.worlds.len() {

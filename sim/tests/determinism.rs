@@ -7,7 +7,7 @@ use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, swarm};
 use lictor_sim::{Plan, Simulation};
 
-/// Asserts that each seed produces the same run when repeated, and on every kernel.
+/// Asserts that repeating a seed produces the same trace and statistics, whichever simulation kernel runs it.
 fn assert_deterministic(scenario: &str, seeds: &[u64]) {
     for seed in seeds {
         let plan = Plan::draw(*seed, scenario);

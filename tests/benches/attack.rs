@@ -25,8 +25,11 @@ use std::time::{Duration, Instant};
 
 use lictor_tests::{Agent, Http, until};
 
-/// The number of connections for each kind of slow request. Likewise, `UNREAD` connections never read each kind of
-/// large response, and `UNFINISHED` connections send an incomplete body.
+/// The numbers of misbehaving connections to open:
+///
+/// - `SLOW`: connections that send a request slowly, per kind of request.
+/// - `UNREAD`: connections that never read a large response, per kind of response.
+/// - `UNFINISHED`: connections that send an incomplete body.
 const SLOW: usize = 2_000;
 const UNREAD: usize = 150;
 const UNFINISHED: usize = 200;
@@ -38,7 +41,7 @@ const READERS: usize = 16;
 const VALUES: usize = 10;
 const VALUE_BYTES: usize = 512 << 10;
 
-/// The number of service instances in the large catalog response, and the number of tags on each.
+/// The number of service instances in the large catalog response. Each instance has `TAGS` tags.
 const INSTANCES: usize = 3_000;
 const TAGS: usize = 20;
 
@@ -124,7 +127,7 @@ fn read_repeatedly(address: SocketAddr, target: &'static str) -> impl FnMut() + 
     }
 }
 
-/// Spawns a thread that calls a closure repeatedly until `stop` is set. `begin` creates that closure.
+/// Calls `begin` to create a closure, then spawns a thread that runs the closure in a loop until `stop` is set.
 fn attack<S: FnMut() + Send + 'static>(stop: &Arc<AtomicBool>, begin: impl FnOnce() -> S) -> thread::JoinHandle<()> {
     let (stop, mut step) = (Arc::clone(stop), begin());
     thread::spawn(move || {
@@ -134,8 +137,8 @@ fn attack<S: FnMut() + Send + 'static>(stop: &Arc<AtomicBool>, begin: impl FnOnc
     })
 }
 
-/// Returns a step that keeps `count` connections open and stores their current number in `open_count`. Each connection
-/// sends `beginning`, followed by one byte per second.
+/// Returns a closure that simulates `count` slow clients when it is called in a loop. Each client connects, sends
+/// `beginning`, and then sends one byte per second. The closure stores the number of open connections in `open_count`.
 fn trickle(
     address: SocketAddr,
     (count, open_count): (usize, Arc<AtomicUsize>),

@@ -37,7 +37,7 @@ const AFTER_READ: Duration = Duration::from_millis(400);
 const AFTER_WRITE: Duration = Duration::from_secs(3);
 /// The management token, which is also the default token of all agents.
 const MANAGEMENT_TOKEN: &str = "management-token-of-the-benchmark";
-/// The only key that the narrow token may read. It sorts after all other keys with the prefix `bench/`.
+/// The only key that the benchmark's restricted ACL token may read. This key sorts last among the keys under `bench/`.
 const NARROW_KEY: &str = "bench/narrow";
 /// The number of large values, and the size of each.
 const LARGE_VALUES: (usize, usize) = (200, 500 << 10);
@@ -125,7 +125,8 @@ fn measure_wake_ups(agent: &Agent, token: &str) {
     }
 }
 
-/// Measures large writes, and deletes all keys. `archive` is a snapshot that contains the keys.
+/// Measures writes that affect many keys at once. All keys are deleted in the process. `archive` is a snapshot that
+/// contains the keys.
 fn measure_writes(agent: &Agent, keys: usize, archive: &[u8]) {
     let write = |name: &str, method: &str, target: &str, body: &[u8]| {
         measure(&[agent], name, AFTER_WRITE, || ask(agent, method, target, body).len());
@@ -198,7 +199,8 @@ fn get_trees() -> Vec<Value> {
     prefixes.map(|prefix| json!({ "KV": { "Verb": "get-tree", "Key": prefix } })).collect()
 }
 
-/// Reads a change stream of all keys until its last key arrives. Returns the number of bytes.
+/// Opens a change stream for all keys under `bench/`, and reads until the last key arrives. Returns the number of bytes
+/// read.
 fn initial_state(agent: &Agent, token: &str) -> usize {
     let mut stream = TcpStream::connect(agent.address()).expect("a connection");
     stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");

@@ -176,8 +176,10 @@ impl Agent {
         });
     }
 
-    /// Waits until the leader has registered a server in the catalog. This happens some time after the election. Until
-    /// then, clients cannot create sessions on the server's node or look up the service `consul`. `token` may be empty.
+    /// Waits until at least one server is in the catalog. `token` may be empty.
+    ///
+    /// The leader registers the servers some time after its election. Until then, clients can neither create sessions
+    /// on a server's node nor look up the service `consul`.
     pub fn wait_for_catalog(&self, token: &str) {
         until("a server is in the catalog", || {
             let answer = self.get(&format!("/v1/health/service/consul?token={token}"));

@@ -15,8 +15,8 @@ use crate::http::{Answer, Http};
 pub struct Client {
     address: SocketAddr,
     token: String,
-    /// The open connection, and the test step in which it was last used. Only the next request detects a broken
-    /// connection, so the break may have happened in any step since that use.
+    /// The open connection, and the test step that last used it. A broken connection goes unnoticed until the next
+    /// request, so it may have broken during this step or any later one.
     connection: Option<(Http, usize)>,
     step: Arc<AtomicUsize>,
     errors: BTreeMap<Failure, u64>,
@@ -46,8 +46,8 @@ impl Client {
         Self::with_token(agent, "", &Arc::default())
     }
 
-    /// Creates a client that sends an ACL token. The client reads the test's current step from `step` and records it
-    /// with each failure.
+    /// Creates a client that sends `token` with its requests. `step` is a shared counter of the test's progress. When a
+    /// request fails, the client records the counter's value with the error.
     #[must_use]
     pub fn with_token(agent: &Agent, token: &str, step: &Arc<AtomicUsize>) -> Self {
         let (token, step) = (token.to_owned(), Arc::clone(step));

@@ -22,8 +22,8 @@ pub fn client(name: &str, directory: &Path) -> Vec<String> {
     vec![format!("-node={name}"), format!("-data-dir={}", directory.join(name).display())]
 }
 
-/// Returns a `-bind` option with a loopback address that no other agent uses. This keeps the agent's ports free during
-/// a restart. On 127.0.0.1, any connection could take those ports while the agent is down.
+/// Returns a `-bind` option with a loopback address that no other agent uses. The agent can then get the same ports
+/// after a restart. On the shared address 127.0.0.1, another socket could take those ports while the agent is down.
 #[must_use]
 pub fn own_address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
@@ -115,7 +115,7 @@ pub fn wait_for_voters(agent: &Agent, servers: &[&Agent]) {
     until(&what, || (raft_peers(agent).as_ref() == Some(&wanted)).then_some(()));
 }
 
-/// Returns the entry that `server` has in the raft configuration once it is a voter.
+/// Returns the raft configuration entry to expect for `server` after it has become a voter.
 fn voter(server: &Agent) -> Peer {
     let shown = server.get("/v1/agent/self").json();
     let member = &shown["Member"];

@@ -84,7 +84,7 @@ pub fn ready_file(process: &Process, path: &Path) -> Value {
     })
 }
 
-/// Sends one request to the HTTP address in a ready file.
+/// Sends one HTTP request to an agent. `ready` is the agent's parsed ready file, which contains its HTTP address.
 ///
 /// # Panics
 /// Panics if there is no response.

@@ -15,7 +15,7 @@ const PACE: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub struct Background<T> {
     stop: Arc<AtomicBool>,
-    /// A lock that the thread holds during each iteration.
+    /// The lock that `pause` takes to suspend the background thread. The thread holds this lock during each iteration.
     turn: Arc<Mutex<()>>,
     worker: Option<JoinHandle<T>>,
 }

@@ -175,9 +175,10 @@ impl Net {
         Ok(())
     }
 
-    /// Takes the link from `lay_line` down, or brings it back up.
+    /// Cuts or restores the network link that `lay_line` created.
     ///
     /// # Panics
+    ///
     /// Panics if the `ip` command fails.
     pub fn cut_line(&self, is_cut: bool) {
         self.on_switch(&["link", "set", &tap(SIDES[0]), if is_cut { "down" } else { "up" }]).expect("there is a line");

@@ -23,8 +23,8 @@ use crate::settings::PartialConfig;
 /// The maximum interval between polls of the schedule.
 const POLL: Duration = Duration::from_secs(1);
 
-/// The maximum size in bytes of a snapshot's state that is decoded during verification. The limit exists because
-/// decoding builds a second store in the leader's memory.
+/// The size limit for fully verifying a snapshot, in bytes of state. Full verification decodes the state, which builds
+/// a second store in the leader's memory. For larger snapshots, only the checksums are verified.
 const DECODED_BYTES: u64 = 256 << 20;
 
 /// The settings of scheduled snapshots.
@@ -84,7 +84,7 @@ impl SharedStatistics {
     }
 }
 
-/// A running schedule. Dropping it stops the schedule.
+/// A handle to the task that saves scheduled snapshots. Dropping the handle stops the task.
 pub(crate) struct Backups {
     pub(crate) statistics: SharedStatistics,
     _task: JoinSet<()>,

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-/// The timeout for an operation that may block forever.
+/// How long to wait for a blocking operation before giving up. Such an operation, for example a write to a full pipe,
+/// might never finish.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs `task` on a new thread and waits up to [`TIMEOUT`] for it to finish. Returns `false` if the thread could not be

@@ -23,7 +23,8 @@ pub(crate) struct Inputs {
 }
 
 impl Inputs {
-    /// Reads the files and builds a plan from all sources. This may block.
+    /// Reads the configuration files, merges them with the other settings, and builds the agent's `Plan`. This call may
+    /// block.
     pub(crate) fn plan(&self) -> Result<Plan, String> {
         let format = Format::parse(&self.format)?;
         let sources = Sources::of(&self.files, format);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tracing::warn;
 
-/// The timeout for sending a notification. Systemd may be busy during boot, and the agent cannot handle signals while
-/// it waits for systemd.
+/// The timeout for sending a notification to systemd, which may be busy during boot. The timeout is short because the
+/// agent cannot handle signals while it waits.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// An agent state that is reported to systemd.

@@ -26,7 +26,7 @@ pub(super) struct Grants {
 }
 
 impl Grants {
-    /// Returns whether no policy or identity was specified.
+    /// Returns `true` if the options name no policies, service identities or node identities.
     pub(super) fn is_empty(&self) -> bool {
         self.policy_id.is_empty()
             && self.policy_name.is_empty()

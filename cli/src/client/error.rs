@@ -67,8 +67,10 @@ impl Error {
         }
     }
 
-    /// Formats the error like Consul's HTTP-based commands. `doing` names the failed action. A connection failure is
-    /// instead reported as "Error querying Lictor agent", because Consul's commands first query the agent for its name.
+    /// Formats the error as `Error {doing}: ...`, like Consul's HTTP-based commands.
+    ///
+    /// A connection failure starts with "Error querying Lictor agent" instead. Consul's commands begin by asking the
+    /// agent for its name, so that query is the one that fails if the agent is unreachable.
     pub fn http_message(&self, doing: &str) -> String {
         match self {
             Self::Dial { .. } => format!("Error querying Lictor agent: {self}"),
@@ -86,8 +88,8 @@ impl Error {
         }
     }
 
-    /// Removes the agent's message from the error, unless the message explains why the request is invalid. Consul's
-    /// client does the same when it reads keys.
+    /// Removes the agent's message from an HTTP status error, as Consul's client does when it reads keys. Status 400
+    /// keeps its message, which explains why the request is invalid.
     #[must_use]
     pub fn without_text(self) -> Self {
         match self {

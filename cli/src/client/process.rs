@@ -43,11 +43,11 @@ impl Drop for Runtime {
     }
 }
 
-/// Filters `signals` down to those that this process does not ignore. Returns all of `signals` if `/proc` is
+/// Returns `signals` without those that this process is set to ignore. Returns all of `signals` if `/proc` is
 /// unavailable. Call this function before installing signal handlers.
 ///
-/// A parent process such as `nohup` or a shell can make its child ignore a signal. The parent then expects the child to
-/// survive that signal.
+/// A process can inherit ignored signals from a parent such as `nohup` or a shell. The parent expects the process to
+/// survive those signals.
 #[must_use]
 pub fn not_ignored(signals: &[Signal]) -> Vec<Signal> {
     let ignored = ignored(&fs::read_to_string("/proc/self/status").unwrap_or_default());

@@ -33,8 +33,8 @@ impl Refusal {
         LAST.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Starts the record for a request that is about to be sent, in case the agent rejects it. Notes whether the
-    /// request has a token and whether it could have used `-stale`.
+    /// Records whether an outgoing request has a token, and whether it could have used `-stale`. These facts help to
+    /// explain the error if the agent rejects the request.
     pub(super) fn of<B>(request: &Request<B>) -> Self {
         let replicated = ["/v1/kv/", "/v1/catalog/", "/v1/health/", "/v1/snapshot"];
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
@@ -47,8 +47,8 @@ impl Refusal {
         }
     }
 
-    /// Saves `response` as the most recent rejection if it has an error status other than 404. The start of the body is
-    /// saved as the caller reads it.
+    /// Remembers an error response as the most recent rejection. Ignores status 404 and statuses below 400. The
+    /// returned response captures the start of the body while the caller reads it.
     pub(super) fn record(self, response: Response<Body>) -> Response<Body> {
         let status = response.status();
         if status.as_u16() < 400 || status == StatusCode::NOT_FOUND {

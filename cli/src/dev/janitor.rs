@@ -18,7 +18,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// How long `lictor dev` waits for the directory to be removed. The janitor keeps running after this timeout.
+/// How long `lictor dev` waits for its cleanup process (the janitor) to remove the cluster's temporary directory. The
+/// janitor keeps running after this timeout.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running janitor process.
@@ -29,8 +30,8 @@ pub(super) struct Janitor {
 }
 
 impl Janitor {
-    /// Starts a janitor and waits until it has created the directory. The janitor also removes this process's
-    /// `ready_file` during cleanup.
+    /// Starts the cleanup process (the janitor), and waits until it has created the cluster's temporary directory. When
+    /// the janitor later removes that directory, it also removes the caller's `ready_file`.
     pub(super) async fn start(ready_file: Option<&Path>) -> Result<Self, String> {
         let failed =
             |error: io::Error| format!("cannot start the cleanup process for the cluster's temporary data: {error}");
@@ -62,7 +63,7 @@ impl Janitor {
         self.pipe.as_fd()
     }
 
-    /// Releases the directory and waits until it is removed.
+    /// Tells the janitor process to remove the directory, and waits up to `REMOVAL_TIMEOUT` for it to finish.
     pub(super) async fn finish(self) {
         let Self { mut process, pipe, .. } = self;
         drop(pipe);

@@ -14,7 +14,8 @@ use crate::client;
 use crate::format::Format;
 use crate::text;
 
-/// The maximum size of a script, which bounds memory use. The store enforces a lower limit and reports its own error.
+/// The maximum size of a script, in bytes. This limit only bounds memory use. The KV store has a stricter limit, for
+/// which it reports its own error.
 const SCRIPT_BYTES: u64 = 16 << 20;
 
 /// The `lictor exec` options that restrict what a job does. If a user mistakenly puts one after the remote command, it
@@ -157,9 +158,10 @@ impl Args {
         values.iter().any(|value| value.is_some()) || !self.node_meta.is_empty() || self.group
     }
 
-    /// Detects a `lictor exec` option that was probably put among the remote command's arguments by mistake. Returns an
-    /// explanation if there is one. `line` is the whole command line. A `--` before the remote command disables this
-    /// check.
+    /// Detects a `lictor exec` option that follows the remote command, and would therefore be passed to that command.
+    /// Returns a message that explains the likely mistake.
+    ///
+    /// `line` is the whole command line. A `--` before the remote command disables this check.
     pub(super) fn misplaced_safeguard(&self, line: &[OsString]) -> Option<String> {
         if line.iter().rev().nth(self.command.len()).is_some_and(|word| word == "--") {
             return None;

@@ -135,7 +135,7 @@ impl PrinterThread {
     }
 }
 
-/// A flag that cancels the job. It is set by a signal or by a failure to print.
+/// A flag that cancels the job. The flag is set when a signal arrives, or when the job's output cannot be printed.
 #[derive(Clone)]
 struct Interruption {
     interrupted: watch::Sender<bool>,

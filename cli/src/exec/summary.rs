@@ -34,7 +34,8 @@ fn by_reason<'a>(label: &str, nodes: impl Iterator<Item = (String, &'a str)>) ->
     grouped(nodes).into_iter().map(|(reason, nodes)| format!("  {label:<7}  {}: {reason}", nodes.join(", "))).collect()
 }
 
-/// Returns hints for a job that has finished, or for a job without target nodes. `service` is the value of `-service`.
+/// Returns the hints to show the user after a job has finished or has matched no nodes. `service` is the value of the
+/// `-service` option.
 pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
     let has_no_target = record.results.is_empty() && record.targets.as_ref().is_none_or(Vec::is_empty);
     let is_disabled = record.skipped.iter().any(|skipped| skipped.reason == SkipReason::Disabled);

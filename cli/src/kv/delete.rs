@@ -95,11 +95,11 @@ fn delete_and_purge(client: &Client, keys: &Selection, cas: Option<u64>) -> Resu
     Ok(())
 }
 
-/// Lists the keys directly under `prefix` before a deletion. The listing is needed because the agent does not report
-/// whether a deletion matched any key.
+/// Lists the keys directly under `prefix` before they are deleted. The agent's reply to a deletion does not say whether
+/// any key matched, so the command needs this list.
 ///
-/// Fails if the cluster has no leader, so that the command does not wait for a leader again when it deletes. Returns
-/// `None` on any other error.
+/// Returns an error if the cluster has no leader, because the deletion would only wait for a leader a second time. Any
+/// other error yields `Ok(None)`.
 fn keys_before(client: &Client, prefix: &str) -> Result<Option<Vec<String>>, Error> {
     match client.call(|api| api.kv().keys(prefix, "/")) {
         Err(error) if error.text() == lictor_core::api::Error::NoLeader.to_string() => Err(error),

@@ -14,7 +14,7 @@ use crate::line::one_line;
 use crate::table::table;
 use crate::{flags, hint};
 
-/// The number of characters of a value that the table of versions shows.
+/// The length, in characters, to which values are truncated in the version table.
 const PREVIEW_CHARS: usize = 40;
 
 /// Lists the versions of keys, or enables and disables history for a prefix

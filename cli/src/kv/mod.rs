@@ -55,7 +55,8 @@ pub(crate) fn run(args: Args) -> ExitCode {
     error::status(done)
 }
 
-/// Returns `key` with a trailing slash, such as `app/`, if any key in `keys` starts with that prefix.
+/// If `key` names a folder, returns it with a trailing slash. For example, `app` becomes `app/` if any of `keys` starts
+/// with `app/`.
 fn folder(key: &str, keys: &[String]) -> Option<String> {
     let folder = format!("{}/", key.trim_end_matches('/'));
     keys.iter().any(|other| other.starts_with(&folder)).then_some(folder)

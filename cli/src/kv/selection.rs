@@ -67,15 +67,15 @@ impl Selection {
         }
     }
 
-    /// Returns whether the history has no versions of the selected keys. The result is needed only for a hint, so this
-    /// method skips the request and returns `false` if hints are not shown.
+    /// Returns `true` if the selected keys have no recorded versions. The result is used only to print a hint. If hints
+    /// are disabled, returns `false` without querying the agent.
     pub(super) fn lacks_versions(&self, client: &Client) -> bool {
         hint::is_shown()
             && client.call(|api| self.history(api).versions(Some(1))).is_ok_and(|history| history.versions.is_empty())
     }
 
-    /// Returns an explanation if there are no versions to purge. Without this check, the command would falsely claim
-    /// that it has removed a value.
+    /// Checks whether there is anything to purge. If there is not, returns a message that tells the user why. This
+    /// keeps the command from falsely reporting that it has removed a value.
     pub(super) fn why_nothing_to_purge(&self, client: &Client) -> Result<Option<&'static str>, Error> {
         Ok(match client.call(|api| self.history(api).versions(Some(1))) {
             Ok(history) if !history.versions.is_empty() => None,

@@ -22,8 +22,9 @@ use crate::{flags, help, hint};
 
 /// The time between sending SIGTERM and SIGKILL to the command.
 const GRACE: Duration = Duration::from_secs(5);
-/// The delay between releasing the lock and deleting its key. If another client acquires the lock in the meantime, the
-/// key is not deleted. This preserves the key's `LockIndex`, the counter that distinguishes successive holders.
+/// The delay between releasing the lock and deleting its key. The delay gives a waiting client time to acquire the
+/// lock, in which case the key is kept. Deleting the key would reset its `LockIndex`, the counter that distinguishes
+/// successive holders.
 const TAKEOVER: Duration = Duration::from_millis(50);
 /// The signals that `lictor lock` handles. SIGINT and SIGTERM terminate the command. SIGTSTP stops both the command and
 /// this process. The other signals are forwarded to the command.
@@ -201,7 +202,7 @@ impl Resource {
     }
 }
 
-/// Returns the command's error for a failed step, in the wording of Consul's command.
+/// Builds the error for a failed step of `lictor lock`. The message has the same wording as in `consul lock`.
 fn failed(step: &str, error: LockError) -> CommandError {
     CommandError(format!("Lock {step} failed: {}", lock_client::Error::from(error)))
 }
@@ -356,7 +357,7 @@ impl LockPlan {
     }
 }
 
-/// Waits for a termination signal. This function is used before the command has started.
+/// Waits for a termination signal. This covers the time before `lictor lock` has started the user's command.
 async fn stopped(signals: &mut Signals) {
     loop {
         match signals.next().await {
@@ -367,7 +368,7 @@ async fn stopped(signals: &mut Signals) {
     }
 }
 
-/// If the command failed, prints the reason and returns it.
+/// Prints and returns the reason why the child process failed. Returns `None` if it exited successfully.
 fn report_failure(ended: io::Result<std::process::ExitStatus>) -> Option<String> {
     let why = match ended {
         Ok(status) if status.success() => return None,

@@ -120,7 +120,7 @@ pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findi
     }))
 }
 
-/// Joins the first `NAMED` names, followed by the number of omitted names.
+/// Formats a list such as "a, b and 3 more", showing at most `NAMED` names.
 fn first_names(names: &[impl AsRef<str>]) -> String {
     let named = names.iter().take(NAMED).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
     if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }

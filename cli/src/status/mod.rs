@@ -18,7 +18,8 @@ use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;
 
-/// The exit status if the cluster's health is unknown. The statuses 0 to 3 follow the convention for monitoring checks.
+/// The exit status if the cluster's health is unknown. As in Nagios-style checks, 0 means healthy, 1 warning, 2
+/// critical and 3 unknown.
 const UNKNOWN: u8 = 3;
 
 /// Displays the health of the cluster
@@ -190,8 +191,8 @@ fn is_unavailable(error: &Error) -> bool {
     matches!(error, Error::Status { status: StatusCode::INTERNAL_SERVER_ERROR, .. })
 }
 
-/// Converts an error to `Ok(None)` if `is_unavailable` matches it. Unreachable servers are a result to report, not a
-/// failure of this command.
+/// Returns `Ok(None)` if the request failed because the servers are unreachable. `lictor status` reports that condition
+/// as part of its output, instead of treating it as an error.
 fn unless_unavailable<T>(asked: Result<T, Error>) -> Result<Option<T>, Error> {
     match asked {
         Err(error) if is_unavailable(&error) => Ok(None),

@@ -12,7 +12,7 @@ use crate::line::{one_line, printable_json};
 /// The number of characters of a value that the text format shows.
 const SHOWN_CHARACTERS: usize = 200;
 
-/// The selected data, and the position to start from.
+/// The keys, prefixes and services to watch, and the cursor at which the change stream starts.
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) keys: Vec<String>,
@@ -22,7 +22,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Creates the change stream. Fails if nothing is selected.
+    /// Creates the change stream. Fails if no key, prefix or service was given.
     pub(super) fn open(self, client: &Client) -> Result<ChangeStream, CommandError> {
         if self.keys.is_empty() && self.prefixes.is_empty() && self.services.is_empty() {
             return Err(CommandError::error("-changes requires at least one -key, -prefix or -service"));

@@ -30,8 +30,8 @@ impl Addresses {
         Self { all, limit: limit.unwrap_or(all - all / 4), open: Arc::default() }
     }
 
-    /// Returns a tracker that shares its connection counts with this one, but uses the current value of `limit` as its
-    /// per-address limit.
+    /// Returns a connection tracker whose per-address limit is the current value of `limit`. The new tracker shares its
+    /// connection counts with `self`.
     #[must_use]
     pub fn within(&self, limit: &AddressLimit) -> Self {
         Self { open: Arc::clone(&self.open), ..Self::new(self.all, limit.get()) }
@@ -106,8 +106,8 @@ impl Drop for Place {
 /// [`LINE_EVERY`] are counted and reported in one summary line. `I` is the instant type of the caller's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Repeated<I> {
-    /// The time until which events are counted instead of logged, or `None` if the next event will be logged
-    /// immediately.
+    /// The end of the current suppression period, during which events are counted instead of logged. `None` if logging
+    /// is not suppressed.
     until: Option<I>,
     counted: u64,
 }

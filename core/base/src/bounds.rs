@@ -7,9 +7,10 @@
 //! value in centuries. A larger value may exceed the highest known value by at most [`STEP`]. An attacker therefore
 //! needs about 2⁴³ messages to exhaust the remaining range.
 
-/// The highest counter value that is accepted unconditionally. Jumps above this value are limited by `STEP`.
+/// The highest counter value that is always accepted from a peer. Above this value, `STEP` limits how far one message
+/// can advance a counter.
 pub const FREE: u64 = 1 << 62;
-/// The maximum increase of a counter once its value is above `FREE`.
+/// The maximum amount by which a peer's message can advance a counter that is already above `FREE`.
 pub const STEP: u64 = 1 << 20;
 
 /// Returns the highest counter value to accept from a peer: `max(known, FREE) + steps * STEP`. `known` is the highest

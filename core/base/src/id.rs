@@ -65,8 +65,8 @@ counter! {
     CheckRunId
 }
 counter! {
-    /// The sequence number of a `lictor exec` job's run on this agent. Runs are numbered in the order in which the
-    /// agent learns of the jobs.
+    /// The local sequence number of a `lictor exec` job. Each agent numbers the jobs in the order in which it learns of
+    /// them.
     RunId
 }
 counter! {

@@ -58,8 +58,8 @@ macro_rules! reached {
     }};
 }
 
-/// Returns the name of every mark, and whether this process has reached the mark. If several marks share a name,
-/// reaching any one of them counts.
+/// Maps the name of each coverage mark to whether this process has reached the mark. A name that several marks share
+/// maps to `true` if any of them was reached.
 #[must_use]
 pub fn marks() -> BTreeMap<&'static str, bool> {
     let mut marks = BTreeMap::new();

@@ -27,7 +27,8 @@ pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// The maximum number of DNS names in a request. The same limit applies to IP addresses.
 pub const MAX_NAMES: usize = 64;
 
-/// The maximum number of gossip key proofs in a request.
+/// The maximum number of key proofs in a certificate request. Each proof shows that the client agent has a particular
+/// gossip key.
 pub const MAX_KEY_PROOFS: usize = 64;
 
 /// The maximum number of certificates that a server signs per second.
@@ -140,7 +141,7 @@ impl CertificateRequest {
         codec::decode(bytes).ok().filter(is_valid).ok_or_else(|| "the certificate request is malformed".to_owned())
     }
 
-    /// Returns all names to put in the certificate. `datacenter` and `domain` are those of the signing server.
+    /// Returns all names to put in the certificate. Pass the signing server's `datacenter` and `domain`.
     ///
     /// # Errors
     /// Fails in the same cases as [`Names::new`].
@@ -204,12 +205,13 @@ impl Answer {
 /// A server's rate limiter for signing certificates. It is a leaky bucket that holds one second's worth of signatures.
 #[derive(Clone, Debug, Default)]
 pub struct SigningRate {
-    /// The time at which the bucket will be empty.
+    /// The time at which the rate limiter's leaky bucket will have drained completely.
     drained_at: Instant,
 }
 
 impl SigningRate {
-    /// Counts a signature. Call this after authorization, so that unauthorized requests cannot use up the limit.
+    /// Counts one certificate against the rate limit for signing. Call this after authorization, so that unauthorized
+    /// requests cannot use up the limit.
     ///
     /// # Errors
     /// Fails if the limit has been reached.

@@ -1,4 +1,4 @@
-//! The configuration of an agent. Defaults match Consul's unless a better value is known.
+//! The configuration of an agent. Defaults match Consul's, except where a different value is known to work better.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -18,8 +18,8 @@ use crate::raft::{self, Configuration};
 use crate::rules::acl::Enforced;
 use crate::time::{Duration, Instant};
 
-/// The value of the `build` gossip tag. It names the Consul release whose API Lictor implements, because tools read and
-/// compare this tag.
+/// The value of the `build` gossip tag. Tools use this tag for version checks, so it gives the Consul version that
+/// Lictor is compatible with.
 pub const COMPATIBLE_BUILD: &str = "1.10.0:lictor";
 
 /// Consul's default port for the WAN pool.
@@ -42,13 +42,14 @@ pub const PROPOSED_DATACENTER_ID_TAG: &str = "dc_id_proposed";
 /// exist.
 pub const IN_MEMORY_TAG: &str = "in_memory";
 
-/// The tag for a server that claims a datacenter's name without belonging to that datacenter. The tag appears only in
-/// the member lists that clients receive, and is never gossiped.
+/// The tag that marks a server as not belonging to the datacenter whose name it uses. The tag is added only to member
+/// lists in API responses, and is never gossiped.
 pub const OTHER_DATACENTER_TAG: &str = "dc_other";
 
-/// The gossip tag that indicates whether a member has remote execution enabled: `1` or `0`. The tag is absent if the
-/// member cannot tell without asking the servers. This happens, for example, if access control is enabled and the agent
-/// has no token. Consul has no such tag, so clients see it only on request.
+/// The gossip tag that indicates whether a member has remote execution enabled: `1` or `0`.
+///
+/// A member omits the tag if it would have to ask the servers to find out. An example is an agent without a token in a
+/// cluster with access control. Consul has no such tag, so the API hides it unless the client asks for it.
 pub const EXEC_TAG: &str = "exec";
 
 /// The configuration of an agent.
@@ -146,7 +147,7 @@ pub struct Wan {
     pub address: SocketAddr,
     /// The gossip protocol's timing and limits.
     pub options: gossip::Options,
-    /// The servers to join. One server from any other datacenter is enough.
+    /// The WAN servers to join, with retries. It is enough to list a single server from another datacenter.
     pub retry: Retry,
 }
 
@@ -225,8 +226,8 @@ pub struct Local {
     /// 128 agents uses the base interval. Each doubling of the cluster size adds one more base interval. Zero disables
     /// synchronization entirely, for example in tests that count an agent's messages.
     pub sync_interval: Duration,
-    /// The delay before the agent synchronizes a change that affects only a check's output (`check_update_interval`,
-    /// five minutes as in Consul). Zero synchronizes every change immediately.
+    /// The delay before a check is synced to the catalog if only its output has changed (`check_update_interval`). The
+    /// default is five minutes, as in Consul. With zero, every change is synced immediately.
     pub output_interval: Duration,
     /// The minimum interval between two runs of a check.
     pub min_interval: Duration,
@@ -260,11 +261,12 @@ pub struct Local {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiScripts {
-    /// Registering a script check requires `agent:write`, provided that ACL rules for agents are enforced. This policy
-    /// applies if neither `enable_script_checks` nor `enable_local_script_checks` is set.
+    /// The caller needs `agent:write` to register a script check, as long as `agent` ACL rules are enforced. This is
+    /// the default when both `enable_script_checks` and `enable_local_script_checks` are omitted.
     #[default]
     NeedAgentWrite,
-    /// The caller needs only the permission for the check's service or node (`enable_script_checks`).
+    /// Registering a script check requires only the usual ACL permission for its service or node.
+    /// `enable_script_checks` selects this policy.
     Allowed,
     /// Only configuration files may define script checks (`enable_local_script_checks`).
     Refused,
@@ -383,8 +385,8 @@ impl Config {
         tags
     }
 
-    /// Returns a server configuration with Consul's defaults and without bootstrapping. Gossip uses the next port after
-    /// the one in `address`.
+    /// Returns a server configuration with Consul's defaults. The server does not bootstrap a cluster. Its gossip port
+    /// is the port of `address` plus one.
     #[must_use]
     pub fn new(id: PeerId, name: impl Into<String>, address: SocketAddr) -> Self {
         let datacenter = "dc1".to_owned();
@@ -414,8 +416,7 @@ impl Config {
     }
 }
 
-/// The settings for access control. Access control is enabled if `datacenter` names the datacenter that stores the
-/// tokens.
+/// The settings for access control. Access control is enabled only if `datacenter` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acl {
     /// The datacenter whose servers store the tokens (`acl_datacenter`), or `None` to disable access control.
@@ -534,9 +535,8 @@ pub struct Exec {
     /// first mebibyte is exempt. The limit exists because this output goes through the raft log, which all writes
     /// share.
     pub output_rate: u32,
-    /// The output size threshold for direct streaming, in bytes. Once a job has produced this much output, it bypasses
-    /// the raft log and streams the rest directly to the coordinator's agent. This applies only if the job specifies an
-    /// inbox on that agent.
+    /// The number of output bytes that a job sends through the raft log. The job streams any further output directly to
+    /// the coordinator's agent. This setting applies only to jobs that specify an inbox on that agent.
     pub direct_after: u64,
     /// The maximum rate at which a job sends output over the direct stream, in bytes per second. The rate must not be
     /// zero. The limit keeps the stream from crowding out the agents' other work.
@@ -570,9 +570,9 @@ pub struct Snapshots {
     pub entries: u64,
     /// The total size of new log entries that triggers the next snapshot.
     ///
-    /// Regardless of this threshold and `entries`, a snapshot waits until the log has grown by at least half the size
-    /// of the last snapshot. Writing snapshots therefore costs at most twice as much as writing the log, however large
-    /// the store is.
+    /// The log must also have grown by at least half the size of the last snapshot. This condition applies to both the
+    /// `bytes` and the `entries` threshold. It keeps the cost of writing snapshots within twice the cost of writing the
+    /// log, however large the store is.
     pub bytes: u64,
     /// The number of log entries that stay in memory after a snapshot has covered them (10240, as in Consul). These
     /// entries let a slightly lagging follower catch up without a snapshot.
@@ -580,7 +580,7 @@ pub struct Snapshots {
     /// The maximum total size of the log entries that stay in memory for a follower that is catching up, in bytes.
     /// These entries are kept in addition to `trailing_entries`.
     pub kept_bytes: usize,
-    /// The chunk size for writing and sending snapshots, in bytes. A larger row gets its own chunk.
+    /// The chunk size for writing and sending snapshots, in bytes. A row that exceeds this size gets its own chunk.
     pub piece_bytes: usize,
     /// The maximum number of chunks in flight to one server.
     pub inflight_pieces: u32,

@@ -31,9 +31,10 @@ pub fn failure(command: &str, cause: &str) -> String {
     }
 }
 
-/// Returns the program name of a shell command, skipping leading variable assignments and removing quotes. Returns
-/// `None` on reaching any other shell syntax, such as a substitution, because part of a credential could then be
-/// mistaken for the name.
+/// Extracts the program name from a shell command. Skips leading variable assignments, and removes quotes.
+///
+/// Returns `None` if any other shell syntax, such as a substitution, appears before the end of the name. With such
+/// syntax, this simple parser could mistake part of a credential for the name.
 fn program(command: &str) -> Option<String> {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));

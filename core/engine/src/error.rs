@@ -237,7 +237,7 @@ pub enum Error {
     /// A user event does not fit into a datagram.
     #[error("user event exceeds limit of {limit} bytes")]
     EventTooLarge {
-        /// The maximum combined size of the encoded name, filters and payload, in bytes.
+        /// The size limit of a user event, in bytes. It covers the encoded name, filters and payload together.
         limit: usize,
     },
     /// The agent is leaving the gossip pool, so it cannot join other agents or fire events.
@@ -301,7 +301,7 @@ pub enum Error {
         /// A description of each server that prevents the upgrade.
         behind: Vec<String>,
     },
-    /// A request is inconsistent, or conflicts with the stored data. The message matches Consul's (500).
+    /// A request is inconsistent, or conflicts with the stored data (500). The message is the same as in Consul.
     #[error("{0}")]
     Invalid(String),
     /// The token or policy that a request refers to does not exist (403).
@@ -372,8 +372,8 @@ pub enum CommitFailure {
     /// These servers have no disk space for the log, and the remaining servers do not form a quorum.
     #[error("no space left on the disk that holds the raft log of {}: free some space and try again", .0.join(", "))]
     NoSpace(Vec<String>),
-    /// These servers have not persisted the pending entries for several seconds, and the remaining servers do not form
-    /// a quorum.
+    /// The leader cannot commit, because the listed servers have not persisted the pending entries for several seconds.
+    /// The other servers are too few to form a quorum.
     #[error(
         "the leader cannot commit: the raft log of {} is not advancing; check the disks and the network",
         .0.join(", ")
@@ -451,16 +451,16 @@ pub enum Busy {
     Services,
     /// Checks registered with one agent.
     Checks,
-    /// Jobs whose output is collected on one agent.
+    /// The buffers in which this agent collects the output of remote execution jobs, one per job.
     Inboxes,
     /// Operations on the gossip encryption keys.
     KeyOperations,
     /// Snapshots that other agents are downloading.
     Snapshots,
-    /// The rate of requests from a client agent to the servers. For all rate limits, the `limit` in the error is the
-    /// burst size.
+    /// The rate limit on a client agent's requests to the servers. As with every rate limit, the error's `limit` field
+    /// holds the burst size.
     ClientRate,
-    /// The rate of requests to one server. Another server may accept the request.
+    /// One server's limit on the request rate. Another server may still accept the request.
     ServerRate,
     /// The rate of writes to the leader.
     LeaderRate,

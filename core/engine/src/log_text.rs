@@ -10,11 +10,11 @@ pub const RATE_LIMITED: &str = "lictor::rate_limited";
 /// The placeholder that replaces a secret.
 const MASK: &str = "***";
 
-/// The lowercase markers that locate an ACL token to redact. The token follows the marker in a query string, header or
-/// path.
+/// The strings that precede an ACL token in a query string, header or path, in lowercase. Redaction uses them to find
+/// tokens.
 ///
-/// Paths that take an accessor ID are included, because a client may send a secret there by mistake: both have the same
-/// format.
+/// The list includes paths that expect an accessor ID. Secrets and accessor IDs have the same format, so a client may
+/// put a secret in such a path by mistake.
 const BEFORE_TOKEN: [&str; 11] = [
     "token=",
     "x-consul-token: ",
@@ -87,7 +87,8 @@ pub fn truncate(text: &str, limit: usize) -> Cow<'_, str> {
     format!("{}... ({} bytes)", &text[..text.floor_char_boundary(limit)], text.len()).into()
 }
 
-/// Returns the positions of passwords in URLs. A password may contain characters that a valid URL would escape.
+/// Returns the byte ranges of the URL passwords in `text`. Also finds passwords that contain unescaped special
+/// characters.
 fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("://").filter_map(|(at, mark)| {
         let start = at + mark.len();
@@ -103,7 +104,8 @@ fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// Returns the positions of the tokens that follow one of [`BEFORE_TOKEN`].
+/// Returns the byte ranges of the ACL tokens in `text`. A token is recognized by the text before it, which must be one
+/// of the prefixes in [`BEFORE_TOKEN`].
 fn tokens(text: &str) -> Vec<Range<usize>> {
     let lowercase = text.to_ascii_lowercase();
     let mut found = Vec::new();

@@ -76,8 +76,8 @@ pub enum Notice {
         /// The rule that would have allowed the call.
         rule: String,
     },
-    /// No token is able to create other tokens, because the default policy denies everything and no existing token has
-    /// that permission.
+    /// Tokens cannot be created: no existing token has the required permission, and the default policy denies
+    /// everything.
     NoManagementToken {
         /// The reset index, or 0 if no reset is needed. To bootstrap access control again, an operator must write this
         /// index to the reset file.
@@ -169,7 +169,8 @@ pub enum ServerEvent {
         /// The names of the servers found.
         names: String,
     },
-    /// This agent is not bootstrapping a cluster, because another server is configured to bootstrap alone.
+    /// This agent will not bootstrap a cluster, because another server has `-bootstrap` set and will create the cluster
+    /// by itself.
     #[error("not bootstrapping a cluster: {name} has -bootstrap set and bootstraps a cluster by itself")]
     BootstrapsAlone {
         /// The server's name.
@@ -185,7 +186,7 @@ pub enum ServerEvent {
         name: String,
         /// The number of servers that the other server expects, or 0 if it does not wait for others.
         expects: u32,
-        /// The number of servers that this agent expects.
+        /// This agent's `bootstrap_expect` value: the number of servers to wait for.
         we: u32,
     },
     /// This agent is not bootstrapping a cluster, because one already exists and will add this agent.
@@ -244,7 +245,8 @@ pub enum ServerEvent {
         name: String,
         /// The server's address.
         address: SocketAddr,
-        /// The time since this leader last received a message from the server, or since this leader was elected.
+        /// The time since this leader last heard from the server. If it has never heard from the server, the time
+        /// counts from the leader's election.
         silent_for: Duration,
     },
     /// A server was not added to the cluster, because both that server and another server are configured to bootstrap
@@ -350,7 +352,7 @@ pub enum PoolEvent {
     Conflict {
         /// The contested name, which may be this agent's or another member's.
         name: String,
-        /// The address of the agent that keeps the name.
+        /// The address of the agent that wins the name conflict.
         known: SocketAddr,
         /// The address of the agent whose claim is rejected.
         claimed: SocketAddr,
@@ -376,15 +378,15 @@ pub enum PoolEvent {
     IdConflict {
         /// The name of the agent that keeps the ID.
         known: String,
-        /// The address of the agent that keeps the ID.
+        /// The address of the agent that wins the node ID conflict.
         at: SocketAddr,
         /// The name of the rejected agent.
         claimed_by: String,
         /// The address of the rejected agent.
         claimed: SocketAddr,
     },
-    /// This agent's ID belongs to another live agent. This agent leaves the pool, stops gossiping and exits
-    /// ([`Notice::is_fatal`]).
+    /// Another live agent already uses this agent's node ID. This agent therefore leaves the pool, stops gossiping and
+    /// exits ([`Notice::is_fatal`]).
     #[error(
         "the node ID of this agent belongs to {holder} at {at}: start this agent with an empty data directory instead \
          of a copy"
@@ -410,8 +412,8 @@ pub enum PoolEvent {
     /// A server in the WAN pool claims a datacenter name that already belongs to a different datacenter.
     #[error(
         "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, \
-         so requests for {datacenter} never reach this server. Rename the server's datacenter or, if it replaces the \
-         former {datacenter}, start its servers with -datacenter-id={expected}"
+         so requests for {datacenter} are not forwarded to {name}. Rename the new datacenter. If the new datacenter \
+         replaces the original one, start its servers with -datacenter-id={expected}"
     )]
     NameTaken {
         /// The server's name in the WAN pool.
@@ -442,8 +444,8 @@ pub enum PoolEvent {
         /// The sender's address.
         from: IpAddr,
     },
-    /// This agent rejects another agent's gossip, because the gossip uses a different encryption key, no key, or a
-    /// different version. Reported once per address and reason.
+    /// This agent drops another agent's gossip. The packets are unencrypted, are encrypted with a different key, or
+    /// have a different version. Reported once per address and reason.
     #[error("dropping gossip from the agent at {from}: {reason}")]
     RefusedAgent {
         /// The sender's address.
@@ -483,7 +485,7 @@ pub enum PoolEvent {
     GaveUp {
         /// The number of attempts.
         attempts: u32,
-        /// The errors of the last attempt, from all agents that were tried.
+        /// The errors of the last join attempt, combined across all agents that it tried to contact.
         reason: String,
     },
     /// This agent has rejoined the members that it knew before its restart.

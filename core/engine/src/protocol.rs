@@ -1,16 +1,25 @@
 //! Versions of the protocol, which covers the messages between agents and the commands in the Raft log.
 //!
 //! - Version 7 is the base version, that of release 0.1.1. Every agent of a cluster supports it.
-//! - Version 8 records the version in force as a log entry. It adds prepared queries that filter by metadata and ignore checks.
-//! - Version 9 adds policies, roles, and tokens with accessors and expiry; permission errors that name the missing permission;
-//!   check types; check lists in sessions; and registrations that keep or rename their node.
-//! - Version 10 adds incremental replication of tokens, policies and roles, and reports why replication failed. A transaction
-//!   that deletes a node by ID invalidates the node's sessions. Restores can be conditional, and lock delays apply to the locks
-//!   that a restore removes. Followers report full disks, and errors and server health name the cause.
-//!   A forwarded read takes its filter along. Transactions have the verb `get-or-empty`, and errors name rate limits.
-//!   Datacenters store auth methods, binding rules and their own local tokens. Servers report their recent activity.
-//!   Prefixes can have key history, for which commands carry their time and author.
-//!   An agent that supports this version reads replies on the connections that it has opened.
+//! - Version 8 records the active version in a log entry. Prepared queries can filter by metadata and ignore checks.
+//! - Version 9 adds:
+//!   - policies, roles, and tokens with accessors and expiry
+//!   - permission errors that name the missing permission
+//!   - check types, and check lists in sessions
+//!   - registrations that keep or rename their node
+//! - Version 10 makes these changes:
+//!   - Tokens, policies and roles are replicated incrementally, and a failed replication reports its cause.
+//!   - A transaction that deletes a node by ID invalidates the node's sessions.
+//!   - Transactions have the verb `get-or-empty`.
+//!   - Restores can be conditional, and lock delays apply to the locks that a restore removes.
+//!   - Followers report when their disks are full. Errors and server health reports include this information.
+//!   - A forwarded read includes its filter.
+//!   - An error states which rate limit was exceeded.
+//!   - Datacenters store auth methods, binding rules and their own local tokens.
+//!   - Servers report their recent activity, and serve change streams and paged listings.
+//!   - Keys can expire.
+//!   - Key history can be enabled for a prefix. Log commands then include a timestamp and an author.
+//!   - An agent reads replies on the connections that it has opened.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -37,9 +46,10 @@ pub struct Protocol(pub u16);
 impl Protocol {
     /// The base version, which every agent supports.
     pub const V7: Self = Self(7);
-    /// Records the active version as a log entry.
+    /// Adds a log entry that records the cluster's active protocol version.
     pub const V8: Self = Self(8);
-    /// Adds ACL policies and roles. A restore is applied only once, even if its steps are repeated.
+    /// Adds ACL policies and roles. Also ensures that a snapshot restore is applied only once, even if its steps are
+    /// repeated.
     pub const V9: Self = Self(9);
     /// Adds incremental replication of tokens, policies and roles.
     pub const V10: Self = Self(10);

@@ -16,7 +16,8 @@ pub struct Awareness {
 }
 
 impl Awareness {
-    /// Creates a healthy score. Timeouts will be multiplied by at most `max`.
+    /// Creates a local health score of 0, which means healthy. As the score worsens, timeouts grow by a factor of up to
+    /// `max`.
     #[must_use]
     pub fn new(max: u32) -> Self {
         Self { score: 0, max: max.max(1) }
@@ -27,7 +28,7 @@ impl Awareness {
         self.score = self.score.saturating_add(by).min(self.max - 1);
     }
 
-    /// Lowers the score by one, down to 0.
+    /// Lowers the local health score by one, unless it is already 0. A lower score means a healthier member.
     pub fn improve(&mut self) {
         self.score = self.score.saturating_sub(1);
     }
@@ -38,7 +39,7 @@ impl Awareness {
         self.score
     }
 
-    /// Scales the timeout `time` by the score plus one.
+    /// Returns `time * (score + 1)`, so that an unhealthy member uses longer timeouts.
     #[must_use]
     pub fn scale(self, time: Duration) -> Duration {
         time * (self.score + 1)

@@ -1,10 +1,10 @@
 //! Limits on the incarnations and Lamport times that are accepted from other members. The limits follow [the general
-//! rule for counters](lictor_base::bounds), which bounds how far a counter can jump. A member can therefore always
-//! refute a claim with a higher value.
+//! rule for counters](lictor_base::bounds), which bounds how far a counter can jump. This always leaves a member a
+//! higher value with which to refute a claim.
 //!
-//! An *accusation* claims that a member is suspect or dead. The member refutes it by announcing the accusation's
-//! incarnation plus one. The limit for announcements is one `STEP` higher than the limit for accusations, so even
-//! members that missed the accusation accept the refutation.
+//! An *accusation* claims that a member is suspect or dead. To refute it, the member announces that it is alive, using
+//! the accusation's incarnation plus one. Such an announcement may jump one `STEP` further than an accusation. As a
+//! result, even members that missed the accusation accept the refutation.
 
 use lictor_base::bounds::{STEP, highest};
 use lictor_base::id::{Incarnation, LamportTime};
@@ -15,14 +15,16 @@ pub(super) const fn accusation(known: Incarnation) -> Incarnation {
     Incarnation(highest(known.0, 1))
 }
 
-/// Returns the highest incarnation to accept in a member's own announcement. `known` is the member's known incarnation.
+/// Returns the highest incarnation that a member may announce for itself. `known` is the incarnation currently recorded
+/// for that member.
 pub(super) const fn announcement(known: Incarnation) -> Incarnation {
     Incarnation(highest(known.0, 2))
 }
 
-/// Caps a Lamport time that another member has sent. `known` is the local clock's time, which determines the limit.
-/// Returns `claimed` if it is within the limit, and otherwise the limit minus `STEP / 2`. The margin lets members that
-/// never saw `claimed` accept the local clock's next time.
+/// Caps `claimed`, a Lamport time from another member. The limit is derived from `known`, the time of the local clock.
+///
+/// A time above the limit is replaced with `limit - STEP / 2`. This margin keeps the local clock's next time acceptable
+/// to other members, even if they never saw `claimed`.
 pub(super) const fn time(known: LamportTime, claimed: LamportTime) -> LamportTime {
     let highest = highest(known.0, 1);
     if claimed.0 <= highest { claimed } else { LamportTime(highest - STEP / 2) }

@@ -16,14 +16,14 @@ use super::{Due, Gossip, Phase};
 use lictor_base::id::Incarnation;
 use lictor_base::time::{Duration, Instant};
 
-/// The maximum size of the conflict table, and of the table of early intents. An early intent is one that arrived
-/// before its member was known.
+/// The maximum number of entries in each of the tables `conflicts` and `early_intents`. An early intent is a join or
+/// leave intent for a member that is not known yet.
 const MAX_REMEMBERED: usize = 1024;
 /// The minimum interval between reports of the same conflict.
 const CONFLICT_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The number of probe intervals to wait after a name or ID conflict. The local member then checks again whether the
-/// other machine is gone.
+/// The delay before rechecking a name or ID conflict, in probe intervals. The recheck determines whether the
+/// conflicting machine has gone away.
 const RECHECK_AFTER_PROBES: u32 = 5;
 
 impl Gossip {
@@ -86,7 +86,7 @@ impl Gossip {
         }
     }
 
-    /// Updates the suspicion of a member after its state has changed.
+    /// Cancels a member's suspicion timer after a state change. Starts a new timer if the new state is `Suspect`.
     fn update_suspicion(&mut self, name: &Name, claim: &Claim, from: &Name) {
         self.suspicions.remove(name);
         self.timers.clear(&Due::Suspicion(name.clone()));
@@ -183,8 +183,8 @@ impl Gossip {
         })
     }
 
-    /// Rebroadcasts a merged claim. Does nothing while a lone member merges the state of another pool, because that
-    /// pool already knows the claim.
+    /// Rebroadcasts a claim that was applied to the member list. Does nothing while this member is joining a pool on
+    /// its own and merging that pool's state, because the pool already knows those claims.
     fn rebroadcast(&mut self, message: &Message) {
         if !self.suppress_rebroadcast {
             self.broadcast(message);
@@ -268,8 +268,8 @@ impl Gossip {
         }
     }
 
-    /// Schedules an early push/pull after a conflict, to learn whether the other machine still uses the local member's
-    /// name or ID.
+    /// Schedules the next push/pull exchange sooner than usual. Called when another machine has claimed the local
+    /// member's name or ID. The exchange shows whether that conflict persists.
     pub(super) fn ask_again_soon(&mut self) {
         let soon = self.now + self.options.probe_interval * RECHECK_AFTER_PROBES;
         if self.timers.get(&Due::PushPull).is_some_and(|at| at > soon) {
@@ -338,7 +338,8 @@ impl Gossip {
         }
     }
 
-    /// Advances the intent clock to the time of `intent`. Returns `false` if that time is too far ahead to be accepted.
+    /// Advances the Lamport clock for intents (announcements that a member leaves or stays) to `intent.time`. Returns
+    /// `false` if that time is too far ahead to be accepted.
     pub(super) fn follows(&mut self, intent: &Intent) -> bool {
         self.clock.witness(intent.time);
         intent.time <= self.clock.latest()

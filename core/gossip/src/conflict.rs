@@ -41,14 +41,15 @@ const MAX_VOTERS: usize = 31;
 /// The duration of a vote, in probe intervals. The votes are counted at the end.
 const COUNT_AFTER_PROBES: u32 = 2;
 
-/// How long the pool may still consider this agent's previous run alive. The period starts when the current run first
-/// contacts another member.
+/// How long other members may still believe that this agent's previous process is alive after a restart. The time is
+/// measured from the restarted agent's first contact with another member.
 const PREVIOUS_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A vote among other members on whether the local member owns its name and ID.
 #[derive(Clone, Debug)]
 pub(super) struct Vote {
-    /// The rival's name. It is either the local member's name, or another name that uses the local member's ID.
+    /// The name of the conflicting member. In a name conflict, this equals the local member's name. Otherwise the two
+    /// members have different names but the same ID.
     rival_name: Name,
     /// The rival's address.
     rival: SocketAddr,
@@ -57,19 +58,21 @@ pub(super) struct Vote {
     previous_run: Option<Incarnation>,
     /// Whether the local member found the rival during a join, before it knew any other members.
     found_on_join: bool,
-    /// The sequence number that the vote's requests and the ping to the rival share. It is `None` until these messages
-    /// are sent.
+    /// The sequence number of this vote, or `None` if no messages have been sent yet. It is used both in the requests
+    /// to the voters and in the ping to the conflicting member.
     seq: Option<u64>,
-    /// The votes. Each key is a voter's address, and each value is the address that the voter has for the rival's name.
+    /// The votes, keyed by the voter's address. Each vote is the address that owns the contested name, according to
+    /// that voter.
     asked: BTreeMap<SocketAddr, Option<SocketAddr>>,
-    /// Whether the rival has answered a ping that was addressed to `rival_name`.
+    /// Whether the other machine in the conflict has answered a ping addressed to `rival_name`.
     rival_answers: bool,
 }
 
 impl Gossip {
-    /// Schedules a vote because the machine at `rival` claims the local member's name or ID. If that machine is another
-    /// run of this agent, `previous_run` is its incarnation. The vote starts after the rest of the current packet has
-    /// been handled.
+    /// Schedules a vote to resolve a conflict: the machine at `rival` claims the local member's name or ID. The vote
+    /// starts after the rest of the current packet has been handled.
+    ///
+    /// If the rival is another run of this agent, `previous_run` is the rival's incarnation.
     pub(super) fn request_vote(&mut self, rival_name: &Name, rival: SocketAddr, previous_run: Option<Incarnation>) {
         match &mut self.vote {
             Some(vote) if vote.rival == rival => vote.previous_run = vote.previous_run.max(previous_run),
@@ -104,17 +107,21 @@ impl Gossip {
         self.first_contact.is_none_or(|met| self.now.since(met) < PREVIOUS_RUN_TIMEOUT)
     }
 
-    /// Returns whether the local member must postpone refuting a claim about itself. It must do so during a conflict
-    /// vote against another run of this agent, because the claim may be about that run, which may still be alive. In
-    /// that case, `incarnation` is saved for the later refutation.
+    /// Returns whether the local member must postpone refuting a claim about itself. If so, saves `incarnation` for the
+    /// later refutation.
+    ///
+    /// Refutation is postponed during a vote on a name conflict with another run of this agent. The other run may still
+    /// be alive, and may be the real subject of the claim.
     pub(super) fn defers_refutation(&mut self, incarnation: Incarnation) -> bool {
         let previous_run = self.vote.as_mut().and_then(|vote| vote.previous_run.as_mut());
         previous_run.map(|previous_run| *previous_run = incarnation.max(*previous_run)).is_some()
     }
 
-    /// Handles a failure to open a stream to `address`. If a conflict vote is waiting for this agent's previous run at
-    /// that address, the vote now ends within one probe timeout. Only the datagram ping can still be answered, and its
-    /// reply would arrive by then.
+    /// Handles a failure to open a stream to `address`.
+    ///
+    /// A conflict vote may be waiting to learn whether this agent's previous process is still running there. If so, the
+    /// vote's remaining time is cut to at most one probe timeout. That is enough for the only reply that can still
+    /// arrive: the reply to the datagram ping.
     pub(super) fn rival_unreachable(&mut self, address: SocketAddr) {
         let concerns = |vote: &Vote| vote.rival == address && vote.previous_run.is_some() && vote.seq.is_some();
         let soon = self.now + self.options.probe_timeout;
@@ -123,7 +130,8 @@ impl Gossip {
         }
     }
 
-    /// Starts the scheduled vote, or ends the vote in progress.
+    /// Advances the vote that resolves a name or ID conflict. Starts the vote if it is only scheduled, and ends it if
+    /// it is in progress.
     pub(super) fn advance_vote(&mut self) {
         match &self.vote {
             Some(Vote { seq: None, .. }) => self.begin_vote(),
@@ -174,8 +182,8 @@ impl Gossip {
         }
     }
 
-    /// Raises the local incarnation above that of the previous run, which has stopped. Other members then learn the new
-    /// address.
+    /// Raises the local member's incarnation above `previous_run`, so that other members accept its new address.
+    /// `previous_run` is the incarnation of this agent's previous process, which has stopped.
     fn raise_incarnation(&mut self, previous_run: Incarnation) {
         let us = &self.members[&self.name];
         let (incarnation, tags) = (us.incarnation.max(previous_run).next(), us.tags.clone());
@@ -189,7 +197,8 @@ impl Gossip {
         self.send_uncounted(from, &[Message::Known { seq, address }]);
     }
 
-    /// Records the address that a voter has for the rival's name.
+    /// Records one member's vote in a name or ID conflict. `address` is the result of the voter's lookup of the
+    /// conflicting member's name.
     pub(super) fn count_vote(&mut self, from: SocketAddr, seq: u64, address: Option<SocketAddr>) {
         let vote = self.vote.as_mut().filter(|vote| vote.seq == Some(seq));
         match vote.and_then(|vote| vote.asked.get_mut(&from)) {
@@ -198,14 +207,15 @@ impl Gossip {
         }
     }
 
-    /// Records the rival's reply to the vote's ping. Returns whether `seq` belongs to that ping.
+    /// Records that the rival (the other machine in a name or ID conflict) has answered a ping. Returns `false` and
+    /// does nothing if `seq` is not the ping of the current conflict vote.
     pub(super) fn rival_answers(&mut self, seq: u64) -> bool {
         let vote = self.vote.as_mut().filter(|vote| vote.seq == Some(seq));
         vote.map(|vote| vote.rival_answers = true).is_some()
     }
 
-    /// Ends the vote if this member receives the ping that it sent to the rival. In that case, the rival's address is
-    /// just another address of this member.
+    /// Detects a false conflict, and cancels the vote on it. During the vote, this member pings the conflicting
+    /// address. If this member receives that ping itself, the address is just another one of its own.
     pub(super) fn detect_own_ping(&mut self, seq: u64, from: &Name) {
         if *from == self.name
             && let Some(vote) = self.vote.take_if(|vote| vote.seq == Some(seq))

@@ -47,12 +47,12 @@ pub enum Event {
         /// The other address.
         claimed: SocketAddr,
     },
-    /// Two members claim the same ID, because one runs on a copy of the other's data. The member that was known first
-    /// keeps the ID.
+    /// Two members claim the same ID, because one was started from a copy of the other's data directory. The member
+    /// that was seen first keeps the ID.
     IdConflict {
         /// The member that keeps the ID.
         known: Name,
-        /// The address of the member that keeps the ID.
+        /// The address of `known`, the member that wins the ID conflict.
         at: SocketAddr,
         /// The other member.
         claimed_by: Name,
@@ -73,15 +73,17 @@ pub enum Event {
         /// The reason for the failure.
         reason: JoinError,
     },
-    /// The local member has lost its name to another member. A majority of the voters associates the name with the
-    /// other member's address, and the other member answers pings. The local member stops sending. It does not announce
-    /// a leave, because the pool would apply the leave to the other member.
+    /// The local member has lost a name conflict: a majority voted for another member with the same name, and that
+    /// member answers pings.
+    ///
+    /// The local member stops sending messages. It does not announce that it is leaving, because the pool would then
+    /// mark the winner as having left.
     NameLost {
         /// The address that keeps the name.
         holder: SocketAddr,
     },
-    /// The local member has lost its ID to another member, which answers pings. As with a lost name, the local member
-    /// stops sending.
+    /// The local member has lost an ID conflict to another member, which still answers pings. The local member stops
+    /// sending gossip, as it does after losing a name conflict.
     IdLost {
         /// The member that keeps the ID.
         holder: Name,

@@ -11,7 +11,8 @@ use super::Gossip;
 use super::event::Event;
 use super::member::{Claim, ID_TAG, Member, Name, Tags};
 
-/// The member that last used each ID. That member may have failed, left or changed its ID in the meantime.
+/// A map from each ID to the name of the last member that used it. An entry can be stale: the member may since have
+/// failed, left or changed its ID.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdHolders(BTreeMap<String, Name>);
 
@@ -41,9 +42,9 @@ impl Gossip {
         (holder.state.is_live() && id_of(&holder.tags) == Some(id)).then_some(holder)
     }
 
-    /// Returns whether a claim must be rejected because of a duplicate ID. An ID is a duplicate if a live member with a
-    /// different name and address already holds it. For a duplicate, this method reports the conflict. It also starts a
-    /// vote if the local member holds the ID.
+    /// Returns whether a claim must be rejected because its ID is already in use by another live member (one with a
+    /// different name and address). If so, reports the conflict. If the ID belongs to the local member, also starts a
+    /// vote to resolve the conflict.
     pub(super) fn refuses_id(&mut self, name: &Name, claim: &Claim) -> bool {
         if !claim.state.is_live() {
             return false;

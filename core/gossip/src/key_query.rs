@@ -67,8 +67,8 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(120);
 const RESEND_INTERVAL: Duration = Duration::from_millis(400);
 /// The maximum number of requests to send at a time. The limit keeps the responses from flooding the socket.
 const MAX_REQUESTS_PER_ROUND: usize = 1024;
-/// Every `STREAM_EVERY`th attempt of a key request uses a stream instead of a datagram, because some networks drop only
-/// datagrams.
+/// How often a key request is sent over a stream instead of as a datagram: once in this many attempts. Some networks
+/// drop datagrams but let streams through.
 const STREAM_EVERY: u32 = 3;
 /// The maximum number of concurrent operations.
 const MAX_QUERIES: usize = 16;
@@ -82,13 +82,14 @@ const JOINED: &str = "the member joined during the operation: repeat the command
 /// Options for an operation on the keyrings of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyTerms {
-    /// The names and addresses of the members that the driver knows from a previous run. If gossip does not discover
-    /// one of these members in time, that member is reported as unconfirmed.
+    /// The names and addresses of members that were known before this agent restarted. Any of them that gossip does not
+    /// rediscover in time is reported as not having confirmed the operation.
     pub unmet: Vec<(Name, SocketAddr)>,
-    /// Whether the change is staged. The driver decides when a staged change proceeds, which lets the driver apply the
-    /// same change in other pools. A successful staged change emits [`Event::KeysAnswered`] twice, without errors: once
-    /// after the claim step, and once after the change is applied. Each time, the operation waits for
-    /// [`Gossip::decide_keys`].
+    /// Whether the keyring change pauses between steps, so that the driver can coordinate it with the same change in
+    /// other pools.
+    ///
+    /// If no errors occur, the change pauses twice: after the claim step, and after the change is applied. At each
+    /// pause, it emits [`Event::KeysAnswered`] and waits for a call to [`Gossip::decide_keys`].
     pub is_staged: bool,
 }
 
@@ -104,15 +105,17 @@ pub enum KeyDecision {
 /// A step of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Each member reports whether the operation is possible, or lists its keys.
+    /// The dry run, in which each member reports whether it could perform the operation. For a list operation, each
+    /// member returns its keys instead.
     Trial,
     /// Each member increments its keyring's revision.
     Claim,
-    /// The driver decides whether to apply the change.
+    /// The `Claim` step has finished. The operation waits for the driver to decide whether to apply the change.
     Claimed,
     /// Each member applies the change.
     Change,
-    /// The driver decides whether to keep the change.
+    /// The members have applied the keyring change. The operation waits for the driver to keep the change or roll it
+    /// back.
     Changed,
     /// Each member rolls the change back.
     TakeBack,
@@ -127,13 +130,14 @@ pub(super) struct KeyQuery {
     step: Step,
     /// The members from `KeyTerms::unmet` that gossip has not discovered yet.
     unmet: Vec<(Name, SocketAddr)>,
-    /// The members that have not responded to this step.
+    /// The members that have not yet responded to the current step of the keyring operation.
     awaited: BTreeMap<Name, Awaited>,
     /// The members that have agreed to this step, with the revisions of their keyrings.
     agreed: BTreeMap<Name, u64>,
-    /// The keyring revision that was claimed on each member. The change is applied at that revision.
+    /// Each member's keyring revision after the `Claim` step. The member applies the change at that revision.
     claimed: BTreeMap<Name, u64>,
-    /// Each member's keys at the time of the claim. Members that run older releases do not report their keys.
+    /// The keys that each member had before the change, as reported in the operation's claim step. Members that run
+    /// older releases do not report their keys.
     former: BTreeMap<Name, Vec<Key>>,
     /// The members that had confirmed the change before the rollback began.
     changed: BTreeSet<Name>,
@@ -144,7 +148,8 @@ pub(super) struct KeyQuery {
 /// A member that has not responded yet.
 #[derive(Debug, Default)]
 struct Awaited {
-    /// The expected revision of the member's keyring, or `None` during the trial.
+    /// The expected revision of the member's keyring. It is `None` during the first step, `Step::Trial`, which only
+    /// asks whether the operation is possible.
     revision: Option<u64>,
     /// The number of requests sent to the member in this step.
     attempts: u32,
@@ -219,7 +224,7 @@ impl Gossip {
         Some(id)
     }
 
-    /// Continues a staged change ([`KeyTerms::is_staged`]) according to the driver's decision.
+    /// Resumes or rolls back a keyring change that is waiting for the driver's decision (see [`KeyTerms::is_staged`]).
     pub fn decide_keys(&mut self, now: Instant, id: u64, decision: KeyDecision) {
         self.now = now;
         let waits = |query: &KeyQuery| query.id == id && matches!(query.step, Step::Claimed | Step::Changed);
@@ -237,8 +242,8 @@ impl Gossip {
         }
     }
 
-    /// Returns whether the local member is coordinating a keyring change that takes precedence over a change from
-    /// `asker`. If so, the request from `asker` must be rejected.
+    /// Returns whether a keyring change from the member at `asker` must be rejected. This is the case while the local
+    /// member is coordinating its own change with higher priority.
     pub(super) fn is_busy_for(&self, asker: SocketAddr) -> bool {
         self.key_queries.values().filter(|query| query.operation != KeyOperation::List).any(|query| {
             let asker = self.members.values().find(|member| member.address == asker).map(|member| &member.name);
@@ -284,7 +289,8 @@ impl Gossip {
         self.advance_key_query(seq);
     }
 
-    /// Sends the request to the members that have not responded, or ends the step if it is complete or has timed out.
+    /// Advances the keyring operation `seq`. Ends its current step if all members have responded or the step has timed
+    /// out. Otherwise, sends the request to members that have not responded yet.
     pub(super) fn advance_key_query(&mut self, seq: u64) {
         let Some(mut query) = self.key_queries.remove(&seq) else { return };
         if query.step == Step::Trial {
@@ -316,8 +322,8 @@ impl Gossip {
         }
     }
 
-    /// Ends a step, and starts the next one if all members have agreed. Otherwise reports the result or starts a
-    /// rollback.
+    /// Ends the current step of a keyring operation. If all members have agreed, starts the next step. Otherwise
+    /// reports the result or starts a rollback.
     fn end_key_step(&mut self, seq: u64, mut query: KeyQuery) {
         self.timers.clear(&Due::KeyQuery(seq));
         let agreed = std::mem::take(&mut query.agreed);
@@ -345,7 +351,7 @@ impl Gossip {
         }
     }
 
-    /// Records an error for each current member that has not confirmed the step.
+    /// Records an error for each current member that has not confirmed this step of the keyring operation.
     fn record_unconfirmed(&self, query: &mut KeyQuery, agreed: &BTreeMap<Name, u64>) {
         let silence = format!("no answer within {ANSWER_TIMEOUT:?}");
         let is_gone = |name: &Name| self.members.get(name).is_none_or(|member| member.status() == Status::Left);
@@ -379,8 +385,8 @@ impl Gossip {
         self.begin_step_at_revisions(query, Step::Change, revisions);
     }
 
-    /// Rolls a change back. `changed` holds the members that confirmed the change. Other members may have applied the
-    /// change too.
+    /// Rolls back a keyring change. `changed` lists the members that confirmed the change. Other members may have
+    /// applied it without their confirmation arriving.
     fn roll_back_key_change(&mut self, mut query: KeyQuery, changed: BTreeSet<Name>) {
         query.changed = changed;
         query.step = Step::TakeBack;
@@ -391,7 +397,8 @@ impl Gossip {
         self.begin_step_at_revisions(query, Step::TakeBack, revisions);
     }
 
-    /// Reports that a change has been claimed or applied, and waits for the driver's decision.
+    /// Pauses a keyring operation after its claim step or its change step. Reports the members' responses, and waits
+    /// for the driver to decide how to proceed.
     fn await_decision(&mut self, mut query: KeyQuery, step: Step) {
         let seq = self.exchange_seq();
         query.step = step;

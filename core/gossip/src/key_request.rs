@@ -35,13 +35,13 @@ struct HeldReply {
 /// The revision and persistence state of the local keyring.
 #[derive(Debug, Default)]
 pub(super) struct KeyringState {
-    /// The keyring's revision. Each accepted claim or change increments it. The revision starts at a random number, so
-    /// that it does not match requests that were meant for a previous run.
+    /// The keyring's revision, which is incremented by each accepted request to claim or change the keyring. Its
+    /// initial value is random, so that a request from before a restart does not match.
     revision: u64,
     /// The last request that was applied, identified by its sender's address and its sequence number. A duplicate of
     /// that request is answered but not applied again.
     obeyed: Option<(Option<SocketAddr>, u64)>,
-    /// The last revision that the driver has persisted.
+    /// The latest revision of the keyring that the driver has written to disk.
     stored: u64,
     held: Vec<HeldReply>,
 }

@@ -25,7 +25,7 @@ pub enum KeyError {
     /// The key is not 16, 24 or 32 bytes long.
     #[error("key size must be 16, 24 or 32 bytes")]
     Size,
-    /// The key to make primary is not installed.
+    /// The requested primary key is not in the keyring.
     #[error("Requested key is not in the keyring")]
     NotInstalled,
     /// The key to remove is the primary key.
@@ -54,7 +54,7 @@ enum Cipher {
     Aes256(Box<Aes256Gcm>),
 }
 
-/// Evaluates an expression with the key's cipher, whichever variant it is.
+/// Binds `$cipher` to the key's AES cipher, and evaluates `$run`. Works for all three key sizes.
 macro_rules! with_cipher {
     ($key:expr, $cipher:ident => $run:expr) => {
         match &$key.cipher {

@@ -43,9 +43,11 @@ impl Gossip {
         self.timers.set(Due::Leave, self.now + self.options.leave_timeout);
     }
 
-    /// Announces that another member will not return. If that member has failed, it now counts as having left, and
-    /// `forget` also removes it from the member list at once. If it is alive, it refutes the announcement. Returns
-    /// `false` if the member is unknown or is the local member.
+    /// Announces that the member `name` has left for good. Returns `false` if that member is unknown or is the local
+    /// member.
+    ///
+    /// A failed member is then marked as left. If `forget` is set, it is also removed from the member list at once. A
+    /// live member refutes the announcement.
     pub fn force_leave(&mut self, now: Instant, name: &str, forget: bool) -> bool {
         self.now = now;
         let name = &Name::from(name);
@@ -76,7 +78,7 @@ impl Gossip {
         }
     }
 
-    /// Takes the next step of leaving after the current step has timed out.
+    /// Handles a timeout while the member is leaving the pool, by moving on to the next phase.
     pub(super) fn leave_timed_out(&mut self) {
         match self.phase {
             Phase::Announcing => self.broadcast_left(),

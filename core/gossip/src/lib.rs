@@ -197,11 +197,11 @@ use lictor_base::time::{Deadlines, Duration, Instant};
 /// A timer of the gossip state machine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
-    /// The next step of the current probe, or the next probe.
+    /// The timer that advances the current probe or starts a new one.
     Probe,
     /// The timeout of an indirect ping that this member sent on behalf of another member.
     Relay(u64),
-    /// The next step of a suspicion. The last step declares the member dead.
+    /// The suspicion timer of this member. It fires in several steps, and the last step declares the member dead.
     Suspicion(Name),
     /// The next round of broadcasts.
     Gossip,
@@ -211,17 +211,17 @@ enum Due {
     Exchange(u64),
     /// The next attempt to reach a failed member.
     Reconnect,
-    /// The next removal of members that failed or left long ago.
+    /// The timer for removing long-failed and long-departed members from the member list.
     Reap,
     /// The timeout of the current step of leaving the pool.
     Leave,
-    /// The start or the end of a vote on who owns this member's name.
+    /// The timer that starts or ends a conflict vote. The vote decides which machine keeps this member's name.
     Vote,
-    /// The next attempt to reach the members that have not answered a key request.
+    /// The timer for resending a keyring request to the members that have not answered.
     KeyQuery(u64),
 }
 
-/// The maximum number of senders to remember after their packets were rejected.
+/// The maximum number of addresses that are remembered as sources of rejected packets.
 const MAX_REFUSED_SOURCES: usize = 256;
 
 /// The local member's progress in leaving the pool.
@@ -269,20 +269,20 @@ pub struct Gossip {
     exchanges: BTreeMap<u64, Exchange>,
     broadcasts: Broadcasts,
     next_gossip: Instant,
-    /// Whether to skip rebroadcasting merged claims. This is set while a lone member merges the state of another pool,
-    /// because that pool already knows the claims.
+    /// Whether received claims are merged without being rebroadcast. This is set while a member without peers merges
+    /// the state of an existing pool. A rebroadcast would be useless, because the claims came from that pool.
     suppress_rebroadcast: bool,
-    /// The Lamport clock that orders intents, which announce that a member will leave or stay.
+    /// The Lamport clock for ordering intents. An intent announces that a member will leave the pool or stay in it.
     clock: LamportClock,
     events: EventBuffer,
-    /// Whether incoming user events are dropped until the reply to a join arrives. Events from before the join must not
-    /// be delivered, and only the reply shows which ones those are.
+    /// Whether this member is dropping user events while it waits for the reply to its join. The member must not
+    /// deliver events from before the join, and it needs the reply to recognize them.
     awaits_events: bool,
-    /// Whether the clocks were restored from the previous run. If so, events that were fired since that run must still
-    /// be delivered.
+    /// Whether the Lamport clocks were restored after a restart. If so, this member must still deliver the user events
+    /// that were fired while it was down.
     restored: bool,
-    /// Intents that arrived before their member was known. A member becomes known when the first claim about it
-    /// arrives.
+    /// Join and leave intents for members that are not known yet. A member becomes known when gossip delivers the first
+    /// claim about its state.
     early_intents: BTreeMap<Name, (Intent, Instant)>,
     /// Name conflicts that were reported recently.
     conflicts: BTreeMap<Name, (SocketAddr, Instant)>,
@@ -290,8 +290,8 @@ pub struct Gossip {
     ids: IdHolders,
     /// The current or upcoming vote on whether the local member owns its name.
     vote: Option<Vote>,
-    /// Whether the local member knew no other live members when the reply to its join arrived. Set only while that
-    /// reply is being merged.
+    /// Whether the local member was alone when its join reply arrived, meaning that it knew no other live member. The
+    /// flag is cleared once the reply has been merged.
     joined_alone: bool,
     /// The limit on how many new members the current packet may add.
     newcomers: Newcomers,
@@ -376,15 +376,15 @@ impl Gossip {
         })
     }
 
-    /// Restores the clocks of the previous run ([`clock`](Self::clock), [`event_clock`](Self::event_clock)). Call this
-    /// before joining a pool. Events up to `event_clock` are not delivered again, but later ones are delivered.
+    /// Restores the Lamport clocks ([`clock`](Self::clock) and [`event_clock`](Self::event_clock)) after a restart.
+    /// Call this before joining a pool. Only user events newer than `event_clock` are delivered afterwards.
     pub fn restore(&mut self, clock: LamportTime, event_clock: LamportTime) {
         self.clock.restore(clock);
         self.events.restore(event_clock);
         self.restored = true;
     }
 
-    /// Advances the event clock, so that events fired by this member get a time after `time`.
+    /// Advances the Lamport clock for user events past `time`. This member's future events then have later times.
     pub fn skip_event_times(&mut self, time: LamportTime) {
         self.events.witness(time);
     }
@@ -600,14 +600,15 @@ impl Gossip {
         if *name == self.name { Some(self.coordinate()) } else { self.coordinates.get(name) }
     }
 
-    /// Returns the latest Lamport time of an intent. Persist it for [`restore`](Self::restore).
+    /// Returns the value of the Lamport clock for join and leave intents. The caller should persist this value, and
+    /// pass it to [`restore`](Self::restore) after a restart.
     #[must_use]
     pub const fn clock(&self) -> LamportTime {
         self.clock.latest()
     }
 
-    /// Returns the latest Lamport time of a user event. Persist it for [`restore`](Self::restore) before acting on the
-    /// event.
+    /// Returns the Lamport time of the newest user event. The driver must persist this time before it acts on the
+    /// event, and pass it to [`restore`](Self::restore) after a restart.
     #[must_use]
     pub const fn event_clock(&self) -> LamportTime {
         self.events.latest()

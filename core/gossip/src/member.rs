@@ -118,7 +118,8 @@ pub enum BadIdentity {
     /// The name is empty or too long.
     #[error("a member's name must have 1 to {MAX_NAME_BYTES} bytes, not {0}")]
     Name(usize),
-    /// The tags are too long to be sent with each claim.
+    /// The tags are too large to include in the gossip messages that announce the member. The field is their size in
+    /// bytes.
     #[error("a member's tags take {0} bytes, but the limit is {MAX_TAG_BYTES} bytes: shorten or remove some tags")]
     Tags(usize),
 }
@@ -205,7 +206,7 @@ impl fmt::Display for Status {
 pub enum IntentKind {
     /// The member is staying in the pool.
     Stay,
-    /// The member is leaving or, if it has failed, will not return.
+    /// The member is leaving. For a member that has already failed, this intent means that the member will not return.
     Leave,
     /// Like [`Leave`](Self::Leave), but the member is also removed from the member list as soon as it is no longer
     /// live.
@@ -248,14 +249,14 @@ pub struct Claim {
     pub incarnation: Incarnation,
     /// The claimed state.
     pub state: State,
-    /// The profile of this incarnation, if the sender knows it.
+    /// The member's `Profile` as of this incarnation, or `None` if the claim's sender does not know it.
     pub profile: Option<Profile>,
 }
 
-/// The changes that merging a claim has made.
+/// The parts of a member's record that changed when a gossip claim was merged into it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Merged {
-    /// Whether the state or its incarnation changed. If so, the claim should be rebroadcast.
+    /// Whether the claim changed the member's state or incarnation. If so, the claim should be rebroadcast.
     pub state: bool,
     /// Whether the address or the tags changed.
     pub profile: bool,
@@ -274,10 +275,11 @@ pub struct Member {
     pub incarnation: Incarnation,
     /// The state in failure detection.
     pub state: State,
-    /// The local time at which this member was first seen, or last changed between live and not live.
+    /// The local time at which this member last became live or stopped being live. Initially, the time at which the
+    /// member was first seen.
     pub since: Instant,
-    /// The member's age at the time `since`. This is zero unless the member had already failed or left when it was
-    /// first seen. In that case, it is how long the member had been gone.
+    /// How long the member had already been in its state at the time `since`. This is nonzero only for a member that
+    /// had failed or left before it was first seen.
     pub aged: Duration,
     profile_incarnation: Incarnation,
     intent: Option<Intent>,
@@ -299,7 +301,8 @@ impl Member {
         self.aged.saturating_add(now.since(self.since))
     }
 
-    /// Sets the local member's state, incarnation and tags directly, without merging.
+    /// Overwrites the local member's state, incarnation and tags. Bypasses the merge rules that apply to gossip
+    /// updates.
     pub(super) fn set_own_state(&mut self, incarnation: Incarnation, state: State, tags: Arc<Tags>) {
         (self.incarnation, self.profile_incarnation) = (incarnation, incarnation);
         (self.state, self.tags) = (state, tags);
@@ -356,7 +359,8 @@ impl Member {
             })
     }
 
-    /// Returns whether a claim is about another run of the same agent.
+    /// Returns whether a claim has the same agent ID as this member. Such a claim describes another run of the same
+    /// agent.
     pub(super) fn is_same_agent(&self, claim: &Claim) -> bool {
         claim.profile.as_ref().is_some_and(|profile| have_same_id(&profile.tags, &self.tags))
     }
@@ -383,7 +387,8 @@ impl Member {
         merged
     }
 
-    /// Merges an intent. Returns whether it is newer than the known one.
+    /// Stores a join or leave intent if it is newer than the member's current intent. Returns whether the intent was
+    /// stored.
     pub fn merge_intent(&mut self, intent: Intent) -> bool {
         let newer = self.intent.is_none_or(|known| known < intent);
         if newer {
@@ -423,8 +428,8 @@ mod tests {
         Intent(Intent),
     }
 
-    /// Returns the profile of an agent that has moved once. Incarnations above 2 belong to the second run, which has a
-    /// different address.
+    /// Returns the address and tags of a test agent at `incarnation`. The agent restarts at a new address after
+    /// incarnation 2.
     fn profile_of_run(tag: u8, incarnation: u64) -> Profile {
         let mut profile = profile(tag);
         Arc::make_mut(&mut profile.tags).insert(ID_TAG.to_owned(), "1".to_owned());

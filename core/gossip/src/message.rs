@@ -22,7 +22,8 @@ pub enum Message {
         target: Name,
         /// The member that sends the ping.
         from: Name,
-        /// The address to reply to if the ping is sent over a stream, because a connection's source port is ephemeral.
+        /// The address for the reply, if the ping is sent over a stream. The connection's source address cannot be
+        /// used, because its port is ephemeral.
         reply_to: SocketAddr,
     },
     /// Answers a ping.
@@ -92,8 +93,8 @@ pub enum Message {
     Event(TimedEvent),
     /// Carries the sender's full state, as a push/pull request or its reply.
     PushPull(Box<PushPull>),
-    /// Asks which address the receiver has for a name. A member sends this when its own name or ID is claimed at
-    /// another address.
+    /// Asks the receiver to look up a member's address by name. A member sends this when it finds that another address
+    /// is using its name or ID.
     WhoIs {
         /// The sender's sequence number for this vote.
         seq: u64,
@@ -104,7 +105,7 @@ pub enum Message {
     Known {
         /// The sequence number of the request.
         seq: u64,
-        /// The address of the live member with that name, if there is one.
+        /// The address of the live member with the requested name, or `None` if the sender knows no such member.
         address: Option<SocketAddr>,
     },
     /// Asks the receiver to apply an operation to its keyring, or to report whether the operation is possible. The
@@ -116,7 +117,7 @@ pub enum Message {
         reply_to: SocketAddr,
         /// The operation.
         operation: KeyOperation,
-        /// The revision of the keyring to change, or `None` for a trial that changes nothing.
+        /// The keyring revision that the operation applies to. `None` requests a dry run, which changes nothing.
         revision: Option<u64>,
     },
     /// Answers [`Message::KeyRequest`].
@@ -222,8 +223,8 @@ pub struct Record {
     pub state: State,
     /// The member's address and tags.
     pub profile: Profile,
-    /// How long the member has been live, or how long ago it failed or left. A receiver that learns of a dead member
-    /// late uses the age to remove that member at the same time as the rest of the pool.
+    /// How long the member has been live, or how long ago it failed or left. The age lets the whole pool remove a dead
+    /// member at the same time, even if some receivers hear of the death late.
     pub age: Duration,
     /// The latest intent.
     pub intent: Option<Intent>,

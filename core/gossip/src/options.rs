@@ -65,12 +65,11 @@ pub struct Options {
     /// The maximum number of members. Further members are rejected and counted. Must not exceed
     /// [`MAX_RECORDS`](super::packet::MAX_RECORDS), which is the capacity of a push/pull message.
     pub max_members: usize,
-    /// The maximum number of new members that one packet may add. The packet's sender does not count. The limit
-    /// prevents a single packet from filling the pool with members that do not exist.
+    /// The maximum number of new members that one packet may add, not counting its sender. This prevents a single
+    /// packet from filling the pool with nonexistent members. The default is no limit, which suits in-memory pools.
     ///
-    /// If a packet lists more new members, the local member requests the full state from a live member. The reply to
-    /// such a request is allowed to double the size of the pool. The default sets no limit, which suits in-memory
-    /// pools.
+    /// If a packet exceeds the limit, the local member requests the full state from a live member. The reply has a
+    /// higher limit: it may double the size of the pool.
     pub max_newcomers: usize,
 }
 
@@ -132,11 +131,11 @@ impl Options {
         crc32c::crc32c(self.pool.as_bytes())
     }
 
-    /// Returns how many times a broadcast is sent in a pool of `live` members. O(log n) sends per member are enough to
-    /// reach all members.
+    /// Returns how many times each member sends a broadcast, given the number of `live` members. O(log n) sends per
+    /// member are enough to reach the whole pool.
     ///
-    /// As in Serf, the logarithm is rounded up before the multiplication. In a small pool, the extra sends make it much
-    /// less likely that an event has to wait for a push/pull exchange.
+    /// As in Serf, the result is `retransmit_mult * ceil(log10(live + 1))`. Rounding up matters in a small pool: with
+    /// the extra sends, a member is much less likely to miss an event until the next push/pull exchange.
     #[must_use]
     pub fn retransmit_limit(&self, live: usize) -> u32 {
         // Subtract an epsilon so that floating-point error cannot round an integer result up.
@@ -152,8 +151,8 @@ impl Options {
         (least, least * self.suspicion_max_mult.max(1))
     }
 
-    /// Returns how many confirmations reduce a suspicion's timeout to the minimum. Returns 0 if the pool is too small
-    /// to provide that many confirmations.
+    /// Returns how many other members must confirm a suspicion before its timeout drops to the minimum. Returns 0 if
+    /// the pool has too few live members for that.
     #[must_use]
     pub fn confirmations(&self, live: usize) -> u32 {
         let wanted = self.suspicion_mult.saturating_sub(2);
@@ -161,8 +160,9 @@ impl Options {
         if live.saturating_sub(2) < wanted as usize { 0 } else { wanted }
     }
 
-    /// Returns the interval between push/pull exchanges in a pool of `live` members. Above 32 members, each doubling of
-    /// the pool adds one `push_pull_interval`, because the state is larger.
+    /// Returns the interval between push/pull exchanges in a pool of `live` members. Up to 32 members, this is
+    /// `push_pull_interval`. A larger pool has more state to exchange, so each doubling of its size adds another
+    /// `push_pull_interval`.
     #[must_use]
     pub fn push_pull_every(&self, live: usize) -> Duration {
         const THRESHOLD: usize = 32;

@@ -88,7 +88,7 @@ pub const VERSION: u8 = 2;
 const MAX_MESSAGES: usize = 1024;
 /// The maximum number of members in a push/pull message. A pool should not be configured to allow more.
 pub const MAX_RECORDS: usize = 65_536;
-/// The maximum number of user events in a push/pull message, which equals the capacity of the event buffer.
+/// The maximum number of user events in a push/pull message. This limit equals the capacity of the event buffer.
 const MAX_EVENTS: usize = WINDOW * PER_TIME;
 /// The maximum number of tags per member. Each tag counts for at least four bytes of `MAX_TAG_BYTES`.
 const MAX_TAGS: usize = MAX_TAG_BYTES / 4;

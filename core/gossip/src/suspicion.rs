@@ -1,9 +1,10 @@
-//! Suspicions: deadlines that confirmations shorten (Lifeguard, section IV-B: local health aware suspicion).
+//! Suspicion timeouts. A timeout gets shorter as other members confirm the suspicion (Lifeguard, section IV-B: local
+//! health aware suspicion).
 //!
 //! Plain SWIM gives a suspected member a fixed time to refute the suspicion. Lifeguard begins with a long timeout, and
-//! shortens it as *other* members confirm the suspicion. A slow member's suspicions get no confirmations, so the
-//! suspected members have time to refute them. A dead member is soon suspected by every member that probes it. With `c`
-//! of `k` expected confirmations, the timeout is
+//! shortens it only for confirmations from *other* members. If a slow member wrongly suspects a healthy one, nobody
+//! confirms the suspicion, so the healthy member has time to refute it. A dead member is soon suspected by every member
+//! that probes it. With `c` of `k` expected confirmations, the timeout is
 //!
 //! > max − (max − min) · log(c + 1) / log(k + 1), but at least min
 //!

@@ -22,8 +22,8 @@ use lictor_base::time::Instant;
 /// The maximum total size of the user events in a push/pull message, in bytes.
 const EVENT_BYTES: usize = 512 << 10;
 
-/// The number of concurrent push/pull exchanges at which the member stops starting extra exchanges to discover unknown
-/// members. Joins, periodic exchanges and reconnects ignore this limit.
+/// A soft limit on concurrent push/pull exchanges. At the limit, the member starts no extra exchanges to discover
+/// unknown members. Joins, periodic exchanges and reconnects ignore the limit.
 const MAX_EXCHANGES: usize = 8;
 
 /// A push/pull request that is waiting for its reply.
@@ -42,7 +42,7 @@ pub(super) struct Newcomers {
     room: usize,
     /// The number of new members that were rejected.
     refused: u64,
-    /// The sender of a push/pull message. The sender is always accepted as a member.
+    /// The sender of the push/pull message that is being merged. This member is exempt from the limit on new members.
     sender: Option<Name>,
 }
 
@@ -52,7 +52,8 @@ impl Newcomers {
         Self { room, refused: 0, sender: None }
     }
 
-    /// Counts a new member against the limit, and returns whether the member is accepted.
+    /// Returns whether the new member `name` fits within the limit on new members, and counts it toward that limit. The
+    /// sender itself is always accepted and is not counted.
     pub(super) fn take(&mut self, name: &Name) -> bool {
         if self.sender.as_ref() == Some(name) {
             return true;
@@ -221,8 +222,8 @@ impl Gossip {
         }
     }
 
-    /// Requests the full state from a random live member. Called after a push/pull message exceeded the limit on new
-    /// members, so that some were rejected. If those members really exist, a later reply will list them again.
+    /// Requests the full state from a random live member. This is called when a push/pull message listed too many new
+    /// members, and the excess was dropped. If the dropped members really exist, a later reply will list them again.
     fn ask_for_more_members(&mut self) {
         if self.exchanges.len() < MAX_EXCHANGES
             && let Some(name) = self.pick(1, |member| member.state.is_live()).pop()

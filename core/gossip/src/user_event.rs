@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::bounds;
 use lictor_base::id::LamportTime;
 
-/// The size of the event buffer, in Lamport times. Events with older times are dropped.
+/// The number of recent Lamport timestamps that the event buffer covers. Events older than this window are dropped.
 pub const WINDOW: usize = 512;
 /// The maximum number of events with the same Lamport time. Events from well-behaved members rarely share a time.
 pub const PER_TIME: usize = 16;
@@ -61,7 +61,7 @@ pub struct LamportClock {
 }
 
 impl LamportClock {
-    /// Returns the latest time that was issued or observed.
+    /// Returns the highest Lamport time that this clock has generated or received.
     #[must_use]
     pub const fn latest(self) -> LamportTime {
         self.latest
@@ -78,7 +78,8 @@ impl LamportClock {
         self.latest = self.latest.max(bounds::time(self.latest, time));
     }
 
-    /// Advances the clock to a previously saved time, without limiting the jump.
+    /// Advances the clock to a time that was saved before a restart. The usual limit on how far the clock may jump does
+    /// not apply.
     pub fn restore(&mut self, time: LamportTime) {
         self.latest = self.latest.max(time);
     }
@@ -141,7 +142,8 @@ impl EventBuffer {
         self.first = self.first.max(self.latest().next());
     }
 
-    /// Ignores all events up to and including `time`, which this member saved before it restarted.
+    /// Restores the Lamport time that this member saved before it restarted. From then on, events at or before `time`
+    /// are ignored.
     pub fn restore(&mut self, time: LamportTime) {
         self.first = self.first.max(time.next());
         self.clock.restore(time);

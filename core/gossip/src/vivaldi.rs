@@ -23,9 +23,10 @@ use lictor_base::time::Duration;
 const ERROR_GAIN: f64 = 0.25;
 /// How strongly one measurement affects the position (`c_c` in the paper).
 const MOVE_GAIN: f64 = 0.25;
-/// The number of measurements that are averaged to compute the adjustment.
+/// The number of recent measurements that are averaged into a coordinate's `adjustment`, a correction term for its
+/// distance estimates.
 const ADJUSTMENT_WINDOW: usize = 20;
-/// The number of round trips in each member's median filter.
+/// The number of recent round-trip times kept per member. Using their median filters out outliers.
 const FILTER_SIZE: usize = 3;
 /// The scale of gravity, in seconds. At this distance from the origin, gravity moves a position by one second.
 const GRAVITY_RHO: f64 = 150.0;

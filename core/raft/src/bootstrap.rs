@@ -23,8 +23,8 @@ impl Raft {
     /// [blank](Self::is_blank), and must be a voter in `configuration`. Otherwise the method does nothing and returns
     /// `false`.
     ///
-    /// The caller must ensure that none of these members ever belongs to a cluster that was bootstrapped with a
-    /// different configuration.
+    /// The caller must prevent conflicting bootstraps: no member of `configuration` may ever belong to a cluster with a
+    /// different initial configuration.
     pub fn bootstrap(&mut self, now: Instant, configuration: Configuration) -> bool {
         if !self.is_blank() || !configuration.is_voter(self.id) {
             return false;

@@ -334,7 +334,8 @@ mod tests {
     use lictor_base::id::{Index, WriteSeq};
     use lictor_base::rng::Rng;
 
-    /// The vote handler must repeat the checks of the pre-vote, because the vote request may arrive much later.
+    /// Checks that a server refuses its vote if the candidate's log is stale, or while voting is blocked. The pre-vote
+    /// makes the same checks, but they must be repeated because the vote request may arrive much later.
     #[test]
     fn vote_is_refused_to_a_stale_log_and_while_blocked() {
         let voters = (1..=3).map(|n| (PeerId::numbered(n), "127.0.0.1:8300".parse().unwrap()));

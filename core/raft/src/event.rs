@@ -40,6 +40,7 @@ pub enum StepDown {
     LostQuorum,
     /// The leader was removed from the cluster or is no longer a voter.
     Removed,
-    /// The followers cannot store the leader's log ([`Raft::step_aside`](crate::Raft::step_aside)).
+    /// The followers have no disk space for the leader's log entries. See
+    /// [`Raft::step_aside`](crate::Raft::step_aside).
     LogRefused,
 }

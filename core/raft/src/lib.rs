@@ -254,8 +254,7 @@ pub struct Raft {
     /// The election deadline. This server starts an election at this time, unless it hears from a leader first. A
     /// leader does not use this field.
     election_deadline: Instant,
-    /// The end of the vote block. Until then, this server rejects vote requests, because the last known leader may
-    /// still hold a lease.
+    /// The time until which this server rejects vote requests, because the last known leader may still hold a lease.
     votes_blocked_until: Instant,
     /// The time of the last message from the leader.
     last_contact: Instant,

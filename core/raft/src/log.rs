@@ -96,8 +96,8 @@ pub struct HardState {
     pub term: Term,
     /// The candidate that this server voted for in `term`.
     pub vote: Option<PeerId>,
-    /// The commit index at the time of the last write. It is not needed for safety, but it lets a restarted server
-    /// serve stale reads from a reasonably recent state.
+    /// The commit index when this state was last persisted. Raft's safety does not require persisting it. Doing so lets
+    /// a restarted server serve stale reads from a reasonably recent state.
     pub commit: Index,
 }
 
@@ -297,8 +297,10 @@ impl Log {
         }
     }
 
-    /// Returns the last entry whose index and term are both at most those of `position`. If another log contains
-    /// `position`, the two logs cannot match between the result and `position`.
+    /// Returns the last entry with `index <= position.index` and `term <= position.term`.
+    ///
+    /// A leader and a follower use this to find where their logs agree. If the other log contains `position`, the
+    /// entries between the result and `position` cannot match, so the search can skip them.
     #[must_use]
     pub fn agreement_hint(&self, position: Position) -> Position {
         let mut index = position.index.min(self.last().index);
@@ -434,7 +436,8 @@ mod tests {
     }
 
     proptest! {
-        /// The hint never skips a position at which the two logs match.
+        /// Checks that `agreement_hint` never backs up past the last index at which the leader's and follower's logs
+        /// match.
         #[test]
         fn hint_never_skips_a_matching_position(
             ours in prop::collection::vec(1u64..5, 0..8),

@@ -19,7 +19,7 @@ use lictor_base::id::{Index, Term};
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Membership {
     history: Vec<Logged>,
-    /// The index of the last entry that was examined.
+    /// The index up to which the log has been scanned for configuration entries.
     seen: Index,
     empty: Arc<Configuration>,
     /// The configuration that the operator has forced (`raft/peers.json`), paired with a term. It overrides all
@@ -101,7 +101,7 @@ impl Membership {
         }
     }
 
-    /// Records all entries that were appended since the last call.
+    /// Scans the log entries that were appended since the last call, and records any configuration changes.
     pub fn catch_up(&mut self, log: &Log) {
         for entry in log.from(self.seen.next()) {
             self.appended(entry);
@@ -121,8 +121,8 @@ impl Membership {
         self.history.drain(..active);
     }
 
-    /// Records that a snapshot has replaced the log up to the snapshot's position. `follows` is `true` if the later
-    /// entries were kept.
+    /// Updates the configuration history after a snapshot has been installed. `follows` is `true` if the log entries
+    /// after the snapshot were kept.
     pub fn installed(&mut self, meta: &SnapshotMeta, follows: bool) {
         let position = meta.position;
         self.history.retain(|logged| follows && logged.index > position.index);

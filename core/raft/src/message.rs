@@ -62,10 +62,10 @@ pub enum MessageKind {
     },
     /// Rejects an append, because the follower's log does not contain `prev`.
     Rejected {
-        /// The index of `prev` in the rejected append.
+        /// The index from the `prev` field of the rejected append message.
         prev: Index,
-        /// A position at which the logs may match. This is the follower's last entry whose index and term do not exceed
-        /// those of `prev`. The hint saves the leader from backing up one entry at a time (end of thesis 3.5).
+        /// A hint about where the two logs may match. It saves the leader from backing up one entry at a time (end of
+        /// thesis 3.5). The hint is the follower's last entry with `index <= prev.index` and `term <= prev.term`.
         hint: Position,
     },
     /// Signals that the leader is alive, which keeps followers from starting an election. A heartbeat also asks the
@@ -95,10 +95,12 @@ pub enum MessageKind {
     TimeoutNow,
     /// Answers a heartbeat, confirming that the follower knows of no newer leader.
     ///
-    /// The reply does not wait for the disk. The follower promises not to elect another leader, and a crash cannot
-    /// break that promise, because a restarted voter grants no votes for one election timeout. The exception is a
-    /// server that has never persisted anything. Such a server must write to disk before it replies, because after a
-    /// crash it would look like a new server.
+    /// The reply is also a promise not to elect another leader for one election timeout. The follower does not have to
+    /// persist this promise, because a restarted voter grants no votes for one election timeout anyway. The reply
+    /// therefore does not wait for the disk.
+    ///
+    /// The exception is a server that has never persisted anything. After a crash it would look like a new server, so
+    /// it must write to disk before it replies.
     HeartbeatReply {
         /// The round number from the heartbeat.
         round: Round,

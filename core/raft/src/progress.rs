@@ -45,8 +45,9 @@ pub struct Progress {
     pub commit_told: Index,
     /// The start of the current stall. Since then, messages have been in flight but `matched` has not advanced.
     stalled_since: Instant,
-    /// The first heartbeat round that started after the oldest unacknowledged message was sent, or `None` if none has
-    /// started yet. Once the follower answers this round, that message no longer counts as in transit.
+    /// The heartbeat round that is used to detect the loss of the oldest unacknowledged message. This is the first
+    /// round after that message was sent, or `None` if no round has started since. If the follower answers the round,
+    /// the message is no longer considered to be in transit.
     trailing_round: Option<Round>,
     /// How much of the latest snapshot has been sent to the follower, in bytes. The count is reset to zero once the
     /// follower has caught up.
@@ -63,7 +64,7 @@ enum Mode {
     Probe { paused_until: Instant },
     /// The logs match up to `next - 1`. The leader pipelines messages without waiting for replies.
     Replicate { inflight: VecDeque<(Index, usize)>, bytes: usize },
-    /// The leader has compacted the entry that the follower needs next, and sends a snapshot instead.
+    /// The leader sends a snapshot, because log compaction has removed the next entry that the follower needs.
     Snapshot(Option<Transfer>),
 }
 
@@ -82,12 +83,13 @@ pub struct Transfer {
     pub end: Option<u32>,
     /// A chunk that the follower reported as missing, and that should be resent immediately.
     resend: Option<u32>,
-    /// The last missing chunk that was resent. While the chunk is in transit, further replies may still report it as
-    /// missing.
+    /// The chunk that was most recently resent because the follower reported it missing. The follower may repeat that
+    /// report until the chunk arrives.
     resent: Option<u32>,
-    /// The start of the transfer's current stall. No chunk has been acknowledged since then.
+    /// The time since which the follower has not acknowledged any further snapshot chunk.
     stalled_since: Instant,
-    /// Whether the leader has resent chunks after a timeout and has received no acknowledgement since.
+    /// Whether the snapshot transfer has stalled. This is set when the leader resends chunks after a timeout, and
+    /// cleared by the next acknowledgement.
     has_stalled: bool,
 }
 
@@ -161,7 +163,8 @@ impl Progress {
         }
     }
 
-    /// Records the start of a heartbeat round. The round's heartbeats are sent after all earlier messages.
+    /// Records the start of a heartbeat round. Heartbeats are sent after all earlier messages, so a reply to this round
+    /// can reveal that an earlier message was lost.
     pub(super) fn note_round(&mut self, round: Round) {
         self.trailing_round.get_or_insert(round);
     }
@@ -210,7 +213,8 @@ impl Progress {
         self.has_installed
     }
 
-    /// Returns whether an append message may be sent now. In probe mode, the message may have no entries.
+    /// Returns whether the leader may send an append message to this follower now. In probe mode, that message might be
+    /// empty.
     #[must_use]
     pub fn may_send(&self, last: Index, now: Instant, config: &Options) -> bool {
         match &self.mode {
@@ -243,8 +247,11 @@ impl Progress {
         self.mode = Mode::Snapshot(None);
     }
 
-    /// Returns `None` if the follower needs no snapshot, `Some(None)` if it needs one but no transfer has started, and
-    /// otherwise the transfer in progress.
+    /// Returns the state of the follower's snapshot transfer:
+    ///
+    /// - `None` if the follower needs no snapshot.
+    /// - `Some(None)` if it needs a snapshot, but no transfer has started.
+    /// - `Some(Some(transfer))` during a transfer.
     #[must_use]
     pub fn snapshot(&self) -> Option<Option<&Transfer>> {
         match &self.mode {
@@ -363,8 +370,10 @@ impl Progress {
         advanced
     }
 
-    /// Records a rejected append: the follower lacks the entry at `prev`, and the logs may match at the leader's index
-    /// `hint`. Ignores a stale or duplicate rejection, and returns `false` in that case.
+    /// Records that the follower rejected an append because it lacks the entry at `prev`. `hint` is an index in the
+    /// leader's log at which the two logs may match.
+    ///
+    /// Returns `false` and changes nothing if the rejection is stale or a duplicate.
     pub fn rejected(&mut self, prev: Index, hint: Index) -> bool {
         let stale = match self.mode {
             Mode::Probe { .. } => prev.next() != self.next,

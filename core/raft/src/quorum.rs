@@ -34,7 +34,8 @@ mod tests {
     }
 
     proptest! {
-        /// Checks the definition: a majority has reached the result, and no majority has reached a higher value.
+        /// Checks that `reached_by_majority` returns the highest `n` for which a majority of the values are at least
+        /// `n`.
         #[test]
         fn result_is_the_highest_value_reached_by_a_majority(values in prop::collection::vec(0u64..20, 1..9)) {
             let have = |n: u64| values.iter().filter(|v| **v >= n).count();

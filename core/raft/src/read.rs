@@ -33,7 +33,7 @@ pub(super) struct ReadIndexRounds {
     confirmed_start: Instant,
     /// The unconfirmed rounds and their start times.
     open: VecDeque<(Round, Instant)>,
-    /// Whether a read is waiting for a round that has not started yet.
+    /// Whether a read is waiting for the next round of heartbeats to start.
     requested: bool,
 }
 
@@ -42,12 +42,14 @@ impl ReadIndexRounds {
         self.current
     }
 
-    /// Returns the start of the lease. From that time on, a majority is known to reject other candidates.
+    /// Returns the time from which the leader's lease is measured. The leader knows that a majority refuses to vote for
+    /// other candidates as of this time.
     pub(super) const fn lease_start(&self) -> Instant {
         self.confirmed_start
     }
 
-    /// Returns the state of the rounds with times relative to `present`, so that the model checker can compare states.
+    /// Returns the state of the read-index rounds in a form that the model checker can compare. Each timestamp is
+    /// replaced by its age at `present`.
     pub(super) fn relative(&self, present: Present) -> impl Serialize + use<> {
         let Self { current, confirmed, confirmed_start, open, requested } = self;
         let open: Vec<_> = open.iter().map(|(round, start)| (*round, present.age(*start))).collect();
@@ -115,17 +117,18 @@ impl Raft {
         leader.rounds.confirm(confirmed);
     }
 
-    /// Requests a read-index round and returns its number, or `None` if this server is not the leader. When a majority
-    /// confirms the round, this server is known to have been the leader at the time of this call.
+    /// Requests a read-index round, and returns the round's number. Returns `None` if this server is not the leader. A
+    /// round that a majority confirms proves that this server was still the leader at the time of this call.
     ///
-    /// [`begin_requested_round`](Self::begin_requested_round) starts a single round for all reads in a batch.
+    /// All reads in a batch share one round, which [`begin_requested_round`](Self::begin_requested_round) starts.
     pub fn request_read_index(&mut self) -> Option<Round> {
         let Role::Leader(leader) = &mut self.role else { return None };
         leader.rounds.requested = true;
         Some(leader.rounds.current.next())
     }
 
-    /// Starts a round if a read in this batch has requested one. Must be called before [`Raft::poll_ready`].
+    /// Starts a heartbeat round to confirm leadership, if a read in this batch needs that confirmation. Must be called
+    /// before [`Raft::poll_ready`].
     pub fn begin_requested_round(&mut self) {
         let is_early = self.chooses_rarely(32);
         if let Role::Leader(leader) = &self.role
@@ -193,8 +196,9 @@ mod tests {
     use lictor_base::id::{Index, Term, WriteSeq};
     use lictor_base::rng::Rng;
 
-    /// Checks that a server with an empty disk answers no heartbeat until it has written to disk. After a crash, it
-    /// would otherwise look like a new server and could vote at once, which would break the leader's lease.
+    /// Checks that a server with an empty disk delays its heartbeat replies until it has made a durable write. If the
+    /// server replied earlier and then crashed, it would restart as a new server. It could then vote immediately, and
+    /// so break the leader's lease.
     #[test]
     fn new_server_confirms_no_leader_before_a_durable_write() {
         let members = (1..=3).map(|n| (PeerId::numbered(n), "127.0.0.1:8300".parse().unwrap()));

@@ -10,7 +10,8 @@ use lictor_base::time::{Duration, Instant};
 #[derive(Clone, Copy)]
 pub(super) struct Present {
     now: Instant,
-    /// The maximum age of a timestamp. Greater ages are clamped to this value, so they compare as equal.
+    /// The upper limit for a timestamp's reported age. All older timestamps are reported with this age, so they compare
+    /// as equal.
     oldest: Duration,
 }
 

@@ -149,8 +149,8 @@ impl Raft {
         std::mem::take(&mut self.pieces)
     }
 
-    /// Acknowledges snapshot chunks to the leader. In the transfer `transfer`, all chunks before `next` are on disk.
-    /// `missing` is the number of a chunk that is still missing although a later chunk has arrived.
+    /// Tells the leader that all snapshot chunks before number `next` are on disk. `transfer` identifies the snapshot
+    /// transfer. If chunks arrived with a gap, `missing` is the number of a chunk in that gap.
     pub fn acknowledge_pieces(&mut self, leader: PeerId, transfer: u64, next: u32, missing: Option<u32>) {
         if self.leader == Some(leader) && !self.is_leader() {
             self.send(leader, MessageKind::PieceReply { transfer, next, missing });
@@ -177,11 +177,14 @@ impl Raft {
         true
     }
 
-    /// Removes log entries up to the index `snapshot`. A durable snapshot must cover these entries. To bound latency,
-    /// each call removes only a limited number of entries. Returns whether more entries remain to be removed.
+    /// Compacts the log up to the index `snapshot`, which a durable snapshot must cover. To bound latency, each call
+    /// removes a limited number of entries. Returns whether another call is needed.
     ///
-    /// Keeps the last `trailing` entries. Also keeps the entries that a lagging follower needs, up to a size limit. The
-    /// limit is `kept_bytes` plus the size of the snapshot sent to that follower.
+    /// Two groups of entries are kept even though the snapshot covers them:
+    ///
+    /// - The last `trailing` entries up to `snapshot`.
+    /// - The entries that a lagging follower still needs. Their total size is limited to `kept_bytes` plus the size of
+    ///   any snapshot sent to that follower.
     pub fn compact(&mut self, snapshot: Index, trailing: u64, kept_bytes: usize) -> bool {
         let kept_bytes = self.with_snapshot_bytes(kept_bytes);
         let mut from = Index(snapshot.0.saturating_sub(trailing)).next();
@@ -200,11 +203,11 @@ impl Raft {
     /// Evicts the oldest entries from memory until the log fits into `bytes`. Entries after `applied` are never
     /// evicted. Returns whether there may be more entries to evict.
     ///
-    /// Evicted entries remain on disk for a restart. A follower that needs them later receives a fresh snapshot
-    /// instead.
+    /// Evicted entries remain on disk for a restart. If a follower needs an evicted entry, the follower receives a
+    /// fresh snapshot instead.
     ///
-    /// Keeps the entries that a lagging follower needs, up to a size limit. The limit is `kept_bytes` plus the size of
-    /// the snapshot sent to that follower.
+    /// The log may exceed `bytes` to keep entries for a lagging follower. In that case, the limit is `kept_bytes` plus
+    /// the size of the snapshot sent to that follower.
     pub fn trim(&mut self, applied: Index, bytes: usize, kept_bytes: usize) -> bool {
         let mut left = self.log.bytes();
         if left <= bytes {
@@ -235,8 +238,9 @@ impl Raft {
         alive.map(super::Progress::needs_from).min()
     }
 
-    /// Returns how many bytes of log to keep for lagging followers. This is `kept_bytes` plus the largest amount of
-    /// snapshot data sent to any follower that is still catching up.
+    /// Returns how many bytes of log to keep for lagging followers: `kept_bytes` plus an allowance for snapshot
+    /// transfers. The allowance is the number of snapshot bytes sent to a follower that is still catching up. With
+    /// several such followers, the largest number is used.
     fn with_snapshot_bytes(&self, kept_bytes: usize) -> usize {
         let Role::Leader(leader) = &self.role else { return kept_bytes };
         kept_bytes.saturating_add(leader.progress.values().map(super::Progress::snapshot_bytes).max().unwrap_or(0))

@@ -16,8 +16,8 @@ use lictor_base::id::{Index, PeerId, Term, WriteSeq};
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     seq: WriteSeq,
-    /// The last log index that is durable once this write completes. Entries that were truncated in the meantime do not
-    /// count.
+    /// The index up to which the log will be durable when this write completes. It excludes any entries that were
+    /// truncated after the write started.
     covers: Index,
     hard_state: HardState,
 }
@@ -44,9 +44,9 @@ pub struct UnstableEntries {
 /// - A message in `waiting` is sent exactly once, after its write completes.
 #[derive(Clone, Debug)]
 pub(super) struct Stable {
-    /// The last index of the current log that has been submitted to the disk.
+    /// The index up to which the current log has been submitted for writing. These entries may not be durable yet.
     written: Index,
-    /// The last index of the current log that is durable.
+    /// The index up to which the current log is durable.
     durable: Index,
     /// The position of a newly installed snapshot. The snapshot has replaced the log in memory, but has not yet
     /// replaced the log on disk.
@@ -65,7 +65,7 @@ pub(super) struct Stable {
 }
 
 impl Stable {
-    /// Creates the state at startup, when everything recovered from disk is durable.
+    /// Creates the initial state at startup. The recovered hard state and log came from disk, so they count as durable.
     #[must_use]
     pub(super) fn new(hard_state: HardState, last: Index, last_seq: WriteSeq) -> Self {
         Self {
@@ -165,8 +165,8 @@ impl Stable {
         self.pending.push_back(Pending { seq, covers: self.written, hard_state });
     }
 
-    /// Ends the batch. Deferred messages wait for the latest write, or move to `outbox` immediately if no write is in
-    /// progress.
+    /// Ends the batch. If all writes are durable, moves the deferred messages to `outbox`. Otherwise holds the messages
+    /// until the latest write is durable.
     pub(super) fn close_batch(&mut self, outbox: &mut VecDeque<(PeerId, Message)>) {
         if self.persisted == self.last_seq {
             outbox.extend(self.deferred.drain(..));

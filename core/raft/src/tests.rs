@@ -1,4 +1,5 @@
-//! Tests that the golden scripts cannot express: messages that a correct peer never sends, and intermediate states.
+//! Unit tests for cases that the golden scripts cannot express. They cover intermediate states, and messages that a
+//! correct peer never sends.
 
 use super::*;
 use lictor_base::time::Duration;
@@ -39,7 +40,8 @@ fn server(ids: &[u64]) -> Raft {
     Raft::new(peer(1), Options::default(), Rng::seeded(1), start, Instant::ZERO)
 }
 
-/// Ends batches and completes their writes until nothing is left to write. Returns the outgoing messages.
+/// Polls `raft` and reports each of its writes as durable, until nothing is left to write. Returns the outgoing
+/// messages.
 fn settle(raft: &mut Raft) -> Vec<(PeerId, Message)> {
     let mut messages = Vec::new();
     loop {
@@ -65,8 +67,8 @@ fn elect(raft: &mut Raft) -> Instant {
     now
 }
 
-/// A term can have two leaders only if some servers have lost their disks. That must not crash the servers whose disks
-/// are intact.
+/// Checks that a server ignores a second leader in the same term instead of crashing. A second leader is possible only
+/// if other servers have lost their disks.
 #[test]
 fn second_leader_of_a_term_is_ignored() {
     let leader_messages = |term| {
@@ -139,8 +141,9 @@ fn extreme_numbers_never_panic() {
     }
 }
 
-/// Checks that a deposed leader grants no vote until one election timeout after its lease began. The leader is itself
-/// part of the quorum behind its lease, even after it learns of a higher term.
+/// Checks that a deposed leader refuses to vote for one election timeout, counted from the start of its lease. The
+/// lease relies on a quorum that includes the leader itself. The leader must therefore keep refusing even after it
+/// learns of a higher term.
 #[test]
 fn deposed_leader_observes_its_own_vote_block() {
     let mut raft = server(&[1, 2, 3]);
@@ -161,8 +164,8 @@ fn deposed_leader_observes_its_own_vote_block() {
     assert_eq!(ask(start + timeout), Some(peer(3)));
 }
 
-/// The leader must not choose a lagging follower. Such a follower may not catch up before the transfer times out, and
-/// every retry would choose it again.
+/// Checks that the leader does not transfer leadership to a lagging follower. The transfer could time out before that
+/// follower catches up, and every retry would choose the same follower.
 #[test]
 fn unfit_leader_hands_over_to_the_most_up_to_date_follower() {
     let mut raft = server(&[1, 2, 3]);

@@ -105,7 +105,7 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Asks the target to take over once its log has caught up.
+    /// Sends `TimeoutNow` to the target of a leadership transfer, if the target's log has caught up.
     pub(super) fn maybe_transfer(&mut self) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };

@@ -26,8 +26,9 @@ fn golden_scripts() {
     }
 }
 
-/// Covers cases that the scripts miss. Each walk randomly combines message faults (loss, delay, duplication,
-/// reordering), slow disks, crashes, partitions, membership changes, leadership transfers and snapshots.
+/// Runs random sequences of steps to cover cases that the golden scripts miss. The steps include message faults (loss,
+/// delay, duplication, reordering), slow disks, crashes, partitions, membership changes, leadership transfers and
+/// snapshots.
 #[test]
 fn random_walks() {
     for seed in 0..200 {

@@ -37,15 +37,15 @@ pub fn each_variant<T: DeserializeOwned>() -> Vec<(String, T)> {
 /// The identity of an enum. The variants are included because enum names are not unique.
 type Kind = (&'static str, &'static [&'static str]);
 
-/// The variants chosen for the current value, in depth-first order.
+/// The enum variants that the generator has chosen for the sample value under construction, in depth-first order.
 #[derive(Default)]
 struct Choices {
     path: Vec<(Kind, usize)>,
     depth: usize,
     /// The enums that are fully covered, including the enums nested in their variants.
     done: BTreeSet<Kind>,
-    /// The nesting depth of each enum at the current position. The generator uses the depth to stop the recursion in
-    /// recursive types.
+    /// For each enum type, how many values of that type enclose the value being generated. The generator uses this
+    /// count to limit the depth of recursive types.
     open: BTreeMap<Kind, usize>,
     /// The name of the innermost field that encloses the current position.
     field: &'static str,
@@ -115,7 +115,8 @@ impl de::Error for Failed {
 
 struct Generator<'a>(&'a mut Choices);
 
-/// Implements the integer methods, which derive their value from the current field's name.
+/// Implements the deserializer's methods for integer types. Each method derives its sample value from the name of the
+/// current field.
 macro_rules! numbers {
     ($($method:ident => $visit:ident),+ $(,)?) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failed> {

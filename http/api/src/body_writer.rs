@@ -26,7 +26,7 @@ pub enum Room<'m> {
     /// No limit. The body is written to a single buffer.
     #[default]
     Any,
-    /// A limit of one chunk. A larger body is not written.
+    /// The body is written only if it fits in one chunk.
     OneChunk,
     /// A shared limit. The body may use as many chunks as the budget grants.
     Shared(&'m dyn Budget),
@@ -59,11 +59,11 @@ pub(crate) struct BodyWriter<'m> {
     chunk: Vec<u8>,
     /// The maximum length of the current chunk, in bytes.
     limit: usize,
-    /// The lease for the current chunk, if its memory comes from a budget.
+    /// The current chunk's reservation in the memory budget, or `None` if the chunk is not charged to a budget.
     held: Option<Lease>,
     chunks: Vec<Bytes>,
-    /// The length of the body so far. Set only after the memory budget is exhausted, when the writer discards the bytes
-    /// and just counts them.
+    /// The length of the body so far, or `None` while the body fits in the memory budget. Once the budget is exhausted,
+    /// the writer only counts bytes and no longer stores them.
     counted: Option<usize>,
     is_truncated: bool,
 }

@@ -13,8 +13,8 @@ use http::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, HeaderName, ORIGIN, REFERER
 use http::uri::Authority;
 use lictor_core::api::{Request, acl, event, keyring, operator, status};
 
-/// The header that describes how the requesting page relates to the target. Browsers send it only to trustworthy
-/// origins.
+/// The `Sec-Fetch-Site` header, which says whether a request comes from the same site or another one. Browsers send it
+/// only to secure origins, such as HTTPS or localhost.
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The header that describes how the browser will use the response.
@@ -29,12 +29,12 @@ pub(crate) enum Sender {
     /// A trusted sender. This is a non-browser client, a browser whose user typed the address, or one of this agent's
     /// own pages.
     User,
-    /// A browser that may be acting for another site. This variant applies if `Origin` or `Referer` names another site,
-    /// or if no header shows that the user intended the request. Reads are allowed, because a page of another site
+    /// A browser request that another site may have triggered. Either `Origin` or `Referer` names another site, or the
+    /// headers give no evidence that the user intended the request. Reads are still allowed, because the other site
     /// cannot see the response.
     Browser,
-    /// A browser that follows a link from another site's page. That page cannot see the response, so the request is
-    /// allowed to open the web UI.
+    /// A browser that is following a link from another site. The request may open the web UI, because the linking page
+    /// cannot read the response.
     Link,
     /// A page of another site.
     Page,

@@ -69,9 +69,11 @@ fn service_with(
     })
 }
 
-/// Formats an error, prefixed with the ID or name of the service or check, if it has one. `one_of_many` is true if the
-/// definition is part of a list. Otherwise, Consul-style type errors get no prefix, because they already name the
-/// faulty keys.
+/// Formats a decoding error for a service or check definition. The message starts with the definition's ID or name, if
+/// it has one.
+///
+/// Consul-style type errors already name the faulty keys. They get this prefix only if the definition is part of a list
+/// (`one_of_many`).
 fn named(what: &str, value: &Value, why: &DecodeError, one_of_many: bool) -> String {
     if why.is_list() && !one_of_many {
         return why.to_string();

@@ -60,8 +60,8 @@ pub(crate) struct DecodeError {
 }
 
 impl DecodeError {
-    /// Returns whether this error is a Consul-style list of type errors. Such a list names the fields in its text, so
-    /// `place` is empty.
+    /// Returns whether this error combines type errors into a list, in Consul's format. The message of such an error
+    /// already names the affected fields, so `place` is empty.
     pub(crate) fn is_list(&self) -> bool {
         self.place.is_empty()
     }
@@ -83,8 +83,8 @@ impl fmt::Display for DecodeError {
 /// The errors collected while decoding.
 #[derive(Debug, Default)]
 struct DecodeErrors {
-    /// The first error about an invalid duration or an unknown field. If this error is set, it is the only one
-    /// reported, because Consul checks durations first and stops at an invalid one.
+    /// The first error about an invalid duration or an unknown field. This error suppresses all others. That matches
+    /// Consul, which checks durations first and stops at the first invalid one.
     first: RefCell<Option<DecodeError>>,
     others: RefCell<Vec<String>>,
 }

@@ -39,7 +39,8 @@ pub struct Route {
 }
 
 impl Route {
-    /// Returns the path relative to `/v1/`, without the trailing name.
+    /// Returns the fixed part of the path, relative to `/v1/`. It excludes any name that follows, such as the key after
+    /// `kv/`.
     #[must_use]
     pub const fn path(&self) -> &'static str {
         self.path
@@ -51,7 +52,7 @@ impl Route {
         path.strip_prefix(self.path.as_bytes()).filter(|name| name.is_empty() || self.path.ends_with('/'))
     }
 
-    /// Returns the suffix after the name, such as `/execute`.
+    /// Returns the fixed text after the placeholder in the route's path, such as `/execute`.
     pub(crate) fn name_suffix(&self) -> &'static str {
         if self.name.ends_with('>') {
             return "";
@@ -143,8 +144,8 @@ pub enum Parsed {
     Server(Option<Permission>, ServerTask),
 }
 
-/// A request that cannot be served by a single call to the agent, because it needs a stream, a file or access to the
-/// process.
+/// A request that the HTTP server handles itself, instead of making a single call to the agent. Such a request needs a
+/// stream, a file or access to the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerTask {
     /// `GET /v1/agent/host`.
@@ -202,14 +203,14 @@ pub(crate) enum Shape {
     Json,
     /// A JSON list of members, including the Lictor-specific tags.
     AllTags,
-    /// A JSON body with the read metadata headers, which are present even if the read fails.
+    /// A JSON body, plus the headers that carry a read's metadata. The headers are sent even if the read fails.
     Read,
     /// Server-sent events instead of JSON lines.
     EventStream,
     /// A status code without a body.
     Empty,
-    /// A response built by an endpoint-specific function. If the function returns `None`, the response is the same as
-    /// for `Json`.
+    /// A response built by an endpoint-specific function. Falls back to the `Json` variant if the function returns
+    /// `None`.
     Own(fn(&Reply, Target<'_>) -> Option<HttpResponse>),
 }
 
@@ -229,7 +230,8 @@ pub(crate) fn decoded<T>(body: &Bytes, read: impl FnOnce(&fields::Fields<'_>) ->
     parsed(body, |value| fields::object(value, read))
 }
 
-/// Decodes a body with `read`. `read` takes a JSON value, so the same function can also parse configuration files.
+/// Parses a request body as JSON, and converts the value with the callback `read`. The callback takes a JSON value
+/// instead of bytes so that it can be reused for configuration files.
 pub(crate) fn parsed<T>(
     body: &Bytes,
     read: impl FnOnce(&serde_json::Value) -> Result<T, String>,

@@ -12,7 +12,7 @@ use crate::restrictions::Restrictions;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The agent's datacenter. Responses include it with each node, unless it is empty.
+    /// The name of the agent's datacenter. If the name is not empty, it is added to each node in a response.
     pub datacenter: String,
     /// The datacenter whose servers store the ACL tokens, or `None` if access control is disabled.
     pub acl_datacenter: Option<String>,

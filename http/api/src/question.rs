@@ -14,14 +14,15 @@ use crate::options::Options;
 use crate::respond::respond;
 use crate::response::{HttpResponse, Layout, Refusal, Target};
 
-/// A translated request. Send [`call`](Self::call) to the agent, and pass the reply to [`respond`](Self::respond).
+/// An HTTP request that has been translated into an agent call. Send [`call`](Self::call) to the agent, and pass the
+/// reply to [`respond`](Self::respond).
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The call to the agent.
     pub call: Call,
     pub(crate) shape: Shape,
     pub(crate) layout: Layout,
-    /// The datacenter that the response includes with each record.
+    /// The datacenter name to show in each record of the response.
     pub(crate) datacenter: String,
     /// Whether the response has the header `X-Consul-Effective-Consistency`.
     pub(crate) reports_consistency: bool,
@@ -55,7 +56,7 @@ impl ReadHeaders {
     }
 }
 
-/// Two questions are equal if they can share one response.
+/// Treats two parsed requests as equal if the same HTTP response can answer both.
 impl PartialEq for Question {
     fn eq(&self, other: &Self) -> bool {
         (self.shape, self.layout) == (other.shape, other.layout)
@@ -135,14 +136,16 @@ impl Question {
         }
     }
 
-    /// Returns whether the question has a filter expression, which [`validate`](Self::validate) must compile.
+    /// Returns whether the request has a filter expression. If so, [`validate`](Self::validate) has to compile the
+    /// expression.
     #[must_use]
     #[inline]
     pub fn has_expression(&self) -> bool {
         self.refined().and_then(refined::Request::criteria).is_some_and(|criteria| !criteria.expression.is_empty())
     }
 
-    /// Compiles the filter expression, which may take milliseconds. Clones of this question share the result.
+    /// Compiles the request's filter expression. Compiling can take milliseconds, so all clones of this `Question`
+    /// share the compiled form.
     ///
     /// # Errors
     /// Fails if the expression is invalid.

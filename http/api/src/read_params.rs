@@ -20,7 +20,8 @@ pub(crate) fn reports_consistency(request: &Request, params: &Params<'_>) -> boo
     matches!(request, Request::Catalog(_) | Request::Health(_) | Request::Prepared(_)) || params.has("max_stale")
 }
 
-/// Wraps a request according to its parameters. `name` is the name at the end of the path, if the route has one.
+/// Adds the filter, staleness limit and caching options that the client asked for to `request`. `name` is the name at
+/// the end of the URL path, if the route has one.
 pub(crate) fn wrap(
     mut request: Request,
     params: &Params<'_>,

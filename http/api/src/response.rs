@@ -23,11 +23,11 @@ const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
-/// The header that marks a response as a report on a service's health. In such a response, an error status describes
-/// the service, and does not mean that the agent has failed.
+/// The header that identifies a response as a service health report. If this header is present, an HTTP error status
+/// describes the service. It does not mean that the agent has failed.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
-/// The header with which the agent confirms that it applied a query parameter. Clients need this confirmation, because
+/// A response header confirming that the agent applied a query parameter. Clients need this confirmation, because
 /// Consul and older agents silently ignore some parameters.
 pub const APPLIED: HeaderName = HeaderName::from_static("x-lictor-applied");
 
@@ -43,7 +43,7 @@ pub struct Refusal {
     pub status: StatusCode,
     /// The body.
     pub text: Cow<'static, str>,
-    /// The value of the `Allow` header, if the method is not allowed.
+    /// The allowed HTTP methods, for the `Allow` header. Set only for a "method not allowed" response.
     allowed: Option<String>,
 }
 
@@ -98,7 +98,7 @@ pub struct Target<'m> {
 }
 
 impl<'m> Target<'m> {
-    /// Returns a target with the default layout and with `room` as the body's memory limit.
+    /// Returns a response target that uses the default formatting. `room` limits the memory of the response body.
     #[must_use]
     pub fn within(room: Room<'m>) -> Self {
         Self { room, ..Self::default() }

@@ -56,12 +56,13 @@ impl<T> Indexed<T> {
 /// A function that turns a response into the result of a query.
 pub(crate) type Decoder<T> = fn(Response) -> Result<T>;
 
-/// The kind of difference that a watch treats as a change.
+/// The rule by which a watch decides whether a new response counts as a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changes {
     /// Any difference in the body.
     Body,
-    /// Any difference in the body, except in `CreateIndex` and `ModifyIndex`.
+    /// Any difference in the response body counts as a change, except for differences in `CreateIndex` and
+    /// `ModifyIndex`.
     Content,
     /// A new user event. Event indexes are hashes, so they are not ordered.
     Events,

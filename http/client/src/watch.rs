@@ -44,7 +44,7 @@ static INDEXES: LazyLock<Regex> =
 #[derive(Debug)]
 #[must_use = "a watch does nothing until `next` is awaited"]
 pub struct Watch<T> {
-    /// The query, with the index to block on. The index is 0 after a failure.
+    /// The watched query, including the index for the next blocking request. A failure resets that index to 0.
     query: Query<T>,
     /// The index of the last response. An event watch uses it to skip the events up to and including this index.
     delivered: u64,
@@ -174,7 +174,7 @@ pub enum Subject {
         name: String,
         /// The tags that an instance must have. Empty tags are ignored.
         tags: Vec<String>,
-        /// Whether all checks of an instance must pass.
+        /// Whether to include only the instances whose checks are all passing.
         passing: bool,
     },
     /// The checks of one service.
@@ -235,7 +235,8 @@ impl Client {
     }
 }
 
-/// Formats the body of a successful response. The status 404 yields `null`.
+/// Converts a response to a line of watch output by passing its body to `format`. Returns the text `null` if the status
+/// is 404.
 fn line(response: Response, format: fn(&[u8]) -> Result<String>) -> Result<String> {
     if response.status == StatusCode::NOT_FOUND { Ok("null".to_owned()) } else { format(&response.ok()?) }
 }

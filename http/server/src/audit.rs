@@ -1,5 +1,5 @@
-//! Drives [`lictor_api::audit`] for each request: performs the token lookups, and passes the finished record to the
-//! host process.
+//! Writes an audit record for each HTTP request. [`lictor_api::audit`] builds the record. This module performs the
+//! token lookups, and passes the finished record to the host process.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -50,7 +50,8 @@ pub(crate) struct Auditor {
 struct Pending {
     auditor: Arc<Auditor>,
     source: String,
-    /// The record. `None` for a web UI form, because each call that the form makes gets a separate record.
+    /// The request's audit record. It is `None` if the request submits a web UI form, because each resulting call is
+    /// then audited separately.
     entry: Mutex<Option<Entry>>,
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Client {
     requests: AtomicUsize,
 }
 
-/// A guard that marks a request as in progress for as long as the guard exists.
+/// A guard that counts one request as in progress until the guard is dropped.
 pub(crate) struct Served(Arc<AtomicUsize>);
 
 impl Drop for Served {

@@ -97,8 +97,8 @@ struct CacheEntry {
 
 /// A serialized large response.
 struct Answer {
-    /// A timestamp taken no later than the agent call that produced this response. Any request that arrived before this
-    /// time can reuse the response.
+    /// The time just before the agent was called for this response. Any request that arrived before this time can reuse
+    /// the response.
     asked: Instant,
     source: Source,
     status: StatusCode,
@@ -151,7 +151,7 @@ enum AttemptResult {
     Long(Answer),
     Short(HttpResponse),
     /// There is not enough memory for the response. The first field is the number of bytes needed. The second field
-    /// keeps the reply if the call cannot be repeated.
+    /// holds the agent's reply, and is set only for a call that cannot be sent again.
     NoRoom(usize, Option<Reply>),
 }
 
@@ -286,8 +286,9 @@ impl Coalescer {
         list
     }
 
-    /// Returns the large response to a request. `arrived` is the time at which the request was received. `reply` is the
-    /// agent's reply, if it is already available.
+    /// Serves a request whose response is large, sharing the response between identical requests where possible.
+    /// `arrived` is the time at which the request was received. `reply` is the agent's reply, if it is already
+    /// available.
     async fn answer_long(
         &self,
         list: Arc<CacheEntry>,

@@ -18,7 +18,8 @@ use crate::client::Client;
 use crate::listener::{Accepted, BoxedStream, Handshake};
 use crate::options::Options;
 
-/// How long new connections wait for a slot before they are rejected. Short-lived connections free a slot within this time.
+/// How long a new connection waits at the connection limit before it is rejected. This is long enough for a short-lived
+/// connection to close and make room.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of concurrent graceful rejections. In a graceful rejection, the server reads the request before
@@ -38,7 +39,8 @@ pub(crate) struct ConnectionSlots {
     withheld: Arc<AtomicUsize>,
     addresses: Addresses,
     per_address: AddressLimit,
-    /// Whether a wait for a slot has timed out. While this is set, new connections do not wait.
+    /// Whether a connection has timed out while waiting for a free slot. While this flag is set, new connections do not
+    /// wait for a slot.
     is_full: Arc<AtomicBool>,
     refused: Arc<Semaphore>,
     /// The number of rejected connections.
@@ -109,7 +111,8 @@ impl fmt::Display for Full {
 }
 
 impl Full {
-    /// Returns the raw HTTP response. A rejected connection is never passed to hyper.
+    /// Returns the 429 response as raw HTTP text. It is formatted here because a rejected connection never reaches
+    /// hyper.
     fn response(self) -> String {
         let text = match self {
             // This is Consul's text.

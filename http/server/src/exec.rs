@@ -14,7 +14,8 @@ use lictor_core::exec::coordinator::{Answer, Coordinator, CoordinatorEvent, Outc
 use lictor_core::time::Instant;
 use tokio::time::Instant as Clock;
 
-/// The timeout for reporting the last events of an interrupted job. The job's client may have stopped reading.
+/// The timeout for sending the final events of an interrupted job to its client. A timeout is needed because the client
+/// may have stopped reading.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a job to completion and returns its outcome.
@@ -186,8 +187,8 @@ mod tests {
         }
     }
 
-    /// A client may stop reading, for example because its terminal is paused or its pipe has no reader. Such a client
-    /// keeps its session and can still interrupt the job promptly.
+    /// Checks that a job keeps its session while the client is not reading, and that the client can still interrupt the
+    /// job promptly. A client stops reading if, for example, its terminal is paused or its pipe has no reader.
     #[tokio::test(start_paused = true)]
     async fn job_continues_while_the_client_is_not_reading() {
         let cluster = Cluster { renewed: Cell::new(0), destroyed: Cell::new(false) };

@@ -13,7 +13,7 @@ use tracing::Level;
 use crate::audit::AuditSink;
 use crate::served::{MetricsBody, MetricsFormat, Served};
 
-/// A future that reloads the configuration. It returns the changed settings that take effect only after a restart.
+/// A future that reloads the configuration. Its output lists any changed settings that require a restart.
 pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>>;
 /// A stream of log lines.
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
@@ -82,7 +82,8 @@ impl Hooks {
         Self { json_line: Some(convert), ..self }
     }
 
-    /// Sets the function that collects metrics for `/v1/agent/metrics`. The function returns `None` if the agent stops first.
+    /// Sets the callback that collects metrics for `/v1/agent/metrics`. The callback should return `None` if the agent
+    /// stops before the metrics are collected.
     #[must_use]
     pub fn on_metrics<F, Fut>(self, gather: F) -> Self
     where

@@ -18,8 +18,8 @@ use warp::http::header::{HeaderValue, RETRY_AFTER};
 
 use crate::response::{self, HttpResponse};
 
-/// The memory limits for all request bodies (`BODIES`) and for all responses (`ANSWERS`). Connection buffers come on
-/// top of `BODIES`, and bring the total for requests to at most 128 MiB.
+/// The total memory limits for request bodies (`BODIES`) and for responses (`ANSWERS`). `BODIES` excludes the
+/// connection buffers. Including those buffers, requests use at most 128 MiB.
 const BODIES: usize = 112 << 20;
 const ANSWERS: usize = 96 << 20;
 

@@ -19,7 +19,8 @@ use crate::response::{self, HttpResponse, Refusal};
 /// the error response.
 const DISCARD_FACTOR: u64 = 32;
 
-/// The size and time limits for draining an unread body once the response is ready.
+/// The limits on how many bytes and how much time the server spends discarding a request body. They apply if the
+/// response is ready before the body has been read.
 const UNREAD_BYTES: usize = 256 << 10;
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -94,8 +95,8 @@ pub(crate) async fn read(
 /// `Content-Length` bytes.
 #[derive(Default)]
 struct BodyBuffer {
-    /// The first chunk. It is kept here until a second chunk arrives. Most bodies have only one chunk, so they are
-    /// never copied.
+    /// The body's first chunk, until a second chunk arrives. Most bodies have only one chunk, and keeping it here
+    /// avoids a copy.
     only: Bytes,
     blocks: Vec<BytesMut>,
 }

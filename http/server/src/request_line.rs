@@ -17,7 +17,8 @@ enum Place {
 #[derive(Debug, Default)]
 pub(crate) struct RequestLines {
     place: Place,
-    /// The number of requests that the connection had received when the current request line began.
+    /// The connection's request count at the start of the current request line. A change in the count means that a new
+    /// request line begins.
     requests: usize,
     /// Escaped bytes that have not been read yet.
     rest: Vec<u8>,
@@ -36,8 +37,8 @@ impl RequestLines {
         length > 0
     }
 
-    /// Escapes the request line in `buffer`, starting at the offset `before`. `requests` is the number of requests
-    /// received so far.
+    /// Escapes the HTTP request line in the newly read part of `buffer`, which starts at offset `before`. `requests` is
+    /// the number of requests received so far.
     pub(crate) fn escape(&mut self, buffer: &mut ReadBuf<'_>, before: usize, requests: usize) {
         if self.requests != requests {
             (self.requests, self.place) = (requests, Place::Start);
@@ -98,8 +99,8 @@ const fn must_be_escaped(byte: &u8) -> bool {
 mod tests {
     use super::*;
 
-    /// Runs chunks of input through the escaper, using a 24-byte buffer. Each chunk is paired with the number of
-    /// requests that were received before the chunk.
+    /// Passes input through `RequestLines::escape` with a 24-byte buffer, and returns the output. Each element of
+    /// `pieces` is a pair `(number of requests received so far, next chunk of input)`.
     fn read(pieces: &[(usize, &str)]) -> String {
         let (mut lines, mut all) = (RequestLines::default(), Vec::new());
         for (requests, chunk) in pieces {

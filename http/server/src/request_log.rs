@@ -73,8 +73,8 @@ impl RequestLog {
     }
 }
 
-/// Redacts any token in a path. Returns the redacted path, and the original text of the path segment that held the
-/// token. That text is empty if the path had no token.
+/// Redacts any token in a URL path. Returns the redacted path and the unredacted segment that held the token. The
+/// segment is empty if there was no token.
 fn without_secrets(raw: &str, known: &[&str]) -> (String, String) {
     let Some(decoded) = path::decode(raw) else { return ("(malformed)".to_owned(), String::new()) };
     // Normalize the path first, because percent-encoding and dot segments could hide a route from the redaction.

@@ -1,5 +1,5 @@
-//! Counts each client address's requests that have an unknown token. Attempts to guess a token therefore appear in the
-//! log, but cannot flood it.
+//! Counts requests with unknown tokens, per client address. Logging the counts reveals attempts to guess a token
+//! without flooding the log.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use tracing::warn;
 /// The length of a counting period.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The maximum number of addresses that are counted separately.
+/// The maximum number of client addresses that get their own counter. Any further addresses share one counter.
 const ADDRESSES: usize = 32;
 
 /// The request counts of the current period, by client address. Only requests with unknown tokens are counted. The key

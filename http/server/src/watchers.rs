@@ -25,8 +25,8 @@ struct Serialized {
     question: Question,
     /// The index of the result.
     index: Index,
-    /// The rows and their HTTP response, or `None` if the body exceeds one chunk. Keeping the rows of such a response
-    /// could hold many megabytes after the last query has ended.
+    /// The cached rows and their HTTP response, or `None` if the body is larger than one chunk. Large results are not
+    /// cached, because they could occupy many megabytes after the last query has ended.
     short: Option<(Response, HttpResponse)>,
 }
 

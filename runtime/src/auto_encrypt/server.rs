@@ -16,7 +16,8 @@ use crate::clock::time_of_day;
 use crate::handle::Handle;
 use crate::tls::{self, Authority, ClusterKeys, PeerTls};
 
-/// The issuer of certificates on a server with `auto_encrypt.allow_tls`.
+/// The component that issues TLS certificates to client agents. It exists only on servers that set
+/// `auto_encrypt.allow_tls`.
 #[derive(Debug)]
 pub(crate) struct Issuer {
     authority: Arc<Authority>,

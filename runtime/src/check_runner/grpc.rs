@@ -25,7 +25,7 @@ const ANSWER_BYTES: usize = 4 << 10;
 /// The size of a gRPC message header, which holds a compression flag and the message length.
 const HEAD_BYTES: usize = 5;
 
-/// The `ServingStatus` values that the health service returns.
+/// The `ServingStatus` value with which a gRPC health service reports that it is healthy.
 const SERVING: u64 = 1;
 const NOT_SERVING: u64 = 2;
 

@@ -177,7 +177,7 @@ impl Client {
 }
 
 impl Step {
-    /// Builds the first request from the check's definition.
+    /// Builds the check's initial HTTP request, before any redirects.
     fn first(request: Request) -> Result<Self, String> {
         let method = if request.method.is_empty() { "GET" } else { &request.method };
         let method = Method::from_bytes(method.as_bytes()).map_err(|_| "invalid method".to_owned())?;

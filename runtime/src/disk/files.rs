@@ -16,8 +16,8 @@ use super::system::{self, FilesError, Open, allocate, failed, is_full};
 /// The size limit for coalescing consecutive writes into one write.
 const COALESCE_BYTES: usize = 256 << 10;
 
-/// The maximum size of a write that triggers zero-filling. Filling the reserved space ahead with zeros speeds up later
-/// syncs. It also means that every byte is written twice, so it does not pay off for larger writes.
+/// The size limit for a small write. Only small writes cause the reserved space ahead of them to be filled with zeros.
+/// Zero-filling speeds up later syncs but writes every byte twice, which is not worthwhile for larger writes.
 const SMALL_BYTES: usize = 32 << 10;
 
 /// The maximum number of open files. At the limit, files are closed in name order. This closes the oldest log files
@@ -42,7 +42,7 @@ pub(crate) struct Files {
     ballast: Option<Ballast>,
 }
 
-/// A buffer that coalesces consecutive writes to the dirty file.
+/// A buffer that coalesces consecutive, unsynced writes to one file.
 #[derive(Default)]
 struct Tail {
     offset: u64,
@@ -68,12 +68,14 @@ impl Files {
         Self { ballast, ..self }
     }
 
-    /// Deletes the ballast file, if there is one, to free its space.
+    /// Frees disk space by deleting the ballast file, which exists only to reserve space. Does nothing if there is no
+    /// such file.
     pub(super) fn release_ballast(&self) {
         self.ballast.iter().for_each(Ballast::release);
     }
 
-    /// Recreates the ballast file if it is needed and missing. Returns `false` if there is not enough space.
+    /// Recreates the ballast file, which reserves disk space on a copy-on-write file system. Does nothing if the file
+    /// exists or is not needed. Returns `false` if there is not enough space.
     pub(super) fn restore_ballast(&self) -> bool {
         self.ballast.as_ref().is_none_or(Ballast::restore)
     }

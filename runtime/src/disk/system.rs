@@ -18,8 +18,8 @@ const DIRECTORY_MODE: u32 = 0o700;
 /// The number of zero bytes that are [written ahead](Open::write_ahead) of the write position.
 const AHEAD_BYTES: u64 = 256 << 10;
 
-/// A buffer of zeros for a single write. The buffer is small because the kernel caches larger writes in larger pages,
-/// which makes later syncs slower.
+/// The zeros that are written to a file in one system call. The buffer is deliberately small: for a large write, the
+/// kernel uses large pages in the page cache, which slows down later syncs.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
 #[cfg(test)]
@@ -62,7 +62,7 @@ fn failed_sync(path: &Path) -> impl FnOnce(io::Error) -> FilesError {
     move |source| FilesError { doing: "sync", path: path.to_owned(), source, is_sync: true }
 }
 
-/// An open file. Also tracks which syncs are needed before the file's changes can survive a power loss.
+/// An open file, with flags that record which syncs are still needed to make its changes durable.
 pub(super) struct Open {
     pub(super) file: File,
     pub(super) path: PathBuf,
@@ -124,11 +124,11 @@ impl Open {
         Ok(())
     }
 
-    /// Writes zeros into the reserved space after the offset `end`. Does nothing if the bytes at `end` have already
-    /// been written or zero-filled.
+    /// Zero-fills the preallocated space after the offset `end`, to speed up later syncs. Does nothing if the bytes at
+    /// `end` have already been written or zero-filled.
     ///
-    /// The file's contents do not change, but later syncs are faster. Without the zeros, the first sync of a reserved
-    /// block must also mark the block as written, which doubles the sync time.
+    /// Preallocated space already reads as zeros, so the file's contents do not change. However, the file system flags
+    /// such blocks as unwritten. Clearing that flag during a later sync would double the sync time.
     pub(super) fn write_ahead(&mut self, end: u64) {
         if end < self.blank_from {
             return;

@@ -91,8 +91,8 @@ impl Resolver {
         }
     }
 
-    /// Resolves the names that an answer refers to, until the answer is complete or `FOLLOW_TIMEOUT` expires. The names
-    /// in each round are resolved concurrently.
+    /// Completes a DNS answer by resolving the names that it refers to. This may take several rounds, and each round
+    /// resolves its names concurrently. Stops early if `FOLLOW_TIMEOUT` expires.
     async fn follow(
         self: &Arc<Self>,
         mut following: Following,

@@ -60,7 +60,7 @@ const MAX_WAITING_FOR_SLOT: usize = 512;
 /// and their clients retry.
 const MAX_WAITING: usize = 4096;
 
-/// The timeout for computing an answer, and the idle timeout of a TCP connection.
+/// The timeout for computing a DNS answer. The next constant, `IDLE_TIMEOUT`, applies to idle TCP connections.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 

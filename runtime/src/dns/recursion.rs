@@ -42,8 +42,8 @@ impl Recursing {
     }
 }
 
-/// The unresponsive recursors, each with the time of its next probe. A recursor is added if it times out and another
-/// recursor then answers the same query.
+/// The unresponsive recursors, each with the time of its next probe. A timeout marks a recursor as unresponsive only if
+/// another recursor manages to answer the same query.
 #[derive(Debug, Default)]
 struct Unresponsive(BTreeMap<SocketAddr, Instant>);
 
@@ -151,8 +151,8 @@ impl Resolver {
         failure.map_or_else(|| request.failed(), |code| request.failed_elsewhere(code))
     }
 
-    /// Probes an unresponsive recursor in the background with a copy of `question`. Any response restores the recursor
-    /// to its configured position.
+    /// Probes an unresponsive recursor by sending it a copy of `question` in the background. If the recursor responds
+    /// at all, later queries try it in the configured order again.
     fn try_again(&self, recursor: SocketAddr, question: &[u8], transport: Transport) {
         let limit = self.options.load().recursor_timeout;
         let (question, silent) = (question.to_vec(), Arc::clone(&self.recursing.silent));

@@ -28,7 +28,8 @@ struct Queue {
 pub(super) struct Slot(Slots);
 
 impl Slots {
-    /// Creates a pool of `free` slots, with capacity for `most` waiting queries.
+    /// Creates a pool of worker slots. `free` is the number of slots, and `most` is the maximum number of queries that
+    /// may wait for a slot.
     pub(super) fn new(free: usize, most: usize) -> Self {
         Self(Arc::new(Mutex::new(Queue { free, most, waiting: BTreeMap::new(), last: None })))
     }
@@ -70,8 +71,8 @@ impl Queue {
         }
     }
 
-    /// Dequeues the oldest query of the next client in round-robin order. If no query is waiting, marks the slot as
-    /// free.
+    /// Chooses the waiting query that gets a released slot. Clients take turns, and each client's oldest query goes
+    /// first. If no query is waiting, marks the slot as free and returns `None`.
     fn next(&mut self) -> Option<oneshot::Sender<Slot>> {
         let behind = self.last.map_or(Unbounded, Excluded);
         let next = self.waiting.range((behind, Unbounded)).next().or_else(|| self.waiting.first_key_value());

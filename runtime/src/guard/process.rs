@@ -23,9 +23,10 @@ use super::{ENDED, FAILED, GROUP, INPUT, MESSAGE_BYTES, RELEASE, STARTED};
 const IGNORED_SIGNALS: [SignalKind; 4] =
     [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()];
 
-/// Runs the guard process, which starts a command. The arguments after [`COMMAND`](super::COMMAND) specify that
-/// command. The guard exits when its parent process exits or releases the guard. Standard input must be the socket to
-/// the parent.
+/// Runs the guard process. The guard starts the command given by the arguments after [`COMMAND`](super::COMMAND). The
+/// guard keeps running until the parent process releases it or exits.
+///
+/// Standard input must be a socket that is connected to the parent.
 #[must_use]
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let served = tokio::runtime::Builder::new_current_thread()

@@ -173,17 +173,17 @@ struct Receiver {
 struct Connection {
     from: SocketAddr,
     receiver: Arc<Receiver>,
-    /// Whether the connection is on trial. Such a connection holds a reserved slot, but has not yet shown that it comes
-    /// from a server.
+    /// Whether the connection occupies a slot reserved for servers without having shown yet that it comes from a
+    /// server.
     is_on_trial: AtomicBool,
 }
 
 /// The reason why the agent stops reading from a connection.
 enum End {
     Read(ReadError),
-    /// The sender is not authenticated strongly enough for the message that it sent.
+    /// The message requires stronger authentication than the sender has provided.
     Refused(String),
-    /// The port is full, or the agent has stopped.
+    /// The port has reached its connection limit, or the agent has stopped.
     Unwanted,
 }
 
@@ -192,8 +192,8 @@ impl Connection {
         self.is_on_trial.load(Ordering::Relaxed)
     }
 
-    /// Completes if the connection is still on trial after `TRIAL`, and otherwise never completes. A connection in a
-    /// reserved slot is on trial until its peer is identified as a server.
+    /// Completes if the connection uses a reserved slot and its peer has not been identified as a server within
+    /// `TRIAL`. Otherwise never completes.
     async fn failed_trial(&self) {
         if self.is_on_trial() {
             sleep(TRIAL).await;
@@ -260,8 +260,8 @@ impl Connection {
         }
     }
 
-    /// Reads frames until the connection ends. Also sends replies on the connection if it is a return path. Invalid
-    /// frames are reported to the agent, which counts them.
+    /// Reads frames until the connection ends. Meanwhile, sends any replies that are routed back over this connection.
+    /// Invalid frames are reported to the agent, which counts them.
     async fn read<S>(&self, stream: &mut S, sender: Peer)
     where
         S: AsyncRead + AsyncWrite + Unpin,

@@ -58,15 +58,17 @@ pub(crate) struct Peers {
     /// The maximum number of lanes, each of which serves one destination. A limit is needed because replies go to
     /// whatever address an incoming message specifies.
     limit: usize,
-    /// The destinations in `lanes` that carry only long replies.
+    /// The entries of `lanes` that are reserved for long replies. Each one is a second connection to a peer.
     long_lanes: Vec<Destination>,
-    /// The permits that limit the number of lanes (per-peer queues). Each lane holds one permit, unless it has borrowed
-    /// a connection slot from the server port.
+    /// The semaphore that limits the number of per-peer send queues, called lanes. Each lane holds one permit. The
+    /// exception is a lane that has borrowed one of the server port's connection slots instead.
     slots: Arc<Semaphore>,
-    /// The state shared with the server port. It lets the pool send replies on the port's inbound connections (return
-    /// paths). Once the pool has reached `limit`, it can also borrow the port's connection slots.
+    /// The state that this connection pool shares with the server port. The pool uses it in two ways:
+    ///
+    /// - To send replies over the port's inbound connections (return paths).
+    /// - To borrow connection slots from the port once the pool has reached `limit`.
     server_port: Option<ServerPort>,
-    /// The time of the last scan for closed lanes.
+    /// The time at which closed connections (lanes) were last removed from the pool.
     pruned: Instant,
     protection: Protection,
     /// The memory budget for the replies that arrive on outbound connections.
@@ -112,8 +114,9 @@ impl Peers {
         }
     }
 
-    /// Links the pool to the server port. Replies can then use the port's inbound connections (return paths).
-    /// Destinations that exceed the pool's limit can borrow the port's connection slots.
+    /// Lets this connection pool share resources with the server port. The pool can then send replies on the port's
+    /// inbound connections. When the pool reaches its own connection limit, it can also borrow the port's connection
+    /// slots.
     pub(crate) fn sharing(mut self, server_port: ServerPort) -> Self {
         self.server_port = Some(server_port);
         self
@@ -146,8 +149,8 @@ impl Peers {
         self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), envelope);
     }
 
-    /// Queues a message. `of_servers` is the identity that the peer must prove before it receives a server-only
-    /// message. The argument is ignored unless `verify_server_hostname` is enabled.
+    /// Queues a message for `address`. If the message is only for servers, the peer's certificate must first prove the
+    /// identity `of_servers`. This check applies only if `verify_server_hostname` is enabled.
     fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, envelope: Envelope) {
         let must_be_server =
             self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);

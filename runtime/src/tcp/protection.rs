@@ -14,7 +14,7 @@ use crate::tls::{ClusterKeys, PeerIdentity, PeerTls};
 pub(crate) struct Protection {
     /// The certificate-based TLS configuration, or `None` if there are no certificates.
     pub(crate) tls: Option<PeerTls>,
-    /// The gossip keys, which authenticate connections without certificates.
+    /// The gossip encryption keys. They are used to authenticate a connection if the peer presents no certificate.
     pub(crate) keys: ClusterKeys,
     /// The issuer of certificates for client agents; `None` without `auto_encrypt.allow_tls`.
     pub(crate) issuer: Option<Arc<Issuer>>,

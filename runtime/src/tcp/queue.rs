@@ -78,7 +78,8 @@ impl Queue {
         !waiting.closed
     }
 
-    /// Releases the hold that `announce` placed on the queue, whether or not the announced frame was pushed.
+    /// Undoes `announce`, so that the queue no longer stays open for the announced frame. Call this even if the frame
+    /// was never pushed.
     pub(super) fn end_announcement(&self) {
         self.lock().announced -= 1;
     }

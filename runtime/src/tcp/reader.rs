@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout_at};
 /// which applies backpressure to the senders.
 const UNREAD_BYTES: usize = 2 * wire::MAX_BODY_BYTES;
 
-/// The maximum total size of partially received frames, across all connections. At the limit, reading pauses, and a
-/// connection is closed if its frame does not complete in time.
+/// The maximum total size of partially received frames, across all connections. Reading pauses while this limit is
+/// reached. If a frame then times out, its connection is closed.
 const UNFINISHED_BYTES: usize = 2 * wire::MAX_BODY_BYTES;
 
 /// The size limit of a small frame. Partial frames up to this size do not count toward `UNFINISHED_BYTES`.
@@ -82,7 +82,7 @@ pub(super) struct FrameReader<'a> {
 }
 
 impl<'a> FrameReader<'a> {
-    /// Returns a reader that fails unless a frame arrives by `first_by`.
+    /// Creates a frame reader. If `first_by` is set, the first frame must arrive by that deadline, or the read fails.
     pub(super) fn new(memory: &'a Memory, first_by: Option<Instant>) -> Self {
         Self { memory, buffer: BytesMut::new(), read_bytes: FIRST_READ_BYTES, first_by, held: None }
     }

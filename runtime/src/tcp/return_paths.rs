@@ -25,7 +25,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use super::protection::{Protection, Sender};
 use super::queue::Queue;
 
-/// A map from each reply address to the connections that claim it, oldest first. Clones share the map.
+/// The inbound connections that can carry replies, keyed by the reply address that their requests named. Each list is
+/// ordered oldest first. Clones share the map.
 #[derive(Clone, Default)]
 pub(super) struct ReturnPaths(Arc<Mutex<HashMap<SocketAddr, Vec<Claimant>>>>);
 
@@ -41,7 +42,8 @@ pub(super) struct Claimant {
     pub(super) origin: Arc<OnceLock<u64>>,
 }
 
-/// A connection's claim to an address. Dropping the claim withdraws it.
+/// A registration that offers an inbound connection as the route for replies to `address`. Dropping this value removes
+/// the registration.
 pub(super) struct Claim {
     pub(super) address: SocketAddr,
     queue: Arc<Queue>,
@@ -96,7 +98,7 @@ impl Drop for Claim {
     }
 }
 
-/// Sends the queued frames on a return path. Returns once the queue is closed and empty.
+/// Writes the replies in `queue` to the inbound connection `stream`. Returns once the queue is closed and empty.
 pub(super) async fn send_replies(stream: &mut (impl AsyncWrite + Unpin), queue: &Queue) -> io::Result<()> {
     loop {
         let is_closed = queue.is_closed();

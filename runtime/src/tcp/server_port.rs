@@ -1,9 +1,11 @@
-//! The connection slots of the server port, and the state that this port shares with outbound connections.
+//! Limits the connections to the server port, and holds the state that the port shares with outbound connections.
 //!
-//! Any agent may take an ordinary slot. A few more slots are reserved, so that servers can reach each other even if
-//! client agents fill the port. When a connection is accepted, only its IP address is known, and NAT may have changed
-//! that address. Half of the reserved slots are therefore open to any address, and `inbound.rs` closes a connection in
-//! a reserved slot unless its first message comes from a server.
+//! Each connection takes a slot. Any agent may take an ordinary slot. A few additional slots are reserved for servers,
+//! so that they can reach each other even if client agents fill the port.
+//!
+//! A new connection can be identified only by its IP address, which NAT may have changed. Half of the reserved slots
+//! are therefore open to any address. To keep a reserved slot, a connection must show with its first message that it
+//! comes from a server. Otherwise `inbound.rs` closes the connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,17 +16,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::return_paths::ReturnPaths;
 
-/// The maximum number of reserved slots. A sixteenth of all slots is reserved, up to this maximum.
+/// The maximum number of connection slots that are reserved for other servers. The port reserves 1/16 of its slots, up
+/// to this maximum.
 const MAX_RESERVED: usize = 64;
 
-/// The server port's connection slots and return paths. Clones share this state. A client agent has no server port, and
-/// uses the state only for its outbound connections.
+/// The shared state of the server port: its connection slots, and the inbound connections that can carry replies.
+/// Clones refer to the same state. A client agent does not listen on this port, but still uses this struct for its
+/// outbound connections.
 #[derive(Clone)]
 pub(crate) struct ServerPort {
     ordinary: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
-    /// The number of reserved slots that are kept for known servers. Only connections from those servers' IP addresses
-    /// may take these slots.
+    /// How many of the reserved connection slots are available only to the IP addresses of known servers.
     kept_for_known: usize,
     servers: Arc<dyn Fn() -> Arc<Configuration> + Send + Sync>,
     pub(super) return_paths: ReturnPaths,
@@ -61,7 +64,8 @@ impl ServerPort {
         self.reserved.clone().try_acquire_owned().ok().map(|permit| Slot { is_reserved: true, _permit: permit })
     }
 
-    /// Acquires an unreserved slot. Outbound connections may also use such a slot.
+    /// Acquires an unreserved connection slot, or returns `None` if none is free. Both inbound and outbound connections
+    /// may use these slots.
     pub(super) fn borrow_slot(&self) -> Option<OwnedSemaphorePermit> {
         self.ordinary.clone().try_acquire_owned().ok()
     }

@@ -1,4 +1,5 @@
-//! Tests the server port's return paths and reserved slots over real connections.
+//! Tests two features of the server port over real connections: replies on inbound connections (return paths), and
+//! reserved connection slots.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

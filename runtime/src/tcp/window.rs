@@ -27,8 +27,8 @@ const UNREAD: Duration = Duration::from_secs(60);
 /// The interval at which the window of an active connection is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of checks of the peer's receive window after the last write. Several checks are needed, because TCP waits
-/// for some time after the window closes before it sends the first probe.
+/// How many times to check the peer's receive window after the last write. One check is not enough, because TCP does
+/// not send its first zero-window probe immediately after the window closes.
 const WINDOW_CHECKS: u8 = 4;
 
 /// The first fields of `struct tcp_info`: state, congestion state, retransmissions, unanswered probes, and backoff.
@@ -58,15 +58,15 @@ pub(super) struct WatchedStream {
 }
 
 impl WatchedStream {
-    /// Wraps a connection whose socket options have been [set](super::prepare).
+    /// Wraps a TCP connection. The caller must already have [set](super::prepare) its socket options.
     pub(super) fn new(stream: TcpStream) -> Self {
         let mut check_timer = interval(INTERVAL);
         check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self { stream, check_timer, left: 0, timeout: UNACKNOWLEDGED }
     }
 
-    /// Checks the peer's window if a check is due, and adjusts the timeout. If `TCP_INFO` is unavailable, the short
-    /// timeout applies.
+    /// Periodically checks the peer's TCP receive window, and adjusts `TCP_USER_TIMEOUT`. Uses the long timeout while
+    /// the window is closed. Uses the short timeout if the window is open or `TCP_INFO` is unavailable.
     fn maybe_check_window(&mut self, cx: &mut Context<'_>) {
         while self.left > 0 && self.check_timer.poll_tick(cx).is_ready() {
             let is_closed = getsockopt(&self.stream, TcpInfo).is_ok_and(is_window_closed);

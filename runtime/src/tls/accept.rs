@@ -1,4 +1,4 @@
-//! Accepts TLS connections, and closes refused connections so that the client can see the reason.
+//! Accepts TLS connections. A refused connection is closed gracefully, which gives the client time to read the reason.
 
 use std::io;
 use std::sync::Arc;

@@ -32,7 +32,7 @@ pub(crate) const KEYED: u8 = b'K';
 /// The timeout for receiving the peer's proof.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The size of a proof, which is an HMAC-SHA256 tag.
+/// The size of the HMAC-SHA256 tag with which an agent proves that it has a gossip key.
 const PROOF_BYTES: usize = 32;
 
 /// The gossip keys, which agents use to authenticate each other's connections. Clones share the keys.
@@ -46,7 +46,8 @@ struct Shared {
     outbound: Arc<ClientConfig>,
 }
 
-/// One side of a connection. The side is included in each proof, which prevents reflection attacks.
+/// One side of a connection. When a peer proves that it knows the cluster key, the proof includes the peer's side. An
+/// attacker therefore cannot reflect a proof back to its sender.
 #[derive(Clone, Copy, Debug)]
 enum Side {
     Sender,
@@ -188,7 +189,7 @@ impl ClusterKeys {
     }
 }
 
-/// The TLS exporter label. Both sides derive the shared secret from this label.
+/// The TLS exporter label. Both ends of a connection use it to derive the same secret from their TLS session.
 const LABEL: &[u8] = b"EXPORTER-lictor-cluster-key";
 
 fn with_side(side: Side, secret: &[u8; PROOF_BYTES]) -> [u8; PROOF_BYTES + 1] {

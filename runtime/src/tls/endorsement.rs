@@ -21,15 +21,17 @@ use super::trust::Trust;
 /// The issuer's common name in every endorsement.
 pub(super) const ENDORSER: &str = "Lictor server endorsing its auto_encrypt CA";
 
-/// Returns whether a certificate chain claims to come from `auto_encrypt`, judging by its `intermediates`. Does not
-/// verify the chain. A peer with such a chain is never treated as a server.
+/// Returns whether a chain's intermediate certificates indicate that `auto_encrypt` issued the chain. Does not verify
+/// the chain. A peer with such a chain is never treated as a server.
 pub(super) fn is_claimed(intermediates: &[CertificateDer<'_>]) -> bool {
     let first = intermediates.first().and_then(|first| EndEntityCert::try_from(first).ok());
     first.is_some_and(|first| first.issuer().ends_with(ENDORSER.as_bytes()))
 }
 
-/// Verifies an `auto_encrypt` chain. A trusted server must have endorsed the authority that signed `end_entity`. That
-/// server's certificate must be valid for `server_name`.
+/// Verifies an `auto_encrypt` certificate chain, which must meet these conditions:
+///
+/// - `end_entity` is signed by a CA that a server has endorsed.
+/// - That server's certificate is trusted, and is valid for `server_name`.
 pub(super) fn verify(
     trust: &Trust,
     server_name: &ServerName<'_>,

@@ -65,8 +65,9 @@ pub struct Policy {
     pub verify_incoming: bool,
     /// Whether to send messages only over TLS, and only to peers that present a certificate.
     pub verify_outgoing: bool,
-    /// Whether a peer must have `server_name` in its certificate to receive server-only messages. With
-    /// `verify_incoming`, a peer also needs that name to send such messages. Implies `verify_outgoing`.
+    /// Whether a peer must prove that it is a server by having `server_name` in its certificate. If set, this agent
+    /// sends server-only messages only to such peers. With `verify_incoming`, it also accepts these messages only from
+    /// such peers. Implies `verify_outgoing`.
     pub verify_server_hostname: bool,
     /// The name in the certificates of this datacenter's servers, such as `server.dc1.consul`.
     pub server_name: String,
@@ -101,9 +102,11 @@ struct Configurations {
 
 #[derive(Debug)]
 struct Outbound {
-    /// The configuration that accepts any certificate signed by a trusted CA.
+    /// The TLS client configuration for connections to any agent. It accepts any certificate that is signed by a
+    /// trusted CA.
     to_agents: Arc<ClientConfig>,
-    /// The configuration that requires both a trusted CA and the server name.
+    /// The TLS configuration for connections to servers. The peer's certificate must be signed by a trusted CA and must
+    /// contain the expected server name.
     to_servers: Arc<ClientConfig>,
 }
 
@@ -162,7 +165,8 @@ impl PeerTls {
         self.0.configurations.load().material.identity.clone()
     }
 
-    /// Returns the holder of this agent's `auto_encrypt` certificate, or `None` if the agent does not use one.
+    /// Returns the shared container for this agent's `auto_encrypt` certificate, or `None` if the agent does not use
+    /// such a certificate.
     pub(crate) fn issued(&self) -> Option<Arc<Issued>> {
         self.0.configurations.load().material.issued.clone()
     }
@@ -220,7 +224,8 @@ impl PeerTls {
         self.0.configurations.load().inbound.clone().map(TlsAcceptor::from)
     }
 
-    /// Returns whether a peer must have the server name in its certificate to receive server-only messages.
+    /// Returns whether `verify_server_hostname` is enabled. If so, messages meant for servers are sent only to peers
+    /// whose certificate contains the server name.
     pub(crate) fn verifies_servers(&self) -> bool {
         self.0.configurations.load().policy.verify_server_hostname
     }

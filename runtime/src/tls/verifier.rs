@@ -162,8 +162,8 @@ impl ServerCertVerifier for AnyName {
 pub(super) struct Clients {
     pub(super) standard: Arc<dyn ClientCertVerifier>,
     pub(super) trust: Trust,
-    /// The name of the servers that may endorse `auto_encrypt` certificates. `None` for HTTPS, which does not accept
-    /// such certificates.
+    /// The TLS name that a server must have in order to vouch for an `auto_encrypt` certificate. `None` for HTTPS,
+    /// which does not accept such certificates.
     pub(super) endorser: Option<ServerName<'static>>,
 }
 

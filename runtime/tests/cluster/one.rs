@@ -319,7 +319,7 @@ async fn write_until_it_ends(directory: &Path) {
     .await;
 }
 
-/// Front ends such as the HTTP server share a handle between threads.
+/// Checks that a `Handle` can be shared between threads, as the HTTP server and other front ends require.
 #[test]
 fn handle_is_usable_on_any_thread() {
     fn check<T: Send + Sync + Clone + 'static>() {}

@@ -65,8 +65,8 @@ fn members_are_the_servers(world: &World) -> CheckOutcome {
     Ok(())
 }
 
-/// The most recent indexes of each query, together with the store's index when the query ran. They are used to detect
-/// an index that decreases.
+/// The state for checking that a query's indexes never decrease. For each query, it holds the indexes of the latest
+/// result, and the store's index at that time.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     seen: Vec<(Request, Seen)>,
@@ -233,7 +233,8 @@ fn is_external(node: &str) -> bool {
     node.to_lowercase().starts_with(EXTERNAL)
 }
 
-/// Checks that every node without a running agent is marked as failed. Agents that left must not be in the catalog.
+/// Checks the catalog nodes whose agent is not running. Each of them must be marked as failed. The node of an agent
+/// that left the cluster must have been removed.
 fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
     let names: BTreeSet<&str> = agents.iter().map(|(config, _)| config.name.as_str()).collect();
     for node in store.nodes().filter(|node| !names.contains(node.name.as_str()) && !is_external(&node.name)) {

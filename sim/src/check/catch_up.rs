@@ -13,16 +13,19 @@ use crate::fault::routine::Bandwidth;
 use crate::kernel::World;
 use crate::require;
 
-/// Maximum number of snapshots that one leader may send to a follower with enough bandwidth.
+/// The maximum number of snapshots that one leader may send to the same follower. The limit applies only if the
+/// follower has enough bandwidth to catch up.
 const MAX_SNAPSHOTS: u32 = 2;
 
-/// The deadline for a follower to catch up. The follower may still lack the latest entries, which are in transit.
+/// The time limit for a follower to catch up with the leader. A follower counts as caught up if it is at most
+/// `IN_TRANSIT` entries behind.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(35);
 
 /// The lag that is allowed for a follower that has caught up. This many entries may still be in transit.
 const IN_TRANSIT: u64 = 30;
 
-/// A checker for followers on a slow link.
+/// A checker that requires a follower on a slow link to catch up, provided that the link is fast enough for the write
+/// rate.
 #[derive(Debug)]
 pub(crate) struct CatchUp {
     /// The workload's write rate, in bytes per second.
@@ -37,8 +40,8 @@ impl CatchUp {
         Self { write_rate, progress: BTreeMap::new() }
     }
 
-    /// Returns whether the host is expected to catch up. The bandwidth limit must be the only fault, and the bandwidth
-    /// must cover the load plus protocol overhead.
+    /// Returns whether a host with limited bandwidth is expected to catch up with the leader. This requires enough
+    /// bandwidth for the writes plus protocol overhead, and no other kind of fault.
     fn is_fast_enough(&self, world: &World, host: usize) -> bool {
         // The access control clients write at a rate that the plan does not specify.
         world.net.bandwidth(host).is_some_and(|rate| rate >= self.write_rate * 2)

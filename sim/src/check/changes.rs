@@ -134,9 +134,9 @@ struct Version {
     store: Store,
     is_restored: bool,
     has_reaped: bool,
-    /// The index up to which tombstones have been reaped in this version.
+    /// The index up to which tombstones have been reaped in this version of the store.
     reaped: Index,
-    /// Whether the command's changes are guaranteed to be recorded in full in a server's change journal.
+    /// Whether a server's change journal is guaranteed to record all of this command's changes.
     is_journaled: bool,
 }
 
@@ -204,7 +204,8 @@ impl Judge {
         self.delayed_until = self.delayed_until.max(until);
     }
 
-    /// Returns the reader's permissions in a store, or `None` if its token does not exist there.
+    /// Looks up the change stream reader's token in `store`, and returns the token's permissions. Returns `None` if the
+    /// token does not exist.
     pub(crate) fn permissions(&self, store: &Store) -> Option<&'static Permissions> {
         let Some(secret) = &self.token else { return PERMISSIONS.first() };
         PERMISSIONS.get(store.contents().tokens.iter().find(|token| token.id == *secret)?.name.parse::<usize>().ok()?)
@@ -266,8 +267,9 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns whether a restore, reaped tombstones or a permission change justifies resetting the reader's stream.
-    /// Faults are not considered here. `versions[0]` is the store version that the reader had before the reset.
+    /// Returns whether the server had a valid reason, other than a fault, to reset the reader's stream. Valid reasons
+    /// are a snapshot restore, reaped tombstones and a permission change. `versions[0]` is the store version that the
+    /// reader had before the reset.
     fn has_cause_for_reset(&self, world: &World, versions: &[Version]) -> bool {
         let permissions = self.permissions(&versions[0].store);
         // A tombstone that lives for less than a round trip can be reaped between two calls of a connected reader.

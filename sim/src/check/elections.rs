@@ -1,4 +1,4 @@
-//! Checks that a non-voter stops starting elections. The non-voter is first given time to learn that it cannot win.
+//! Checks that a non-voter starts no elections once it has had time to learn that it is not a voter.
 
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};

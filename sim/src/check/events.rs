@@ -10,8 +10,10 @@ use crate::require;
 /// Events that an agent received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedEvents {
-    /// A map from each event ID to `(generation, list)`. `generation` is the agent's start count when the event
-    /// arrived. `list` is the number of the last list response that contained the event.
+    /// The received events, keyed by ID. Each value holds two numbers:
+    ///
+    /// - How often the agent had been started when the event arrived.
+    /// - The sequence number of the last event listing that included the event.
     events: BTreeMap<u128, (u64, u64)>,
     lists: u64,
     /// Number of events received, by name.

@@ -29,7 +29,7 @@ use intent::Intent;
 /// written but its reader has not yet received.
 const MAX_BYTES_AHEAD: u64 = 256 << 10;
 
-/// The maximum number of output keys to look up. Applies when output is passed through the store.
+/// The maximum number of output keys that the checker looks up when a job sends its output through the KV store.
 const MAX_OUTPUT_KEYS: u32 = 2_000;
 
 /// Prefix of the notice that marks truncated output.
@@ -133,7 +133,8 @@ impl Jobs {
         self.paths.insert(job, JobPath::new(&prefix, session));
     }
 
-    /// Records that an agent has acknowledged a job that its configuration forbids.
+    /// Records that an agent has acknowledged a job but must not run it, because the agent's configuration forbids the
+    /// job.
     pub(crate) fn rejected(&mut self, run: Run) {
         self.runs.insert(run, RunState::Rejected);
     }
@@ -195,7 +196,8 @@ impl Jobs {
         })
     }
 
-    /// Checks that a command does not write far more output than has been stored or received.
+    /// Checks backpressure on a command's output. At most `MAX_BYTES_AHEAD` of the `written` bytes may be in flight.
+    /// The rest must have reached the KV store or the user.
     pub(crate) fn check_progress(&self, run: &Run, written: u64, model: &Model) -> CheckOutcome {
         let received = self.received.get(run).map_or(0, |received| received.output.len() as u64);
         if written <= received + MAX_BYTES_AHEAD {
@@ -401,7 +403,8 @@ impl Jobs {
 mod tests {
     use super::*;
 
-    /// Returns a checker with an output limit of ten bytes, and a run that has been acknowledged.
+    /// Returns a checker, and a run of job 1 on node `n1`. The node has already acknowledged the job. The checker's
+    /// output limit is ten bytes.
     fn acknowledged() -> (Jobs, Run) {
         let (mut jobs, run) = (Jobs::new(10), Run { job: 1, node: "n1".to_owned() });
         jobs.handle_event(run.job, CoordinatorEvent::Acknowledged(run.node.clone())).unwrap();

@@ -50,7 +50,7 @@ fn is_readable(key: &[u8]) -> bool {
     key == b"x/b/open" || !key.starts_with(b"x/b") && !key.starts_with(b"x/f/")
 }
 
-/// Returns the value for a write that is sent at `sent`.
+/// Builds the value to write to a key. The value encodes the write's TTL and send time.
 pub(crate) fn value(ttl: Option<Duration>, sent: Instant) -> Bytes {
     format!("ttl_ms={},sent_ns={}", ttl.unwrap_or_default().as_millis(), sent.as_nanos()).into()
 }

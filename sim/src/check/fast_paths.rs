@@ -26,8 +26,8 @@ use crate::require;
 /// matches a follower's log. With the follower's hints, it should need only one step per conflicting term.
 const MAX_SINGLE_STEPS: u32 = 20;
 
-/// The deadline for a leadership transfer, in election timeouts. It applies when the leader cannot write but another
-/// server can.
+/// How long a leader may keep its role while it cannot write to disk, measured in election timeouts. The limit applies
+/// only if another server can write and could take over.
 const MAX_UNWRITABLE_TIMEOUTS: u32 = 5;
 
 /// A checker that verifies that the fast paths are taken.
@@ -43,10 +43,11 @@ pub(crate) struct FastPaths {
     leaderless: Option<Instant>,
     /// The leader's host and the time at which it became leader.
     led: Option<(usize, Instant)>,
-    /// The time since which the leader has been unable to write while another server could.
+    /// The time since which a leadership transfer has been due. A transfer is due while the leader cannot write to its
+    /// disk but another voter can.
     unwritable_since: Option<Instant>,
-    /// The backtracking state of each follower. It holds the last index that the follower rejected, and the number of
-    /// consecutive one-entry steps that the leader has taken.
+    /// The leader's progress in finding where each follower's log matches its own. Each value holds the last index that
+    /// the follower rejected, and how many times in a row the leader has backed up by only one entry.
     refused: BTreeMap<usize, (Index, u32)>,
 }
 
@@ -139,7 +140,8 @@ impl Checker for FastPaths {
         self.check_succession(world)
     }
 
-    /// Checks that the leader uses the hints in its followers' append rejections.
+    /// Checks that the leader uses the follower's hint after a rejected append, instead of stepping back one entry at a
+    /// time.
     fn handle_message(&mut self, _: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
         let MessageKind::Rejected { prev, .. } = message.kind else { return Ok(()) };

@@ -96,7 +96,7 @@ impl Keyrings {
         shown.collect::<Vec<_>>().join(", ")
     }
 
-    /// Checks a command that was reported as successful. Every agent must have applied it.
+    /// Checks that every agent has applied a keyring command, after the command has reported success.
     fn check_done(&self, world: &World, begin: Instant, request: &Request, ring: &Ring) -> CheckOutcome {
         require!(
             ring.nodes == world.host_count(),

@@ -32,7 +32,7 @@ use lictor_core::time::Instant;
 use crate::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
 use crate::kernel::oracle::lock::LOCKS;
 
-/// Maximum number of configurations before the search gives up.
+/// The maximum number of states that the linearizability search tracks at once. The search gives up beyond this limit.
 const MAX_CONFIGURATIONS: usize = 50_000;
 
 /// Result of a search.
@@ -83,7 +83,7 @@ enum State {
     Absent,
     /// The key holds the value written by this operation.
     Written(OpId),
-    /// The key holds a value that is never read.
+    /// The key has a value, but no read in the history returned that value.
     Unread,
 }
 
@@ -93,11 +93,11 @@ struct Configuration {
     state: State,
     /// The key's create index, if a read returned it.
     created: Option<Index>,
-    /// The highest modify index so far, counting only indexes that a read returned.
+    /// The key's highest known modify index so far. An index is known only if some read returned it.
     modified: Index,
     /// A bit mask with one bit per slot. A bit is set if the open operation in that slot has been linearized.
     linearized: u128,
-    /// The number of linearized deletes whose outcome is unknown.
+    /// The number of deletes with an unknown outcome that the search has assumed to have taken effect.
     deletes_used: u32,
 }
 
@@ -106,7 +106,8 @@ pub(crate) fn check(history: &[Op]) -> Finding {
     check_within(history, MAX_CONFIGURATIONS)
 }
 
-/// Checks a history for linearizability. Gives up on any key that needs more than `limit` search configurations.
+/// Checks a history for linearizability, one key at a time. If the search for a key exceeds `limit` states, that key is
+/// left undecided.
 pub(crate) fn check_within(history: &[Op], limit: usize) -> Finding {
     let mut keys: BTreeSet<Bytes> = BTreeSet::new();
     for op in history {
@@ -222,11 +223,12 @@ struct Search<'a> {
     /// The operations in progress. Each occupied slot holds an index into `steps`.
     slots: Vec<Option<usize>>,
     configurations: Vec<Configuration>,
-    /// Whether any unobserved put has started. Such a put has an unknown outcome, and its value is never read.
+    /// Whether any unobserved put has started. A put is *unobserved* if its outcome is unknown and no read ever returns
+    /// its value.
     unknown_puts: bool,
     /// The number of started deletes whose outcome is unknown.
     unknown_deletes: u32,
-    /// Maximum number of configurations before the search gives up.
+    /// The maximum number of candidate states. The linearizability search gives up if it needs more.
     limit: usize,
 }
 
@@ -325,8 +327,8 @@ impl<'a> Search<'a> {
         if self.configurations.is_empty() { Err(Stuck::At(self.steps[step].op)) } else { Ok(()) }
     }
 
-    /// Removes duplicate configurations. If configurations differ only in `deletes_used`, keeps the one with the lowest
-    /// count.
+    /// Removes duplicate search states from `configurations`. Among states that differ only in `deletes_used`, keeps
+    /// the one with the lowest value.
     fn deduplicate(&mut self) -> Result<(), Stuck> {
         self.configurations.sort_unstable();
         self.configurations
@@ -360,8 +362,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Applies a write to the configuration `from`, and returns the new configuration. Returns `None` if the write's
-    /// recorded outcome is impossible in `from`.
+    /// Applies a write to the search state `from`, and returns the new state. Returns `None` if the write could not
+    /// have had its recorded outcome when starting in `from`.
     fn after(&self, from: Configuration, step: &Step) -> Option<Configuration> {
         match step.act {
             Act::Read(_) => None,
@@ -394,7 +396,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Linearizes all open reads and failed writes that are consistent with the current state.
+    /// Linearizes the pending operations that do not change the key: reads and failed writes. An operation is
+    /// linearized if its result is consistent with the current state.
     fn linearize_reads(&self, configuration: &mut Configuration) {
         for (slot, step) in self.slots.iter().enumerate() {
             let Some(step) = step.map(|step| &self.steps[step]) else { continue };
@@ -416,8 +419,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns whether the key's modify index is `index`, where 0 means that the key is absent. Clients only use
-    /// indexes that they have read, so a value that was never read cannot match.
+    /// Returns whether the key's modify index in `state` equals `index`. An absent key has index 0. Returns false if
+    /// the value was never read, because clients learn indexes only by reading.
     fn is_modified_at(&self, state: State, index: Index) -> bool {
         match state {
             State::Absent => index == Index(0),

@@ -31,8 +31,8 @@ pub(crate) const REVOCATION_SLACK: Duration = Duration::from_secs(3);
 /// The number of digits in the attempt number that `mark` generates.
 const MARK_DIGITS: usize = 6;
 
-/// The name of the operators' group. [`Binding::Operators`] selects this group, and grants a service identity with the
-/// same name.
+/// The name of the operators' group, and also of a service identity. [`Binding::Operators`] grants that identity to the
+/// group's members.
 pub(crate) const OPERATORS: &str = "operators";
 
 /// The creation and deletion of an auth method, a binding rule or a token, as observed by clients.
@@ -52,7 +52,7 @@ impl Existence {
         self.created.is_some_and(|at| at <= since) && !self.is_deleting
     }
 
-    /// Returns whether the object may have existed at some point between `since` and now.
+    /// Returns whether this auth method, binding rule or token may have existed at some point between `since` and now.
     fn is_possible(&self, since: Instant) -> bool {
         self.deleted.is_none_or(|at| at >= since)
     }
@@ -132,7 +132,7 @@ pub(crate) struct Issued {
 /// A request that tests whether a token is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// A request to the leader that reads the token's own record.
+    /// A request in which the token reads its own record. The leader answers this request.
     Own,
     /// A request that lists the members. The agent authorizes this request from its token cache.
     Members,
@@ -150,18 +150,20 @@ pub(crate) struct Model {
     checked: usize,
 }
 
-/// Returns the marker that a login attempt puts in its `Meta`, so that the checker can recognize its log entry.
+/// Returns a unique marker for the `Meta` field of a login attempt. The checker uses the marker to find the attempt's
+/// log entry.
 pub(crate) fn mark(world: &World, attempt: usize) -> String {
     format!("{}{attempt:0MARK_DIGITS$}", mark_prefix(world))
 }
 
-/// Returns the marker prefix. It includes the datacenter name, because a secondary datacenter's log also contains the
-/// primary's global tokens.
+/// Returns the prefix of the markers that identify login attempts in the log. The prefix includes the datacenter name,
+/// because a secondary datacenter's log also contains the primary's global tokens.
 fn mark_prefix(world: &World) -> String {
     format!("jwt-{}-", datacenter_name(world.datacenter_number()))
 }
 
-/// Returns whether every agent's wall clock had passed `time_of_day` by the simulated time `at`.
+/// Returns whether all agents consider `time_of_day` to be in the past. Their wall clocks are read as of the simulated
+/// time `at`.
 fn has_passed(world: &World, time_of_day: Duration, at: Instant) -> bool {
     world.record.shared.lock::<Ledger>().earliest_time_of_day(at) > time_of_day + CLOCK_MARGIN
 }
@@ -270,7 +272,7 @@ impl Model {
         Ok(())
     }
 
-    /// Checks a successful probe request. The request's token must still have been valid at that time.
+    /// Checks that a login token was still valid when a test request used it successfully.
     pub(crate) fn check_use(
         &self,
         world: &World,

@@ -76,8 +76,9 @@ fn is_caught_up(world: &World) -> bool {
     world.agents().filter(is_member).all(|(_, agent)| last(agent) + IN_TRANSIT >= last(leader))
 }
 
-/// Returns whether a host belongs to the leader's cluster. A server belongs if it is a raft member and supports the
-/// active protocol version. A client agent belongs if it and the leader see each other as alive.
+/// Returns whether a host belongs to the leader's cluster. A server must be a raft member and support the active
+/// protocol version. For a client agent, gossip must show the agent as alive on the leader, and the leader as alive on
+/// the agent.
 fn belongs_to_cluster(world: &World, host: usize, leader: usize) -> bool {
     let (Some(agent), Some(leading)) = (world.agent(host), world.agent(leader)) else { return false };
     let config = &world.hosts[host].config;

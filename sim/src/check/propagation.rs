@@ -122,8 +122,8 @@ impl Checker for Propagation {
         Ok(())
     }
 
-    /// Records a membership change that the agent on `host` has observed, and expects that agent's peers to learn of
-    /// the change. A peer counts only if it and the observing agent see each other as alive.
+    /// Records a membership change observed by the agent on `host`, and expects the change to reach the agent's peers.
+    /// Two agents are peers only if they see each other as alive.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         if !self.has_calm_pool {
             return Ok(());
@@ -151,8 +151,8 @@ impl Checker for Propagation {
         Ok(())
     }
 
-    /// Samples the registrations before a call changes them. Otherwise the call could revert an earlier change before
-    /// the checker has seen it.
+    /// Records the agent's registrations just before a call that may change them. Without this, the checker would miss
+    /// an earlier change if the call reverted it.
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
         let may_change = matches!(&open.call.request, Request::Agent(request) if !request.is_read());
         if let Some(agent) = world.agent(open.host).filter(|_| may_change && self.registered.contains_key(&open.host)) {

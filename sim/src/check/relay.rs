@@ -15,8 +15,9 @@ use crate::kernel::World;
 use crate::plan::Plan;
 use crate::require;
 
-/// The minimum number of times that an agent transmits each broadcast. If an agent sends this many packets in one step,
-/// a new broadcast may leave the queue before the checker sees it.
+/// The minimum number of times that an agent transmits each broadcast. An agent that sends this many packets in one
+/// step could queue a broadcast and finish sending it within that step. The checker would then never see the broadcast
+/// in the queue.
 const TRANSMISSIONS: u64 = 4;
 
 /// The time limit between receiving a user event and reporting it, when there are no faults. The report is not

@@ -95,7 +95,7 @@ impl Checker for SessionLog {
         Self::follow(world)
     }
 
-    /// Checks that a session expires during a fault-free period if it is not renewed.
+    /// Checks that unrenewed sessions expire on time once the faults have ended.
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
         // The sessions of remote execution jobs are renewed without the renewals being recorded.
         let Some(liveness) =

@@ -54,8 +54,9 @@ impl Checker for SessionQueries {
         Ok(())
     }
 
-    /// Checks that a query does not stay blocked on a server after a change that must wake the query. If there are no
-    /// faults, this also covers committed changes that the server has not applied yet.
+    /// Checks that no blocking session query on `host` has missed a wake-up. A stale query must wake as soon as the
+    /// server applies a relevant change. Once the faults have ended, other queries must wake soon after the change is
+    /// committed, even if this server has not applied it.
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         if self.blocked.is_empty() || world.has_queued_reads(host) {
             return Ok(());

@@ -22,15 +22,16 @@ struct Histories(BTreeMap<String, History>);
 struct History {
     /// The empty store, followed by the store after each committed command.
     versions: Vec<Arc<Store>>,
-    /// The progress of the slowest running server, as pairs of time and index. The index is the lowest at which any
-    /// server answers reads. A pair is appended whenever that index changes.
+    /// The progress of the slowest running server. Each pair holds a time and the oldest index from which any server
+    /// could serve reads at that time. A pair is appended whenever that index changes.
     slowest: Vec<(Instant, Index)>,
-    /// The time and index of each acknowledged write. A linearizable read that starts after that time must reflect the
-    /// write's index.
+    /// The acknowledgement time and log index of each acknowledged write. A linearizable read must see every write that
+    /// was acknowledged before the read started.
     acknowledged: Vec<(Instant, Index)>,
 }
 
-/// The checker that records the history of its datacenter. The workload must call `Record::keep_commands` when it begins.
+/// A checker that records every version of its datacenter's store. A workload that uses this checker must call
+/// `Record::keep_commands` at its start.
 #[derive(Debug)]
 pub(crate) struct StoreHistory;
 

@@ -23,8 +23,8 @@ use crate::{require, violation};
 /// Number of compactions between two disk checks. Reading a whole disk is too slow to do every time.
 const DISK_CHECKED_EVERY: u64 = 4;
 
-/// The interval between store comparisons while the log does not grow. Stores can change even without a new entry,
-/// because they apply the remainder of a large change in the background.
+/// How often the stores are compared while no new log entries arrive. A store can still change during that time,
+/// because it finishes applying large changes in the background.
 const COMPARED_EVERY: Duration = Duration::from_secs(2);
 
 /// A checker that compares stores with the model and verifies the durability of the data on disk.
@@ -56,8 +56,8 @@ impl Checker for Stores {
         Ok(())
     }
 
-    /// Checks that a vote is on disk before the vote is sent. Random crashes would rarely expose a violation, because
-    /// the next write would persist the vote.
+    /// Checks that a server persists its vote before sending it. Random crashes alone would rarely expose this bug,
+    /// because the server's next write persists the vote anyway.
     fn handle_message(&mut self, world: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
         match envelope.body {
             Body::Raft(Message { kind: MessageKind::VoteReply { granted: true }, .. }) => {
@@ -120,8 +120,8 @@ impl Checker for Stores {
         Ok(())
     }
 
-    /// Allows extra time for the catalog, sessions and members to settle, because their changes keep adding log
-    /// entries.
+    /// Returns the time limit for the stores to converge. It includes time for the catalog, sessions and membership to
+    /// settle, because the log keeps growing until they do.
     fn time_to_converge(&self, world: &World) -> Duration {
         let pieces = if world.plan.snapshots.is_some() { world.election_time() * 60 } else { Duration::ZERO };
         world.settling_time() + pieces + world.time_to_register() + world.time_to_finish()

@@ -28,7 +28,8 @@ pub(crate) fn balance(entry: &Entry) -> u64 {
     bytes.map_or(0, u64::from_le_bytes)
 }
 
-/// Checks that a read of all accounts returns the expected total, regardless of the read's index.
+/// Checks that a read returned every account, and that the balances add up to `sum`. This must hold at every log index.
+/// An empty result is also accepted.
 pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> CheckOutcome {
     if entries.is_empty() {
         return Ok(());

@@ -25,7 +25,7 @@ pub(crate) struct Wakes {
 struct Blocked {
     host: usize,
     request: Request,
-    /// The query's result at the time when it blocked.
+    /// The result that the query would have returned when it began to block.
     shown: Reply,
     /// The index up to which the result is known to be unchanged.
     up_to: Index,

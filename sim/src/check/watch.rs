@@ -1,8 +1,9 @@
 //! Checks blocking key-value queries for missed and spurious wake-ups.
 //!
-//! - A query that returns before its wait time ends must show a change after the requested index.
-//! - A stale query must be answered in the same step in which its server applies such a change.
-//! - Any other query must be answered within a bounded time of the change during the liveness phase.
+//! - A query may return early only if its result changed after the requested index.
+//! - A stale query must be answered in the step in which its server applies such a change.
+//! - Other queries must be answered within a bounded time after the change. This is checked only in the fault-free
+//!   liveness phase.
 //! - Every query must be answered when its wait time ends.
 
 use lictor_core::api::{Consistency, Response};
@@ -47,8 +48,8 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     Ok(early)
 }
 
-/// Checks that a stale query has not missed a change. Called when the query's server has run a step and the query is
-/// still blocked.
+/// Checks that a blocking query in stale consistency mode has not missed a change. This runs after each step of the
+/// query's server, for as long as the query stays blocked.
 pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome {
     let Some(read) = read_options(&op.request) else { return Ok(()) };
     if read.consistency != Consistency::Stale {
@@ -68,8 +69,8 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
     }
 }
 
-/// Checks that an open operation is not overdue during the liveness phase, which follows the faults. `since` is the
-/// start of that phase. `committed` maps an index to its commit time.
+/// Checks that a pending read does not stay blocked for too long once all faults have ended. `since` is the time at
+/// which the faults ended. `committed` returns the time at which a log index was committed.
 pub(crate) fn still_open_without_faults(
     op: &Op,
     now: Instant,

@@ -115,7 +115,7 @@ impl Cluster {
         self.wait_for_reply(call)
     }
 
-    /// Sends a request for a datacenter, and [waits for the reply](Self::wait_for_reply).
+    /// Sends a request to `datacenter` through the agent on `host`, and [waits for the reply](Self::wait_for_reply).
     ///
     /// # Errors
     /// Returns the agent's error.

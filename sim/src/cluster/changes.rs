@@ -50,7 +50,7 @@ impl Follower {
         }
     }
 
-    /// Records a call's outcome, after which the call cannot cause any further change.
+    /// Records that a call has ended. Later changes to the store can no longer be attributed to that call.
     pub(super) fn handle_outcome(&mut self, world: &World, call: CallId) {
         self.follow(world);
         self.writes.remove(&call);

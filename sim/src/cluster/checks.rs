@@ -23,7 +23,8 @@ use crate::kernel::plan::Plan;
 use crate::kernel::{Answer, Ask, CheckOutcome, Checker, OpenCall, World};
 use crate::{require, violation};
 
-/// Checkers that compare responses with the store model, which does not support restores.
+/// The names of the checkers that compare responses with the store model. That model does not support snapshot
+/// restores.
 const MODEL_CHECKERS: [&str; 2] = ["Keys", "SessionQueries"];
 
 /// Maximum number of configurations in the linearizability search for one key. The limit is low because directed tests
@@ -45,7 +46,7 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     ]
 }
 
-/// Returns the checkers of a cluster for external clients.
+/// Returns the checkers to use when the cluster serves external clients.
 pub(super) fn session_checkers() -> Vec<Box<dyn Checker>> {
     vec![Box::new(session_log::SessionLog), Box::new(Renewals)]
 }
@@ -100,7 +101,8 @@ impl Cluster {
         Ask::directed(call, is_kv && is_modelled, !is_modelled)
     }
 
-    /// Checks the history so far, and then disables the checkers that do not support restores.
+    /// Prepares for a snapshot restore. Checks the operations recorded so far, and then disables the checkers that
+    /// cannot model a restore.
     fn stop_modelling(&mut self, host: usize, in_all_groups: bool) {
         let outcome = self.check_history();
         self.require(outcome);

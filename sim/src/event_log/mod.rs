@@ -29,9 +29,9 @@ pub(crate) fn datacenter_name(number: usize) -> String {
 /// The level of detail in an event log. Each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Leader and membership changes, faults, and responses to clients.
+    /// The least detailed level. It logs leader changes, membership changes, faults, and responses to clients.
     Cluster,
-    /// Messages, votes, snapshots, and the start of each call.
+    /// Also logs messages, votes, snapshots, and the start of each call.
     Messages,
     /// Raft log changes, disk activity, and all agent notices.
     All,
@@ -113,8 +113,8 @@ pub enum Kind {
     Detail,
     /// A leader acquires a lease and renews it without interruption.
     Lease {
-        /// The time at which the lease expires after its last renewal, in simulated time. This may be after the end of
-        /// the run.
+        /// The lease's final expiry time, taking all renewals into account. It is a simulated time, and may lie after
+        /// the end of the run.
         until: Instant,
     },
     /// A session acquires a lock, according to the committed log.
@@ -171,7 +171,7 @@ pub enum Ending {
 pub enum Part {
     /// The event has no known role in the violation.
     None,
-    /// The event is evidence of the violation, because the violating event contradicts it.
+    /// The event serves as evidence: it contradicts the event that caused the violation.
     Evidence,
     /// The event is the violation itself.
     Violation,
@@ -276,7 +276,7 @@ impl Kind {
 }
 
 impl Event {
-    /// The minimum delay of a message that counts as late.
+    /// The delay at or above which a message counts as late.
     const LATE: Duration = Duration::from_millis(50);
 
     /// Returns the description, truncated to `width` characters. Appends details, such as the datacenter and whether a

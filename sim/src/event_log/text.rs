@@ -15,7 +15,8 @@ pub(super) const VALUE_BYTES: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name(usize);
 
-/// Returns the name of the host or server with this number. Number 0 is `n1`, which matches its agent's node name.
+/// Returns the display name of a host or server. Numbers start at 0, but names start at `n1`, like the agents' node
+/// names.
 #[must_use]
 pub const fn name(number: usize) -> Name {
     Name(number)
@@ -52,10 +53,11 @@ pub(crate) fn hosts_in(text: &str) -> Vec<usize> {
     hosts
 }
 
-/// Renames the servers in a text after the hosts that they run on. `host_of` maps servers to hosts.
+/// Replaces each server name in `text` with the name of that server's host. `host_of` maps server numbers to host
+/// numbers.
 ///
-/// A host with a replaced disk becomes a new server and gets the next free server number, so the two numberings can
-/// differ. The second server to run on host `n4` is shown as `n4'`.
+/// The numbers can differ, because a host gets a new server number whenever its disk is replaced. Each replacement adds
+/// a prime: the second server on host `n4` is shown as `n4'`.
 pub(crate) fn rename_servers(text: &str, host_of: &[usize]) -> String {
     let (mut renamed, mut done) = (String::with_capacity(text.len()), 0);
     for (place, server) in names(text) {

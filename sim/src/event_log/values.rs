@@ -10,20 +10,20 @@ use serde_json::{Map, Value, json};
 
 use super::text::{VALUE_BYTES, size};
 
-/// The threshold that distinguishes an operation ID from text in a stored value. The value's first eight bytes are
-/// decoded as a number. IDs are below this threshold, and text is always above it.
+/// The threshold for deciding whether a stored value starts with an operation ID. The value's first eight bytes are
+/// read as a number. A number below the threshold is an ID. Ordinary text always yields a larger number.
 const WRITER_LIMIT: usize = 1 << 56;
 
 /// Maximum number of characters shown for a text value.
 const TEXT_CHARACTERS: usize = 64;
 
-/// The object key that marks preformatted text. A JSON object with only this key is a wrapper for such text.
+/// The JSON key that marks preformatted text. If an object has only this key, the key's value is printed as is.
 const FORMATTED: &str = "\0";
 
 /// Fields that are printed first in an object, because long lines are truncated at the end.
 const FIRST: [&str; 8] = ["Verb", "Key", "Value", "ID", "CheckID", "Name", "Node", "Service"];
 
-/// The names of the engine's map fields whose keys are user-defined.
+/// The names of the fields in engine types that hold maps with user-defined keys.
 const USER_MAPS: [&str; 8] =
     ["meta", "node_meta", "service_meta", "tagged_addresses", "header", "tags", "keys", "errors"];
 
@@ -59,7 +59,8 @@ fn quote(text: &str) -> String {
     if text.contains('"') && is_plain { format!("'{text}'") } else { format!("{text:?}") }
 }
 
-/// Formats a [`value`] as a field in a JSON body. The HTTP API would use Base64 for this field.
+/// Converts bytes to a JSON field for the event log. The field shows the readable text from [`value`], whereas the HTTP
+/// API would use Base64.
 pub(super) fn field(bytes: &[u8]) -> Value {
     if bytes.is_empty() { Value::Null } else { json!({ FORMATTED: value(bytes) }) }
 }

@@ -1,8 +1,8 @@
-//! Identifies violations that are caused by the plan itself. Each rule depends on assumptions, such as bounded clock
-//! drift, and a plan can break those assumptions.
+//! Detects when a violation is caused by the simulation plan instead of by a bug. Each rule relies on assumptions, such
+//! as bounded clock drift, and a plan can break those assumptions.
 //!
-//! A wrong explanation would hide a real bug, so each assumption explains only the rules that depend on it. For
-//! example, clock drift never explains two leaders in one term.
+//! A broken assumption is blamed only if the violated rule relies on it, because a wrong explanation would hide a real
+//! bug. For example, clock drift is never blamed for two leaders in one term.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use crate::kernel::oracle::session::DRIFT_PERCENT;
 use crate::plan::Plan;
 use crate::violation::Violation;
 
-/// The rules that can be violated if a timer fires early. The same applies to any rule whose name ends in
-/// [`EARLY_WAKE_UP`].
+/// The checker rules that an early timer can violate. Rules whose names end in [`EARLY_WAKE_UP`] also belong to this
+/// group, but are not listed.
 const EARLY_TIMERS: [&str; 3] = ["session/no-early-expiry", "lock/lock-delay", "filter/no-hidden-wake-up"];
 
 const EARLY_WAKE_UP: &str = "/no-spurious-wake-up";
@@ -49,8 +49,8 @@ impl Clock {
         1.0 + f64::from(self.drift_ppm) / 1e6
     }
 
-    /// Describes how this clock exceeds a drift limit. `what` completes the phrase "the N % drift that …", for example
-    /// with "leases tolerate".
+    /// Returns a message saying that this clock drifts by more than `limit_percent`. `what` supplies the last words:
+    /// "leases tolerate" yields "… beyond the N % drift that leases tolerate".
     fn exceeds(self, limit_percent: u32, what: &str) -> String {
         let (host, speed) = (self.host, percent(1e6 + f64::from(self.drift_ppm)));
         format!("the clock of {host} runs at {speed} of normal speed, beyond the {limit_percent} % drift that {what}")

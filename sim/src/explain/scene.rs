@@ -31,8 +31,9 @@ const TERM_COLOURS: u64 = 5;
 /// Minimum width of the initial view, in microseconds.
 const MIN_VIEW_WIDTH: u64 = 4_000;
 
-/// The period before a violation in which a fault or an election counts as recent, in microseconds. The initial view is
-/// widened to include the latest of each. The period is longer if the violation has old evidence or none.
+/// How far before a violation the page looks for the last fault and the last election, in microseconds. The initial
+/// view is widened to show those events. The page looks further back if the evidence for the violation is old, or if
+/// there is no evidence.
 const LOOKBACK: u64 = 3_000_000;
 
 /// A category of events that the page shows or hides together.
@@ -46,8 +47,8 @@ pub(super) enum Group {
     Details,
 }
 
-/// The size budget of each group in a page, in bytes, for a total of 2.8 MB. The events closest to the violation are
-/// kept.
+/// The title and byte budget of each event category in the HTML page. The budgets total 2.8 MB. A category that exceeds
+/// its budget keeps the events closest in time to the violation.
 const BUDGETS: [(Group, &str, usize); 5] = [
     (Group::Cluster, "Roles, leases, locks and faults", 500_000),
     (Group::Clients, "Calls", 900_000),
@@ -146,8 +147,7 @@ pub(super) struct Shape {
     /// The destination lane, if the shape is an arrow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<usize>,
-    /// The label's text, and the right edge of the space for the label. The edge is given as a time on the horizontal
-    /// axis.
+    /// The label's text, and the point on the time axis up to which the text may extend.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) label: Option<(String, u64)>,
 }
@@ -215,15 +215,15 @@ impl Scene {
 }
 
 impl Item {
-    /// Returns the item's serialized size in the page.
+    /// Returns the number of bytes that this item's JSON adds to the HTML page.
     fn bytes(&self) -> usize {
         let json = serde_json::to_string(self).expect("an item should serialize to JSON");
         json.len() + json.matches('<').count() * 5 + 1
     }
 }
 
-/// Returns the time range of the initial view. It covers the violation and its evidence, plus the last fault and
-/// election if they are recent enough.
+/// Returns the time range that the timeline shows at first. The range covers the violation and the events cited as
+/// evidence. It also includes the last fault and the last election if they happened shortly before.
 fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     let age = |place: &usize| moment.saturating_sub(micros(events[*place].since()));
     let last = |is_wanted: fn(Kind) -> bool| {
@@ -274,9 +274,10 @@ struct Layout<'a> {
     lane_of_lock: BTreeMap<(Option<usize>, &'a str), usize>,
     /// Number of locks without a lane.
     hidden_locks: usize,
-    /// The bars that connect two events, keyed by the index of the earlier event.
+    /// The timeline bars that span from one event to a later one. Each key is the index of the event at which the bars
+    /// start.
     bars: BTreeMap<usize, Vec<Shape>>,
-    /// Event indexes of the calls that are never answered.
+    /// The calls that never get an answer, as indexes into the event log.
     unanswered: BTreeSet<usize>,
 }
 
@@ -428,7 +429,8 @@ impl<'a> Layout<'a> {
     /// Draws each fault as a band on every lane that the fault affects. The band goes in the lowest free row above the
     /// lane's line.
     fn lay_out_faults(&mut self) {
-        /// The space reserved for a label after each fault's band, in microseconds.
+        /// The gap to leave after a fault's bar in the diagram, so that its label fits. Measured on the time axis, in
+        /// microseconds.
         const GAP: u64 = 1_000_000;
         const MOST_ROWS: usize = 4;
 
@@ -472,8 +474,8 @@ impl<'a> Layout<'a> {
         &mut self.bars.get_mut(&place).expect("the bar should already be laid out")[shape]
     }
 
-    /// Returns the display group of the event at index `place`. Returns `None` for the start of a call, if the call's
-    /// answer already represents it.
+    /// Returns the display group of `events[place]`, or `None` if the event is hidden. A call's start event is hidden
+    /// if its answer event is shown instead.
     fn group(&self, place: usize) -> Option<Group> {
         Some(match self.events[place].kind {
             Kind::Call { .. } if !self.unanswered.contains(&place) && !self.story.events.contains(&place) => {
@@ -505,7 +507,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Returns the shapes of a call or a message.
+    /// Returns the shapes to draw for an event: a bar for a call, or arrows for a message.
     fn shapes(&self, event: &Event) -> Option<Vec<Shape>> {
         let (lane, from, at) = (self.lane(event)?, micros(event.since()), micros(event.at));
         let shape = |class: &str, to| Shape { class: class.to_owned(), lane, from, to, ..Shape::default() };

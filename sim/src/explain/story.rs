@@ -23,8 +23,8 @@ pub(super) const WIDTH: usize = 200;
 /// violation.
 const MAX_MARKED: usize = 20;
 
-/// The maximum number of sessions, tokens and keys to trace in the failure summary. The violation names these objects,
-/// and the summary shows the calls that mention them.
+/// The maximum number of objects to trace in the failure summary. When a violation names a session, token or key, the
+/// summary shows the calls that mention that object.
 const MAX_NAMED: usize = 3;
 
 /// Maximum number of extra lines to show from a violation's report. The latest lines are kept.
@@ -36,11 +36,13 @@ pub(super) struct Story {
     pub(super) headline: String,
     /// The extra lines from the checker's report. Lines that would repeat a listed event are omitted.
     pub(super) details: Vec<String>,
-    /// The explanation of the violation, if the plan breaks an assumption of the violated rule.
+    /// The explanation of why the violation occurred. It is set only if the violated rule relies on an assumption that
+    /// the simulation plan breaks.
     pub(super) cause: Option<String>,
     /// The time at which the violation occurred. The checker may have detected the violation later.
     pub(super) moment: Option<Instant>,
-    /// Whether the run ended at `moment`. If so, the recorded host states are those at the time of the violation.
+    /// Whether the run stopped at `moment`, the time of the violation. If so, the final host states in the recording
+    /// show the hosts at that time.
     pub(super) ends_at_moment: bool,
     /// Indexes of the relevant events in the recording.
     pub(super) events: BTreeSet<usize>,
@@ -52,8 +54,8 @@ pub(super) struct Story {
     pub(super) suspects: Vec<usize>,
 }
 
-/// The events that precede a violation. Also holds the violation's datacenter if it is known, because each datacenter
-/// has its own terms and log indexes.
+/// The events before a violation, and the datacenter in which the violation occurred, if known. The datacenter matters
+/// because terms and log indexes are unique only within a datacenter.
 #[derive(Clone, Copy)]
 struct Past<'a> {
     events: &'a [Event],
@@ -167,7 +169,7 @@ impl Past<'_> {
         }
     }
 
-    /// Returns the events that mention the sessions, tokens, keys and writes among `subjects`.
+    /// Returns the indexes of the events that mention a session, token, key or write listed in `subjects`.
     fn named(self, subjects: &[Subject]) -> Vec<usize> {
         // A name appears quoted in bodies and responses, and at the end of the path in a URL.
         let mentions = |name: &str, route: &str| {
@@ -317,7 +319,7 @@ impl Story {
     }
 }
 
-/// Returns whether an event applies the change `wanted` to the log entry at `index`.
+/// Returns whether `event` is a log change of the kind `wanted` that covers the entry at `index`.
 fn concerns(event: &Event, wanted: LogChange, index: Index) -> bool {
     matches!(event.kind, Kind::Log { change, first, last } if change == wanted && (first..=last).contains(&index))
 }

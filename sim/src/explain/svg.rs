@@ -1,5 +1,5 @@
-//! Renders the initial view of a scene as SVG, with the failure summary below it. `draw` in `page.js` projects the
-//! scene in the same way.
+//! Renders a run's timeline as a static SVG image, with the failure summary below it. The image shows the initial view
+//! of the interactive page, and uses the same layout as `draw` in `page.js`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
@@ -165,7 +165,8 @@ impl Canvas<'_> {
         );
     }
 
-    /// Draws a number for each event in the failure summary. A number is moved left if it would cover a later number.
+    /// Labels events on the timeline with their numbers from the failure summary. A label is moved left if it would
+    /// overlap the label of a later event.
     fn numbers(&mut self) {
         let scene = self.scene;
         let mut free = BTreeMap::new();

@@ -97,8 +97,8 @@ pub(crate) fn add_recovery(rng: &mut Rng, frame: Frame, faults: &mut Vec<Schedul
     }
 }
 
-/// Randomly adds a fault that replaces all servers. Applies only to schedules that allow long faults. Also removes most
-/// other faults, because the operator replaces a server only while the cluster is healthy.
+/// Sometimes adds a fault that replaces all servers, provided that the schedule allows long faults. When that fault is
+/// added, most other faults are removed, because the operator replaces servers only in a healthy cluster.
 pub(crate) fn add_replacement(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
     if frame.long_ms.is_some() && Severity::of(faults) == Severity::Full && rng.one_in(2) {
         faults.retain(|_| rng.one_in(8));

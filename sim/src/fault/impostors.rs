@@ -25,7 +25,7 @@ use crate::kernel::{World, log_fault};
 pub enum Likeness {
     /// The impostor has the member's ID but a different name, as if it ran on a copy of the member's data.
     Id,
-    /// The impostor has the member's name in uppercase but a different ID.
+    /// The impostor uses the member's name, converted to uppercase. Their IDs differ.
     Name,
 }
 

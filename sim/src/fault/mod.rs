@@ -48,7 +48,7 @@ impl Severity {
     /// Minimum time between two mild faults, in milliseconds.
     const MILD_GAP_MS: u64 = 10_000;
 
-    /// Returns whether the schedule contains only crashes and leaves, and they occur one at a time.
+    /// Returns whether all scheduled faults are crashes or graceful leaves, spaced at least `MILD_GAP_MS` apart.
     pub(crate) fn has_departures_only(faults: &[ScheduledFault]) -> bool {
         let departs = |fault: &ScheduledFault| [Crash::KIND.name, Leave::KIND.name].contains(&fault.fault.name());
         faults.iter().all(departs) && faults.windows(2).all(|two| two[1].at_ms >= two[0].at_ms + Self::MILD_GAP_MS)
@@ -78,11 +78,12 @@ pub enum Needs {
     Operator,
     /// A gossip pool whose agents manage their own membership.
     Pool,
-    /// An encrypted gossip pool. These faults are generated separately from the main schedule.
+    /// The fault requires an encrypted gossip pool. Such faults are generated separately from the main fault schedule.
     Encryption,
-    /// An operator who recovers the cluster manually. These faults are generated separately from the main schedule.
+    /// The cluster needs an operator to recover it manually. Faults with this requirement are generated separately from
+    /// the main fault schedule.
     Recovery,
-    /// Several datacenters. These faults are generated separately from the main schedule.
+    /// The fault needs more than one datacenter. Such faults are generated separately from the main schedule.
     Datacenters,
 }
 
@@ -248,7 +249,7 @@ impl<'de> Deserialize<'de> for ScheduledFault {
 }
 
 impl ScheduledFault {
-    /// Returns what a cluster requires in order to recover from the fault.
+    /// Returns the prerequisite that a cluster must meet to recover from this fault.
     pub(crate) fn needs(&self) -> Needs {
         KINDS.iter().find(|kind| kind.name == self.fault.name()).map_or(Needs::Nothing, |kind| kind.needs)
     }
@@ -269,8 +270,8 @@ impl ScheduledFault {
 }
 
 impl Kind {
-    /// Fills in the defaults for omitted fields. Fails if one field is missing and another is unknown, because that is
-    /// probably a typo.
+    /// Fills in the defaults for omitted fields. Fails on a probable typo, meaning that `settings` has both a missing
+    /// field and an unknown field.
     fn complete(&self, mut settings: Value) -> Result<Value, String> {
         let Value::Object(given) = &mut settings else { return Ok(settings) };
         let keys: Vec<&str> = self.fields.iter().map(|field| field.key).collect();

@@ -75,8 +75,8 @@ fn replace_from(world: &mut World, mut host: usize, until: Instant) -> CheckOutc
     Ok(())
 }
 
-/// Makes the servers forget the failed client agents, and returns the number of prune requests. Otherwise the servers
-/// would keep trying to reach those agents for three days.
+/// Prunes the failed client agents from the servers' member lists, so that the servers do not spend three days trying
+/// to reconnect. Returns the number of prune requests sent.
 fn prune_clients(world: &mut World) -> usize {
     let mut count = 0;
     for (host, client) in links(world).into_iter().filter(|(from, to)| from < to) {
@@ -90,8 +90,8 @@ fn prune_clients(world: &mut World) -> usize {
     count
 }
 
-/// Returns whether each server lists exactly the servers as live gossip members. A client agent that is still listed as
-/// live could become known to a new server through gossip.
+/// Returns whether every server sees all servers, and no client agents, as live gossip members. If a client agent were
+/// still listed as live, a new server could learn about it through gossip.
 fn sees_servers_alone(world: &World) -> bool {
     world.servers().filter_map(|(host, _)| world.agent(host)).all(|agent| {
         let pool = agent.gossip();

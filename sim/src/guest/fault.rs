@@ -39,12 +39,13 @@ pub struct GuestFault {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Target {
-    /// The guest with this name, such as `worker-1`, exactly at `at_ms`.
+    /// The guest with this name, such as `worker-1`. The fault starts exactly at `at_ms`.
     Guest(String),
     /// The next guest to receive a response while holding a lock. The fault starts just before the response is
     /// delivered.
     Holder,
-    /// The next guest that receives the response to a read. The fault starts just before the response is delivered.
+    /// Targets whichever guest program is next to receive a read response. The fault starts just before that response
+    /// is delivered.
     Reader,
 }
 

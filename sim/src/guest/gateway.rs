@@ -28,7 +28,7 @@ pub(super) struct Delivery {
 pub(super) enum ResponseKind {
     /// The result of a read. For a single-key read, this holds the key and a description of its value.
     Read(Option<(Bytes, String)>),
-    /// A write was applied. This holds the request's method and path.
+    /// The response reports that a write was applied. The string contains the request's HTTP method and path.
     Applied(String),
     Other,
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use lictor_core::time::{Duration, Instant};
 
-/// Maximum number of bytes of a value shown in messages.
+/// The length, in bytes, to which values are truncated in messages.
 const SHOWN_BYTES: usize = 60;
 
 /// A committed change to a key. The data comes from the simulator's record of the log, not from an agent's response.
@@ -77,8 +77,8 @@ pub(crate) struct Invariant {
 }
 
 impl Invariant {
-    /// Creates an invariant. The rule's name includes the key. This prevents the shrinker from switching to a failure
-    /// on another key.
+    /// Creates an invariant on the history of `key`. Violations are reported under the rule name `guest/{name}/{key}`.
+    /// Including the key ensures that a shrunk plan still fails on the same key.
     pub(crate) fn new(
         name: &str,
         key: &str,

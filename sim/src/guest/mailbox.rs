@@ -17,7 +17,7 @@ pub(super) type RequestId = u64;
 /// The response to a request, or the error of its connection.
 pub(super) type HttpResult = io::Result<Response<Bytes>>;
 
-/// Converts the result of a request for the client library.
+/// Converts the result of a simulated HTTP request into the types that the client library expects.
 pub(super) fn for_client(result: HttpResult) -> Result<Response<Body>, TransportError> {
     result.map(|response| response.map(Body::from)).map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => TransportError::unreachable(error),
@@ -91,8 +91,8 @@ impl Mailbox {
         PendingResponse { mailbox: self.clone(), id }
     }
 
-    /// Wraps one of `guest`'s tasks. If the task panics, [`panicked_guest`](Self::panicked_guest) can then identify the
-    /// guest.
+    /// Wraps a task of `guest`, so that [`panicked_guest`](Self::panicked_guest) can identify the guest if the task
+    /// panics.
     pub(super) fn attribute(&self, guest: usize, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let mailbox = self.clone();
         Box::pin(poll_fn(move |context| {

@@ -30,8 +30,8 @@ pub(super) struct Observer {
     owners: BTreeMap<SessionId, usize>,
     /// The session that holds each locked key. Only the guests' sessions are included.
     held: BTreeMap<Bytes, SessionId>,
-    /// A map from each semaphore contender's key to the semaphore's prefix, quoted for display. These keys need special
-    /// handling, because a contender locks its own key even while it is only waiting for the semaphore.
+    /// The keys of semaphore contenders. Each key maps to its semaphore's prefix, which is quoted for display. A lock
+    /// on such a key does not mean that the guest holds the semaphore, because waiting contenders also lock their keys.
     semaphores: BTreeMap<Bytes, String>,
     /// The change history of each key that has an invariant.
     histories: BTreeMap<Bytes, Vec<Change>>,

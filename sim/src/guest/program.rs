@@ -158,8 +158,8 @@ pub(super) trait Runtime: fmt::Debug + Send {
 
     fn set_paused(&mut self, guest: usize, is_paused: bool);
 
-    /// Cuts or restores the guest's links to other guests. This does not affect traffic to and from agents, which the
-    /// supervisor holds back itself.
+    /// Disconnects a guest from the other guests, or reconnects it. The guest's traffic with agents is not affected,
+    /// because the supervisor blocks that traffic separately.
     fn set_cut_off(&mut self, _guest: usize, _is_cut_off: bool) {}
 
     /// Runs the tasks that are ready. `next_event` is the time of the kernel's next event.
@@ -172,8 +172,8 @@ pub(super) trait Runtime: fmt::Debug + Send {
 /// The result of [`Runtime::run`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
-    /// The time that the guests' clock has reached. Their new messages count as posted at this time, which is never
-    /// earlier than the kernel's time.
+    /// The current time on the guest programs' clock, which is never behind the simulator kernel's clock. New messages
+    /// from guests count as sent at this time.
     pub(super) reached: Instant,
     /// Time at which the runtime must run again.
     pub(super) wake_at: Option<Instant>,

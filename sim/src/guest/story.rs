@@ -22,7 +22,7 @@ pub(super) enum Topic {
     Read(Bytes),
     /// A guest changed this key.
     Write(Bytes),
-    /// A guest was resumed, reconnected or restarted, exited, or logged a line.
+    /// An event in a guest's process: a resume, a reconnect, a restart, an exit or a log line.
     Process,
 }
 

@@ -55,11 +55,11 @@ pub(crate) enum RuntimeKind {
 }
 
 impl RuntimeKind {
-    /// Returns the maximum time that a response takes from the mailbox to the guest's code.
+    /// Returns the maximum time that a response takes to travel from the mailbox to the guest's code.
     ///
-    /// A pause that is triggered by a response starts only after this time, so that the guest receives the response
-    /// first. Otherwise the resumed guest would see a timeout, and would never act on the outdated response. Requests
-    /// that the guest sends before the pause starts are held back until it resumes.
+    /// Some faults pause a guest when it gets a response, to test whether it later acts on outdated data. The pause is
+    /// delayed by this time, so that the response arrives first. Otherwise the guest would only see a timeout when it
+    /// resumes. Any requests that the guest sends during the delay are held back until it resumes.
     const fn delivery_time(self) -> Duration {
         match self {
             Self::Executor => Duration::ZERO,
@@ -179,8 +179,7 @@ impl Supervisor {
         (member.is_running && member.paused_until.is_none()).then_some(member.running_since)
     }
 
-    /// Adds lines to `violation` that show what `guest` did to `key`. Returns the violation in the string form that
-    /// checkers use for errors.
+    /// Appends the history of `guest`'s actions on `key` to `violation`. Returns the result as a checker error string.
     pub(crate) fn explain(&self, violation: Violation, guest: Option<usize>, key: Option<&Bytes>) -> String {
         self.observer.story.explain(violation, guest, key).into()
     }
@@ -206,7 +205,8 @@ impl Supervisor {
         self.started.as_mut()?.runtime.as_mut()
     }
 
-    /// Applies `change` to the runtime, and schedules a run so that the change takes effect.
+    /// Applies `change` to the runtime that executes the guest programs. Then schedules that runtime to be polled
+    /// immediately, so that the change takes effect.
     fn control(&mut self, world: &mut World, change: impl FnOnce(&mut dyn Runtime)) {
         if let Some(runtime) = self.runtime() {
             change(&mut **runtime);
@@ -325,8 +325,8 @@ impl Supervisor {
         }
     }
 
-    /// Delivers a response to its guest. If a fault is waiting for this response, the fault is injected first. A paused
-    /// guest then acts on an outdated response when it resumes.
+    /// Delivers a response to its guest program. If the response triggers a pending fault, injects the fault first. For
+    /// example, a pause makes the guest act on a stale response when it resumes.
     fn deliver(&mut self, world: &mut World, Delivery { id, guest, mut result, kind }: Delivery) {
         if !self.mailbox.is_pending(id) {
             return;
@@ -420,7 +420,8 @@ impl Supervisor {
         self.control(world, |runtime| runtime.start(process, &program, host));
     }
 
-    /// Ends the guest's pause, network cut and downtime, if they expire by `deadline`.
+    /// Ends a guest's faults that expire by `deadline`. A paused guest resumes, a disconnected guest is reconnected,
+    /// and a stopped guest restarts.
     fn recover(&mut self, world: &mut World, guest: usize, deadline: Instant) {
         let is_over = |until: &mut Instant| *until <= deadline;
         if self.guests[guest].paused_until.take_if(is_over).is_some() {

@@ -38,9 +38,11 @@ impl World {
         self.schedule_run(host);
     }
 
-    /// Returns whether a woken query may still be waiting in an agent's read queue. The queue normally holds only
-    /// expensive reads, but a plan can lower the threshold with `offload_rows`. The checkers do not report a missed
-    /// wake-up until the queue is empty.
+    /// Returns whether an agent may have woken a blocking query but not evaluated it yet. While this is true, the
+    /// checkers do not report missed wake-ups.
+    ///
+    /// Such a query waits in the agent's read queue. Normally only expensive reads are queued, but a plan can lower the
+    /// threshold with `offload_rows`.
     pub(crate) fn has_queued_reads(&self, host: usize) -> bool {
         let has_task = || self.hosts[host].inbox.iter().any(|input| matches!(input, Input::ReadDone(_)));
         let has_more = || self.agent(host).is_some_and(|agent| agent.poll_timeout() == Some(Instant::ZERO));

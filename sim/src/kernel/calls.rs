@@ -33,7 +33,7 @@ pub struct Ask {
     is_hostile: bool,
     /// Whether the call may be routed through an agent in another datacenter.
     may_go_remote: bool,
-    /// The call that the agent receives instead of `call`.
+    /// An optional replacement for `call`. The agent receives the replacement, while checkers still see the original.
     served: Option<Box<Call>>,
 }
 
@@ -123,7 +123,7 @@ impl Ask {
 enum Caller {
     /// The workload with this index.
     Workload(usize),
-    /// The kernel, which checks that a server accepts a write.
+    /// The simulator's kernel sent the call, to test whether a server accepts writes.
     Probe,
     /// The simulator itself. No workload waits for the reply.
     Nobody,
@@ -145,8 +145,8 @@ pub struct OpenCall {
     pub invoked: Instant,
     /// The highest index that any client had received before the call started.
     pub floor: Index,
-    /// Whether the agent has received the call. If the host's published view answers the call, the agent never receives
-    /// it.
+    /// Whether the call has reached the agent. This stays `false` for a read that is answered directly from the agent's
+    /// read-only `View`.
     pub is_fed: bool,
     /// The call's ID in the key-value history, if it is recorded there.
     pub(crate) op: Option<OpId>,
@@ -371,7 +371,7 @@ impl World {
         self.feed(host, Input::Call { id, call });
     }
 
-    /// Ends a call for its client, if it is open.
+    /// Closes a call and queues `answer` for its client. Queues nothing if the call has already ended.
     pub(super) fn end_call(&mut self, id: CallId, answer: Answer) {
         self.note(Mark::Answer, id.0);
         match &answer {
@@ -385,7 +385,7 @@ impl World {
         }
     }
 
-    /// Runs the checkers on each ended call, and then notifies its sender.
+    /// Delivers the outcome of each finished call, first to the checkers and then to the caller.
     pub(crate) fn deliver_answers(&mut self) -> CheckOutcome {
         while let Some((id, open, answer)) = self.calls.ended.pop_front() {
             self.focus(open.host);

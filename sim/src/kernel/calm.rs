@@ -13,8 +13,8 @@ pub(super) struct Disturbances {
     last: Instant,
     /// The number of scheduled actions that have not run yet. Each action ends a fault or an outage.
     pub(super) pending: usize,
-    /// The name and start time of the current fault, if it is the only recent fault. The field is set when a fault
-    /// begins in a fault-free cluster, and is cleared when another fault begins.
+    /// The name and start time of the only fault since the cluster was last fault-free. Reset to `None` as soon as a
+    /// second fault begins.
     sole_fault: Option<(&'static str, Instant)>,
 }
 
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// Records the start of a fault. `None` means that all faults have ended.
+    /// Records that the fault `name` has started. Pass `None` to record that all faults have ended.
     pub(super) fn disturb_by_fault(&mut self, name: Option<&'static str>) {
         let is_sole = self.is_calm_since(self.now);
         self.disturbances.sole_fault = name.filter(|_| is_sole).map(|name| (name, self.now));

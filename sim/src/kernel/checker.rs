@@ -34,7 +34,7 @@ pub trait Checker: fmt::Debug + Send {
         Ok(())
     }
 
-    /// Inspects an agent after its outputs have been performed.
+    /// Inspects an agent after the simulator has processed the agent's outputs.
     fn handle_outputs(&mut self, _world: &mut World, _host: usize) -> CheckOutcome {
         Ok(())
     }

@@ -11,7 +11,7 @@ const MILLION: u128 = 1_000_000;
 pub(crate) struct Clock {
     world_start: Instant,
     local_start: Instant,
-    /// Local nanoseconds per million nanoseconds of world time.
+    /// The clock's speed, in local nanoseconds per million nanoseconds of true simulation time.
     rate: u128,
 }
 

@@ -36,7 +36,8 @@ use crate::event_log::Kind;
 use crate::event_log::name;
 use crate::{require, violation};
 
-/// The maximum number of attempts to damage a disk. Another attempt is made if the previous damage had to be undone.
+/// The maximum number of attempts to corrupt a disk. If the simulator has to undo a corruption, it tries again, up to
+/// this limit.
 const ATTEMPTS: usize = 12;
 
 /// Size of a log segment's header.
@@ -136,7 +137,7 @@ impl World {
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Wiped))
     }
 
-    /// Allocates and returns the number of a new server on a host.
+    /// Registers a new raft server that runs on `host`, and returns the server's number.
     pub(super) fn new_server(&mut self, host: usize) -> usize {
         let server = self.record.raft.join();
         self.host_of.push(host);
@@ -217,8 +218,9 @@ impl World {
         Ok(())
     }
 
-    /// Cuts the power of a host whose disk has been faking syncs. Checks that the disk then holds an earlier state or
-    /// is unreadable. The server cannot detect the data loss, so an operator replaces the disk.
+    /// Simulates a power loss on a host whose disk has acknowledged syncs without performing them. Afterwards, the disk
+    /// must hold an earlier state or be unreadable. The server cannot detect the data loss, so the simulated operator
+    /// replaces the disk.
     pub(crate) fn expose_lies(&mut self, host: usize, replace: Duration) -> CheckOutcome {
         if !self.hosts[host].disk.is_lying() {
             return Ok(());
@@ -345,8 +347,8 @@ impl World {
         members.cloned()
     }
 
-    /// Asks an agent to leave the gossip pool. `down` is the downtime that follows, and `then` determines whether and
-    /// how the agent rejoins afterwards.
+    /// Asks an agent to leave the gossip pool. After leaving, the agent stays stopped for `down`. The `then` argument
+    /// selects whether and how it rejoins.
     pub fn leave(&mut self, host: usize, down: Duration, then: Return) {
         let leaver = &self.hosts[host];
         if leaver.agent.is_none() || leaver.leaving.is_some() || !self.can_do_without(host) {
@@ -486,8 +488,8 @@ impl Host {
         }
     }
 
-    /// Returns whether `file` is a redundant snapshot, which means that the server must be able to start without it.
-    /// `before` is the state of the intact disk.
+    /// Returns whether the server must still be able to start if the snapshot `file` is damaged. `before` is the state
+    /// recovered from the disk before the damage.
     fn has_spare_for(&self, file: &str, before: &Recovered) -> bool {
         // Each server keeps two snapshots, and the log starting from the older one.
         let (Some(damaged), [(newest, _), _, ..]) = (snapshot::position_of(file), &before.kept[..]) else {

@@ -30,7 +30,7 @@ use crate::require;
 /// Maximum duration of a stalled log write.
 const LONGEST_STALL: Duration = Duration::from_millis(2_500);
 
-/// How long a slow disk write can keep causing calls to fail after the write has completed.
+/// The grace period after a slow disk write completes. Calls may still fail during this period because of that write.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 /// Behavior of all disks in a [`Cluster`](crate::Cluster). By default, writes take no time and always succeed.
@@ -67,7 +67,8 @@ struct Group {
     host_of: Vec<usize>,
 }
 
-/// The additional state of a world under a directed test. In the lists that the test can read, host numbers start at 1.
+/// The extra state that a `World` needs when a scripted (directed) test controls it. The lists that are exposed to the
+/// test, such as `notices`, number the hosts from 1.
 #[derive(Debug, Default)]
 pub(crate) struct Directed {
     groups: Vec<Group>,
@@ -108,7 +109,8 @@ impl Directed {
 }
 
 impl World {
-    /// Activates the record and checkers of the host's group. Only a directed test has more than one group.
+    /// Switches to the group that `host` belongs to. Each group of hosts has its own record and checkers. Only directed
+    /// (hand-scripted) tests have more than one group.
     #[inline]
     pub(crate) fn focus(&mut self, host: usize) {
         if self.hosts[host].group != self.group {
@@ -168,8 +170,8 @@ impl World {
         self.group_count() - 1
     }
 
-    /// Starts an agent on a stopped host, with the data on its disk. `checkers` is used only if the agent's group is
-    /// new.
+    /// Starts an agent on a stopped host, using the data on the host's disk. If the agent is the first in its group of
+    /// hosts, `checkers` become that group's checkers. Otherwise they are ignored.
     pub(crate) fn start_with(&mut self, host: usize, config: Config, checkers: Vec<Box<dyn Checker>>) -> CheckOutcome {
         let group = self.group_of(&config, checkers);
         let runs_elsewhere = self.hosts.iter().any(|other| other.agent.is_some() && other.config.id == config.id);
@@ -186,8 +188,8 @@ impl World {
         self.start_host(host)
     }
 
-    /// Registers a host's disk with the raft checker. If the host is a clone of a running agent, it is registered as an
-    /// additional server. Its log must still agree with all other logs.
+    /// Registers a host's persisted state with the raft checker. If another running agent has the same ID, the checker
+    /// tracks this host as a separate server. The host's log must still be consistent with all other logs.
     fn enroll(&mut self, host: usize, id: PeerId, runs_elsewhere: bool) -> CheckOutcome {
         let (mut server, group) = (server_of(id), self.group);
         let is_original =
@@ -222,7 +224,8 @@ impl World {
         self.stop_host(host, false)
     }
 
-    /// Handles an agent's output in a directed world. Returns the output if the kernel must still perform it.
+    /// Intercepts an agent's output in a directed (scripted) test. Returns `None` if the output has been fully handled.
+    /// Otherwise returns the output for the kernel's normal handling.
     pub(super) fn intercept(&mut self, host: usize, output: Output) -> Result<Option<Output>, String> {
         let (number, now) = (host as u64 + 1, self.now);
         let is_open = matches!(&output, Output::Reply { id, .. } if self.open_call(*id).is_some());

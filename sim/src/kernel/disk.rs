@@ -50,7 +50,7 @@ pub(crate) struct Disk {
     renames: Vec<Renamed>,
     /// Capacity in bytes, if it is limited.
     capacity: Option<u64>,
-    /// Whether the disk behaves like a copy-on-write file system. If so, a capacity limit also makes writes to reserved
+    /// Whether the disk behaves like a copy-on-write file system. When such a disk is full, even writes to preallocated
     /// space fail.
     pub(crate) copies_on_write: bool,
     /// Whether the current group of writes is waiting for free space.
@@ -75,7 +75,7 @@ struct Renamed {
 /// Reason why a group of writes failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteError {
-    /// The disk is full, and the write had no reservation. The group stays in progress.
+    /// The disk is full, and no space was reserved for the write. The current group of writes stays pending.
     NoRoom,
     /// The sync failed. Any part of the unsynced changes may be lost.
     Sync,
@@ -182,8 +182,8 @@ impl Disk {
         }
     }
 
-    /// Simulates a process crash. Queued writes are lost, and only a prefix of the current group's changes reaches the
-    /// page cache.
+    /// Simulates a process crash. Queued writes are lost. The batch of writes in progress may be cut short, so that
+    /// only its first operations reach the page cache.
     pub(crate) fn crash_process(&mut self, rng: &mut Rng) {
         self.abort_jobs(rng);
         self.queue.clear();
@@ -225,7 +225,8 @@ impl Disk {
         }
     }
 
-    /// Applies the repairs that recovery requests. Only renames become durable immediately.
+    /// Applies the repair operations from log recovery. Renames are synced immediately, and the other operations are
+    /// left unsynced.
     pub(crate) fn repair(&mut self, repairs: &[FileOp]) {
         for op in repairs {
             self.apply(op);
@@ -235,8 +236,8 @@ impl Disk {
         }
     }
 
-    /// Syncs only the data that the repairs changed. Any other unsynced data may still be lost, even if recovery relied
-    /// on it.
+    /// Makes the repairs from log recovery durable, and nothing else. Other unsynced data may still be lost, even if
+    /// recovery relied on that data.
     pub(crate) fn sync_repairs(&mut self, repairs: &[FileOp]) {
         for op in repairs {
             self.sync(op);

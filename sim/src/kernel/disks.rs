@@ -11,7 +11,8 @@ use super::{CheckOutcome, Event, Phase, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 
-/// Maximum duration of a sync. The limit is much shorter than the liveness phase.
+/// The maximum duration of a disk sync. It is much shorter than the liveness phase, the period after the faults in
+/// which the cluster must make progress.
 const SLOWEST_SYNC: Duration = Duration::from_secs(2);
 
 /// Delay before retrying a write that failed on a full disk.

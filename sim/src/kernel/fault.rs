@@ -118,7 +118,7 @@ pub enum LogPart {
     Half,
     /// The last tenth of the written data.
     Tenth,
-    /// The last segment and part of the previous segment.
+    /// The last segment file of the log, plus part of the segment before it.
     TwoSegments,
 }
 

@@ -21,12 +21,12 @@ pub(crate) type OpId = usize;
 pub(crate) struct Op {
     pub(crate) client: usize,
     pub(crate) host: usize,
-    /// The process generation of the agent that received the operation.
+    /// The generation of the agent process that received the operation. The generation changes with each restart.
     pub(crate) generation: u64,
     pub(crate) request: Request,
     pub(crate) invoked: Instant,
-    /// The time at which the agent received the call. `None` if the call has not arrived yet, or if the published view
-    /// answered it.
+    /// The time at which the call reached the agent. `None` if the call has not arrived yet. Also `None` if the call
+    /// bypassed the agent because it was answered from the agent's read-only `View`.
     pub(crate) fed: Option<Instant>,
     /// The highest index that any client had received before the operation began.
     pub(crate) floor: Index,
@@ -155,7 +155,7 @@ impl Stats {
     }
 }
 
-/// Returns the row of [`Stats::operations`](field@Stats::operations) in which an operation is counted.
+/// Returns the index of this operation's counter in [`Stats::operations`](field@Stats::operations).
 fn kind(op: &Op) -> usize {
     match &op.request {
         Request::Put { mode: PutMode::Cas(_), .. } => 1,

@@ -13,9 +13,10 @@ use crate::event_log::{HELD_BY, Kind, Level, name};
 /// The event recorder's state for leases and locks.
 #[derive(Debug, Default)]
 pub(super) struct Holders {
-    /// For each host, the index of the event for the host's latest lease.
+    /// The position of each host's latest lease event in the event log.
     leases: BTreeMap<usize, usize>,
-    /// The session that holds each locked key, and the index of the lock's event.
+    /// The locked keys. Each key maps to the session that holds it, and to the lock's position in the recorder's list
+    /// of events.
     locks: BTreeMap<Bytes, (SessionId, usize)>,
     /// The last log entry whose lock changes have been recorded.
     observed: Index,

@@ -64,7 +64,8 @@ pub(crate) struct Host {
     pub(crate) is_scheduled: bool,
     /// Earliest scheduled wake-up.
     pub(crate) armed: Instant,
-    /// The time of the agent's last step without input, and how many such steps ran at that same time.
+    /// The time of the agent's last idle step, and the number of idle steps at that instant. A step is *idle* if the
+    /// agent has no input.
     pub(super) idle_steps: (Instant, u32),
     /// End of the current pause, during which nothing runs on the host.
     pub(crate) paused_until: Instant,
@@ -76,7 +77,7 @@ pub(crate) struct Host {
     pub(crate) job_factor: u32,
     /// Whether the disk is damaged, so that the agent refuses to start.
     pub(crate) refuses: bool,
-    /// Whether the disk has harmless damage, which did not affect the server's state.
+    /// Whether the disk was damaged in a way that left the server's state intact.
     pub(super) has_harmless_damage: bool,
     /// The names of the snapshot files that the server received from a leader. Snapshots that the server took itself
     /// are not included.
@@ -107,7 +108,8 @@ pub(crate) struct Host {
     recovered: Option<Recovered>,
     /// The agent's updates to its log mark file.
     pub(super) log_marks: LogMarks,
-    /// Whether the log must be set aside before the next start, because its tail was lost.
+    /// Whether the raft log has lost its tail, and must therefore be moved out of the way before the agent's next
+    /// start.
     pub(crate) is_setting_log_aside: bool,
 }
 
@@ -179,7 +181,8 @@ pub(crate) fn address(host: usize, moves: u8) -> SocketAddr {
     SocketAddr::from(([10, moves, high, low], 8300))
 }
 
-/// Returns the number of the host that this current or former address belongs to. The host may not exist.
+/// Extracts the host number from an address. This works for a host's current and former addresses. Does not check that
+/// the host exists.
 pub(crate) fn host_at(address: SocketAddr) -> Option<usize> {
     match address.ip() {
         IpAddr::V4(ip) => {
@@ -272,9 +275,11 @@ impl Host {
         self.writes.iter().any(|write| write.covers(file, at))
     }
 
-    /// Returns whether the server can tell that the byte at offset `at` of `file` was once durable. The server can tell
-    /// if its log mark covers the byte, or if a later write confirms the byte and is still intact on the `damaged`
-    /// disk.
+    /// Returns whether the server has evidence that the byte at offset `at` of `file` was once durable. Either of these
+    /// counts as evidence:
+    ///
+    /// - The log mark `mark` covers the write that contains the byte.
+    /// - A later write records that write as durable, and is itself still intact on the `damaged` disk.
     pub(crate) fn is_known_durable(&self, damaged: &mut Disk, file: &str, at: u64, mark: Option<LogMark>) -> bool {
         let Some(hit) = self.writes.iter().rev().find(|write| write.covers(file, at)) else { return false };
         let is_there = |write: &LoggedWrite, disk: &mut Disk| {
@@ -387,8 +392,8 @@ impl Host {
         self.config.bootstrap = None;
     }
 
-    /// Turns the host into a new server after its log has lost its tail. The next start sets the old log aside, as the
-    /// production driver does. The new server must then join the cluster.
+    /// Gives the host a new server identity, because the tail of its log was lost. At the next start, the host moves
+    /// its old log out of the way, as in production. It must then join the cluster as a new server.
     pub(crate) fn rejoin_as_new_server(&mut self, server: usize) {
         self.is_setting_log_aside = true;
         self.recovered = None;
@@ -452,7 +457,7 @@ pub(crate) fn persisted(recovered: &Recovered) -> Persisted {
 /// Reason why a server refuses to start.
 pub(crate) type Refusal = recovery::Failure<Infallible>;
 
-/// Recovers the state on a disk as a new process does.
+/// Runs the agent's startup recovery on `disk`, and returns the recovered state.
 pub(crate) fn recover(disk: &mut Disk) -> Result<Recovered, Refusal> {
     recovery::recover(disk)
 }

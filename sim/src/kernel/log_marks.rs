@@ -24,20 +24,21 @@ const MAX_MARK_DELAY: Duration = Duration::from_millis(100);
 /// How long an agent may wait before retrying, if a full disk prevented it from writing the log mark.
 const FULL_DISK_GRACE: Duration = Duration::from_secs(1);
 
-/// The state of one agent's log mark updates since the agent started.
+/// The record of how one agent has updated its log mark since it started. The log mark is a file that records the last
+/// durable log write.
 #[derive(Debug, Default)]
 pub(super) struct LogMarks {
-    /// The durable writes that no mark covers yet. Each entry includes the time at which the agent learned that the
-    /// write was durable.
+    /// The durable writes that are not yet covered by the log mark, the file that records where the log ends. Each
+    /// entry includes the time when the agent learned that the write was durable.
     unmarked: VecDeque<(WriteSeq, Instant)>,
     /// Marks that are being written.
     pending: VecDeque<(JobId, LogMark)>,
-    /// The last mark that has reached the disk.
+    /// The last log mark that was written to disk. A log mark records how far the raft log has reached.
     on_disk: Option<LogMark>,
     /// The last durable write.
     durable: WriteSeq,
-    /// The earliest time at which the timer for the next log mark starts. A slow or full disk postpones this time,
-    /// because the disk delays the previous mark.
+    /// The end of the grace period for updating the log mark file. Time before this instant does not count toward the
+    /// update's deadline. A slow or full disk extends the period, because the previous update must finish first.
     grace_until: Instant,
 }
 
@@ -53,7 +54,7 @@ impl LogMarks {
         self.unmarked.push_back((seq, now));
     }
 
-    /// Records the start of a file task, and checks any mark that it writes.
+    /// Records the start of a file task. If the task writes the log mark file, checks that the new contents are valid.
     pub(super) fn begin(&mut self, job: &Job) -> CheckOutcome {
         for op in &job.ops {
             let FileOp::Write { file, bytes, .. } = op else { continue };
@@ -100,8 +101,8 @@ impl LogMarks {
         }
     }
 
-    /// Returns the oldest durable write that has waited longer than `latest` for a log mark. Time before `runs_since`
-    /// does not count, because the agent was not running.
+    /// Returns the oldest durable write whose log mark is overdue. A mark is overdue if the write has waited for it
+    /// longer than the duration `latest`. Time before `runs_since` does not count, because the agent was not running.
     fn overdue(&self, now: Instant, runs_since: Instant, latest: Duration) -> Option<WriteSeq> {
         let since = self.grace_until.max(runs_since);
         let (seq, at) = self.unmarked.front().filter(|_| self.pending.is_empty())?;
@@ -110,7 +111,8 @@ impl LogMarks {
 }
 
 impl World {
-    /// Checks that a host's log mark is not overdue. This must also be called before the host's process stops.
+    /// Checks that a host has recorded its durable writes in its log mark file within `MAX_MARK_DELAY`. This check must
+    /// also run just before the host's process stops.
     pub(super) fn check_log_mark(&self, host: usize) -> CheckOutcome {
         let target = &self.hosts[host];
         // An agent can measure time only with its own clock.

@@ -1,8 +1,9 @@
-//! Simulates all servers losing the tails of their logs at the same time. Each server tries to rejoin as a new server,
-//! but no cluster is left to join. An operator then recovers the cluster from the server with the most up-to-date log.
+//! Simulates a fault in which all servers lose the tails of their logs at once. Each server tries to rejoin as a new
+//! server, but no cluster is left to join. An operator then recovers the cluster from the server with the most
+//! up-to-date log.
 //!
-//! The chosen server keeps all committed entries, because the simulator cannot verify a cluster that has lost
-//! acknowledged writes. The server still loses its last log write, but that write contained only the server's term.
+//! That server loses only its last log write, which contains nothing but the server's term. It must keep all committed
+//! entries, because the simulator cannot verify a cluster that has lost acknowledged writes.
 
 use lictor_core::file::FileOp;
 use lictor_core::raft::{Configuration, Position, Server};

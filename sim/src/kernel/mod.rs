@@ -98,7 +98,7 @@ enum Event {
     CallTimeout(CallId),
     /// One of the plan's faults begins.
     Fault(usize),
-    /// A fault's scheduled action runs. Most actions end the fault that scheduled them.
+    /// Runs an action that a fault scheduled earlier. Usually the action ends that fault.
     Action(Action),
     /// All faults end.
     Heal,
@@ -138,7 +138,7 @@ pub enum Phase {
     Probing {
         /// The time at which this phase started.
         since: Instant,
-        /// Number of servers that have not yet accepted a write.
+        /// The number of servers through which a test write has not succeeded yet.
         left: usize,
     },
     /// All servers must converge.
@@ -169,7 +169,7 @@ pub struct World {
     calls: Calls,
     /// The connection to other datacenters, if there are any.
     remote: Option<RemoteLink>,
-    /// The workloads. Each is taken out of its slot while it runs.
+    /// The workloads. A workload's slot is `None` while the workload runs, so that it can borrow the `World` mutably.
     workloads: Vec<Option<Box<dyn Workload>>>,
     /// Names of the workloads.
     names: Vec<&'static str>,
@@ -177,7 +177,7 @@ pub struct World {
     running: Option<usize>,
     /// The checkers. Each is taken out of its slot while it runs.
     checkers: Vec<Option<Box<dyn Checker>>>,
-    /// For each checker, how long after the run's final write its convergence check most recently passed.
+    /// The time at which each checker last passed its convergence check. Times are measured from the run's final write.
     content_after: Vec<Duration>,
     /// Faults that are waiting for their trigger.
     pub(crate) aims: Vec<Aim>,
@@ -198,8 +198,8 @@ pub struct World {
     disturbances: calm::Disturbances,
     /// State of a directed test, if one controls this world.
     pub(crate) directed: Option<Box<directed::Directed>>,
-    /// The group of hosts that `record`, `checkers` and `host_of` currently describe. The hosts of a group share a raft
-    /// log. Always 0, except in directed tests.
+    /// The number of the active host group. A group is a set of hosts that share a raft log. The fields `record`,
+    /// `checkers` and `host_of` belong to the active group. Only directed tests have groups other than 0.
     group: usize,
 }
 
@@ -273,7 +273,8 @@ impl World {
         self.phase
     }
 
-    /// Returns whether clients are active. Clients stop when the probing phase starts.
+    /// Returns whether the simulated clients are still sending requests. They do so only during the fault phase and the
+    /// liveness phase.
     #[must_use]
     pub fn has_clients(&self) -> bool {
         matches!(self.phase, Phase::Faults | Phase::Liveness { .. })
@@ -394,7 +395,8 @@ impl World {
         self.at(at, Event::Timer { workload, timer });
     }
 
-    /// Calls `run` on a workload. The workload is taken out of the world during the call.
+    /// Calls `run` on a workload. The workload is temporarily moved out of the `World`, so that `run` can borrow both
+    /// mutably.
     fn with_workload(
         &mut self,
         number: usize,
@@ -413,7 +415,8 @@ impl World {
         (0..self.workloads.len()).try_for_each(|number| self.with_workload(number, &run))
     }
 
-    /// Calls `run` on each checker. The checker is taken out of the world during the call.
+    /// Calls `run` on each checker. The checker is temporarily removed from `self`, so that `run` can borrow both
+    /// mutably.
     fn each_checker(&mut self, run: impl Fn(&mut dyn Checker, &mut Self) -> CheckOutcome) -> CheckOutcome {
         for number in 0..self.checkers.len() {
             let Some(mut checker) = self.checkers[number].take() else { continue };

@@ -24,14 +24,14 @@ pub(crate) struct Net {
     links: Vec<Link>,
     lossy_phases: Vec<LossyNetwork>,
     narrow: Vec<Narrow>,
-    /// One delay for each active fault that duplicates messages. The copy of a message arrives after that delay.
+    /// The active message duplication faults. Each entry is the delay after which that fault delivers the duplicate.
     duplications: Vec<Duration>,
     /// The hosts with limited inbound bandwidth. Each entry holds the rate in bytes per second, and the time at which
     /// the last queued frame finishes transmitting.
     throttled: BTreeMap<usize, (u64, Instant)>,
 }
 
-/// A narrow link, on which large messages from one host are lost or delayed.
+/// A network fault that drops or delays the large messages that one host sends.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Narrow {
     pub(crate) from: usize,
@@ -138,8 +138,8 @@ impl Net {
         self.throttled.get(&host).map(|(rate, _)| *rate)
     }
 
-    /// Returns whether the network delivers all messages with normal latency. The caller's `is_old` decides whether a
-    /// fault ended long enough ago to be ignored, given the fault's end time.
+    /// Returns whether the network delivers all messages with normal latency. `is_old` receives the time at which a
+    /// fault ended, and returns true if that fault is old enough to ignore.
     pub(crate) fn is_sound(&self, is_old: impl Fn(Instant) -> bool) -> bool {
         let is_clear = |link: &Link| link.blocked == 0 && link.extra.is_zero() && is_old(link.held_until);
         self.plan.loss_ppm + self.plan.damage_ppm == 0

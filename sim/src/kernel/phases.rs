@@ -15,7 +15,7 @@ use crate::require;
 /// The interval between convergence checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The timeout of a probe, which is a write that each server must accept after the faults end.
+/// The timeout for a probe write. After the faults end, each server must accept one such write.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay before a failed probe is retried.
@@ -144,7 +144,8 @@ impl World {
         Ok(())
     }
 
-    /// Handles the response to a server's probe, and retries the probe unless the write succeeded.
+    /// Handles the response to a probe, which is a test write that shows whether a server accepts writes. Retries the
+    /// probe if the write failed.
     pub(super) fn handle_probe_answer(&mut self, host: usize, answer: &Answer) {
         let Phase::Probing { since, left } = self.phase else { return };
         if !matches!(answer, Answer::Reply(Ok(Response::Done(true)))) {

@@ -133,8 +133,8 @@ pub struct DatacenterPlan {
 /// The settings of the gossip pool, through which agents discover each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PoolPlan {
-    /// Whether the servers bootstrap the cluster once they have discovered each other. Otherwise, each server starts
-    /// with a list of its peers.
+    /// Whether the servers use `bootstrap_expect`, forming the cluster once they have discovered each other. If false,
+    /// each server starts with a list of its peers.
     pub expects: bool,
     /// The retry delay for a join that received no response.
     pub retry_ms: u64,
@@ -177,8 +177,7 @@ pub struct LimitsPlan {
     /// instead of in one step. `None` selects the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub large_change: Option<usize>,
-    /// The threshold for a large read, as a number of rows. A large read runs as a background task. `None` selects the
-    /// default.
+    /// The number of rows at which a read counts as large and runs as a background task. `None` selects the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offload_rows: Option<usize>,
 }
@@ -278,7 +277,7 @@ pub struct Mix {
     pub put: u32,
     /// The weight of puts with `?cas`.
     pub cas: u32,
-    /// The weight of deletes, half of which use `?cas`.
+    /// The relative frequency of deletes. Half of the deletes use `?cas`.
     pub delete: u32,
     /// The weight of prefix deletes.
     pub delete_tree: u32,
@@ -351,7 +350,8 @@ impl Plan {
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns the length of the named list in the guest programs' settings.
+    /// Returns the number of elements in the JSON array `list` in the guest workload's settings, or 0 if there is no
+    /// such array.
     fn guest_count(&self, list: &str) -> usize {
         self.workloads.get(GUESTS).and_then(|settings| settings[list].as_array()).map_or(0, Vec::len)
     }

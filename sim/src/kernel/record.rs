@@ -18,8 +18,8 @@ use super::plan::Plan;
 use super::shared::Shared;
 use crate::stats::Stats;
 
-/// The lowest writer ID for writes that the operation history does not record. A writer ID is the number that makes a
-/// written value unique.
+/// The first writer ID for unrecorded writes, which do not appear in the operation history. Each written value contains
+/// a writer ID to make it unique.
 const FIRST_WRITER: usize = 1 << 48;
 
 /// The ground truth of a run, against which the agents' responses are checked.
@@ -110,14 +110,14 @@ impl Record {
         self.history.len()
     }
 
-    /// Reserves `count` writer IDs and returns the first one. The IDs identify writes that the operation history does
-    /// not record.
+    /// Reserves `count` consecutive writer IDs and returns the first one. These IDs are for writes that are not
+    /// recorded in the operation history.
     pub(crate) fn new_writers(&mut self, count: usize) -> usize {
         self.next_writer += count;
         self.next_writer - count
     }
 
-    /// Copies the record's counters into `stats` at the end of a run.
+    /// Copies the recorded raft counters, such as elections and compactions, into `stats` at the end of a run.
     pub(super) fn count(&self, stats: &mut Stats) {
         stats.elections = self.raft.elections;
         stats.inherited_logs = self.raft.inherited;

@@ -340,15 +340,15 @@ impl World {
         }
     }
 
-    /// Records the call ID of the next operation in the history.
+    /// Associates `call` with the next operation in the history of client operations.
     pub(super) fn log_operation(&mut self, call: CallId) {
         if let Some(recorder) = &mut self.recorder {
             recorder.calls.push(call);
         }
     }
 
-    /// Records `call` as the first call to return the highest log index that clients have seen so far. Does nothing if
-    /// an earlier call returned that index.
+    /// Tracks which call first revealed each log index to a client. Attributes the highest index seen so far to `call`,
+    /// unless an earlier call has already returned that index.
     pub(super) fn log_shown(&mut self, call: CallId) {
         if let Some(recorder) = &mut self.recorder {
             recorder.first_to_show.entry(self.record.reads.highest()).or_insert(call);
@@ -363,8 +363,8 @@ impl World {
         }
     }
 
-    /// Marks a call's response in the event log as evidence or as the violation, according to `part`. Marks the request
-    /// instead if the call has not completed.
+    /// Marks a call's latest event in the event log: its response, or its request if there is no response yet. `part`
+    /// says whether that event is the violation itself or supporting evidence.
     pub(super) fn mark_call(&mut self, call: CallId, part: Part) {
         let Some(recorder) = &mut self.recorder else { return };
         let is_of_call = |kind| matches!(kind, Kind::Call { id } | Kind::Answer { id, .. } if id == call);
@@ -373,18 +373,20 @@ impl World {
         }
     }
 
-    /// Marks the call of operation `op` in the event log as evidence or as the violation, according to `part`.
+    /// Marks the call for operation `op` in the event log. `part` says whether the call is the violation itself or
+    /// supporting evidence.
     pub(crate) fn mark_operation(&mut self, op: OpId, part: Part) {
         if let Some(call) = self.recorder.as_ref().and_then(|recorder| recorder.calls.get(op)) {
             self.mark_call(*call, part);
         }
     }
 
-    /// Marks an operation as the violation. For a read, also marks this evidence:
+    /// Marks an operation as the one that violated a rule, for the failure report. If the operation is a read, also
+    /// marks these operations as evidence:
     ///
-    /// - the write whose value the read returned;
-    /// - the last write that the read should have seen;
-    /// - the call that had already revealed a newer index.
+    /// - The write whose value the read returned.
+    /// - The last write that the read should have seen.
+    /// - The earlier call that had already returned a newer index.
     pub(crate) fn blame_operation(&mut self, id: OpId, outcome: Option<&Outcome>) {
         self.mark_operation(id, Part::Violation);
         let (Some(recorder), history) = (&self.recorder, &self.record.history) else { return };

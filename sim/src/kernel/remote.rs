@@ -57,7 +57,7 @@ pub(crate) enum Parcel {
 pub(crate) enum Destination {
     /// The datacenter with this number.
     Datacenter(usize),
-    /// The datacenter that owns this address. The parcel travels over the simulated WAN.
+    /// The destination is the datacenter that owns this address. It is reached over the simulated WAN.
     Address(SocketAddr),
 }
 
@@ -73,8 +73,8 @@ pub(crate) struct RemoteLink {
     remote_call_count: u64,
     /// The server addresses of each datacenter.
     pub(crate) directory: Arc<Vec<Vec<IpAddr>>>,
-    /// A request from the `TakenName` fault to start a new cluster under the name of an existing datacenter. Holds the
-    /// number of that datacenter.
+    /// The number of the datacenter whose name a new cluster should claim. The `TakenName` fault sets this field to
+    /// request that such a cluster be started.
     pub(crate) taken_name: Option<usize>,
     /// Whether this datacenter has finished its work and is only waiting for the other datacenters.
     pub(super) is_done: bool,
@@ -207,7 +207,7 @@ impl World {
         Some(to)
     }
 
-    /// Schedules the arrival of a parcel from another datacenter.
+    /// Schedules `parcel`, a unit of network traffic from the datacenter `from`, to arrive at time `at`.
     pub(crate) fn receive(&mut self, at: Instant, from: usize, parcel: Parcel) {
         self.at(at.max(self.now), Event::Parcel(from, Box::new(parcel)));
     }

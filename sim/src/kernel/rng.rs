@@ -14,13 +14,15 @@ pub(crate) enum Stream {
     Network,
     /// The targets and parameters of faults.
     Faults,
-    /// Whether gossip is encrypted, and how unknown peers behave if it is.
+    /// The random choices for gossip encryption: whether it is enabled, and how unknown peers then behave.
     UnknownPeers,
-    /// A host's processing times and the seeds of its agents.
+    /// The random stream of one host. It determines the host's processing times, and seeds each agent that starts on
+    /// the host.
     Host(usize),
     /// A host's disk.
     Disk(usize),
-    /// One component of the named workload, such as a client.
+    /// The random numbers for one component of a workload, such as a client. The fields are the workload's name and the
+    /// component's number.
     Workload(&'static str, usize),
 }
 

@@ -76,7 +76,7 @@ impl Trace {
         self.word((mark as u64) << 56 ^ subject);
     }
 
-    /// Adds one word to the content of the last event.
+    /// Mixes a 64-bit word into the trace's hash, as part of the last event.
     pub fn word(&mut self, word: u64) {
         let product = u128::from(self.state ^ word) * 0xd6e8_feb8_6659_fd93_u128;
         self.state = (product as u64) ^ ((product >> 64) as u64) ^ 0xa076_1d64_78bd_642f;

@@ -13,8 +13,8 @@ use crate::stats::Counts;
 
 /// A source of activity in a simulated cluster, such as clients, users or operators.
 ///
-/// The kernel takes a workload out of the world while one of the workload's methods runs. The results of the workload's
-/// calls are delivered later, through [`handle_answer`](Self::handle_answer).
+/// While one of these methods runs, the workload is temporarily removed from the `World`. If the method sends calls to
+/// agents, their results arrive later, through [`handle_answer`](Self::handle_answer).
 pub trait Workload: fmt::Debug + Send {
     /// Returns the workload's name for the event log.
     fn name(&self) -> &'static str;
@@ -121,9 +121,10 @@ pub enum HostChange {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum CheckRunEvent<'a> {
-    /// The agent requests a run of the check.
+    /// The agent asks its driver to run the health check.
     Started(&'a CheckRun),
-    /// The agent is about to receive the result of a run. Only checkers see this event.
+    /// The agent is about to receive the result of a health check run. This event goes only to the simulator's
+    /// checkers.
     Finished(CheckRunId, &'a CheckResult),
     /// The agent no longer needs the result of a run.
     Cancelled(CheckRunId),

@@ -1,7 +1,8 @@
-//! The `coverage` command: measures which lines of the simulated crates a swarm executes.
+//! The `coverage` command, which runs many seeds and measures the line coverage of the simulated crates.
 //!
-//! `profile.rs` builds an instrumented simulator and runs it. `lcov.rs` reads the result, and `report.rs` prints it. The
-//! profile of each scenario stays in `target/coverage`, where the `sample` command uses it to choose scenarios.
+//! `profile.rs` builds and runs an instrumented simulator. `lcov.rs` reads the coverage data, and `report.rs` prints
+//! it. Each scenario's profile is kept in `target/coverage`, because the `sample` command uses the profiles to choose
+//! scenarios.
 
 mod lcov;
 mod profile;

@@ -33,7 +33,7 @@ enum Part<'a> {
     Body(&'a str),
 }
 
-/// Source files into which bugs have been merged.
+/// A source tree with many injected bugs, each of which can be enabled at runtime.
 #[derive(Debug, Default)]
 pub(super) struct Merged {
     /// The files that differ from the original sources.
@@ -43,8 +43,8 @@ pub(super) struct Merged {
 }
 
 impl Merged {
-    /// Merges bugs into the original sources. Each item of `bugs` holds a bug's number and the files that the bug
-    /// changes. Bugs that cannot be merged are skipped.
+    /// Combines planted bugs into one copy of the source code, in which each bug can be switched on separately. `bugs`
+    /// lists each bug's number and its changed files. Bugs that cannot be merged are skipped.
     pub(super) fn new(baseline: impl Fn(&str) -> String, bugs: &[(usize, &Files)]) -> Self {
         let mut merged = Self::default();
         let mut by_file: BTreeMap<&str, Vec<(usize, Vec<Part<'_>>)>> = BTreeMap::new();
@@ -65,7 +65,7 @@ impl Merged {
         merged
     }
 
-    /// Returns the numbers of the bugs that have been merged.
+    /// Returns the number that identifies each planted bug in the merged source.
     pub(super) fn bugs(&self) -> impl Iterator<Item = usize> {
         self.planted.iter().map(|(_, _, bug)| *bug)
     }
@@ -114,8 +114,8 @@ impl Merged {
         text
     }
 
-    /// Appends the function `is_planted` to the root of each crate that contains bugs. That function enables bugs at
-    /// runtime.
+    /// Appends an `is_planted` function to the `lib.rs` of each mutated crate. The mutated code calls `is_planted` at
+    /// runtime to learn which bug is enabled.
     fn add_switches(&mut self, baseline: impl Fn(&str) -> String) {
         let crates = self.files.keys().filter_map(|name| Some(name.split_once("/src/")?.0.to_owned()));
         for folder in crates.collect::<std::collections::BTreeSet<_>>() {
@@ -125,8 +125,8 @@ impl Merged {
     }
 }
 
-/// Returns whether two sources differ only in function bodies. Returns false if a changed function returns
-/// `impl Trait`, because its two bodies may have different types.
+/// Returns whether two versions of a source file differ only in function bodies. If a changed function returns
+/// `impl Trait`, the result is `false`, because the two bodies may return different types.
 fn differ_only_in_bodies(one: &[Part<'_>], other: &[Part<'_>]) -> bool {
     let is_same = |(one, other): (&Part<'_>, &Part<'_>)| match (one, other) {
         (Part::Body(_), Part::Body(_)) => true,

@@ -135,7 +135,7 @@ fn try_all(args: &Args) -> Result<usize, String> {
     Ok(missed.len())
 }
 
-/// Returns the files that each bug changes. Fails with the names of all patches that do not apply.
+/// Returns the files that each mutant's patch changes. If any patches do not apply, fails with a list of those mutants.
 fn read_changes(tree: &Tree, all: &[Mutant], folder: &Path) -> Result<Vec<Files>, String> {
     let (mut changes, mut broken) = (Vec::new(), Vec::new());
     for mutant in all {
@@ -151,8 +151,8 @@ fn read_changes(tree: &Tree, all: &[Mutant], folder: &Path) -> Result<Vec<Files>
     }
 }
 
-/// Searches for a bug in the current workspace copy. `bug` is the number to enable in the merged build, or `None` if
-/// the patch is applied directly.
+/// Runs a mutant's scenario or test in the current workspace copy, to detect the planted bug. If the build contains
+/// several bugs, `bug` selects the one to enable. `bug` is `None` if the mutant's patch was applied directly.
 fn search(mutant: &Mutant, builds: &Builds<'_>, trial: &Trial, bug: Option<usize>) -> Result<Found, String> {
     match &mutant.finder {
         Finder::Scenario(scenario) if bug.is_some() => trial.search(&trial.baseline, bug, *scenario),

@@ -1,7 +1,8 @@
-//! Searches for an automatically generated mutant within a CPU time budget.
+//! Runs seeds until one detects a mutant (an automatically generated bug) or the CPU time budget runs out.
 //!
-//! The `sample` command starts a simulator that contains all mutants, enables one of them, and runs the hidden `probe`
-//! command. That process measures its own CPU time, so other load on the machine does not affect the result.
+//! The `sample` command uses a simulator build that contains all mutants. It runs that build's hidden `probe` command
+//! with one mutant enabled. The `probe` process measures its own CPU time, so other load on the machine does not affect
+//! the result.
 
 use std::fmt;
 use std::path::Path;
@@ -31,10 +32,10 @@ pub(crate) struct Args {
     seconds: u64,
 }
 
-/// The result of the search for one mutant.
+/// The result of trying to detect one mutant (an injected bug) with the simulator.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// A seed failed, crashed or hung with the mutant, but passes without it.
+    /// The mutant was detected: it made a run fail, crash or hang, and the same seed passes without the mutant.
     Found { scenario: String, seed: String, seconds: String, found_by: String },
     /// All of the seeds that ran passed.
     Survived { seeds: usize },
@@ -54,7 +55,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Searches for a mutant by running seeds of the given scenarios.
+/// Runs seeds of the given scenarios with a mutant enabled, and reports whether any seed detects the mutant.
 pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], seconds: u64) -> Result<Verdict, String> {
     if scenarios.is_empty() {
         return Ok(Verdict::NotExecuted);

@@ -99,7 +99,7 @@ impl Mutation {
     }
 }
 
-/// Picks a random sample of mutants, searches for each one, and prints a table of results.
+/// Picks a random sample of mutants, tests whether the simulator detects each one, and prints a table of results.
 pub(crate) fn run(args: &Args) -> Result<(), String> {
     let root = workspace::root()?;
     let profiles = line_coverage::by_scenario(&root)?;

@@ -36,7 +36,8 @@ impl Tree {
         &self.path
     }
 
-    /// Returns a hash of the sources, excluding the patches.
+    /// Returns a hash of the source files. The hash excludes the patches that plant bugs, and the mutation testing code
+    /// itself.
     pub(super) fn hash(&self) -> u32 {
         let is_among = |name: &str, beginnings: &[&str]| beginnings.iter().any(|beginning| name.starts_with(beginning));
         let sources = self.files.iter().filter(|(name, _)| is_among(name, &SOURCES) && !is_among(name, &EXCLUDED));
@@ -63,8 +64,8 @@ impl Tree {
         names().map(read).collect()
     }
 
-    /// Resets the copy to the original sources plus `changes`. Files that already have the right content are not
-    /// rewritten.
+    /// Resets this copy of the source tree to the original sources with `changes` applied. Files that already have the
+    /// right content are not rewritten.
     pub(super) fn reset_with(&self, changes: &Files) -> Result<(), String> {
         std::fs::create_dir_all(&self.path).map_err(|why| format!("cannot create {}: {why}", self.path.display()))?;
         for path in files_below(&self.path).map_err(|why| format!("cannot list {}: {why}", self.path.display()))? {

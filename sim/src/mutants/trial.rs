@@ -39,7 +39,8 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Runs a simulator until a seed fails. If the simulator is a merged build, `bug` selects the bug to enable.
+    /// Runs a simulator binary until a seed fails. If several planted bugs were compiled into the binary, `bug` selects
+    /// the one to enable.
     pub(super) fn search(&self, simulator: &Path, bug: Option<usize>, scenario: ScenarioName) -> Result<Found, String> {
         let begin = Instant::now();
         let mut swarm = limited(&with(Command::new(simulator), bug));
@@ -59,7 +60,7 @@ impl Trial {
         Ok(Found { seed: Some(seed), seconds, found_by, what })
     }
 
-    /// Runs a test that must fail because of the bug.
+    /// Runs a test that should detect the planted bug. Returns an error if the test passes.
     pub(super) fn test(&self, test: Command, bug: Option<usize>) -> Result<Found, String> {
         let begin = Instant::now();
         let failure = first(limited(&with(test, bug)), Source::Output, failed_test, self.timeout)?;
@@ -68,7 +69,8 @@ impl Trial {
     }
 }
 
-/// Sets the environment variable that enables `bug` in a merged build.
+/// Enables the planted bug with the number `bug` by setting an environment variable on `command`. The command must run
+/// a merged build, which contains all planted bugs.
 pub(super) fn with(mut command: Command, bug: Option<usize>) -> Command {
     if let Some(bug) = bug {
         command.env(merge::VARIABLE, bug.to_string());

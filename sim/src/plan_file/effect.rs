@@ -13,8 +13,8 @@ use crate::fault::network::Cut;
 use crate::fault::{Kind, Needs, Target};
 use crate::plan::{self, Plan};
 
-/// The faults that need a spare server. Such a fault is skipped if the cluster would lose its quorum without the
-/// target.
+/// The faults that require the cluster to tolerate the loss of the target server. Such a fault is skipped if the
+/// remaining servers would not form a quorum.
 const NEED_SPARE_SERVER: [&str; 8] =
     ["wipe", "rot", "lost_files", "zeroed_log", "lying_syncs", "move", "leave", "impostor"];
 
@@ -24,8 +24,8 @@ const ONLY_SERVERS: [&str; 4] = ["rot", "lost_files", "zeroed_log", "dismissal"]
 /// The faults that affect the links between the hosts of a datacenter.
 const NETWORK_FAULTS: [&str; 6] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo"];
 
-/// Checks that the plan enables the features that the cluster needs to recover from this kind of fault. The error says
-/// how to enable them.
+/// Checks that the cluster can recover from this kind of fault. If the plan lacks a feature needed for the recovery,
+/// the error says how to enable it.
 pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
     let remedy = match kind.needs {
         needs if needs.are_met(&plan.available()) => return Ok(()),

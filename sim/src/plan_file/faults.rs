@@ -20,11 +20,11 @@ const ISOLATE: &str = "isolate";
 /// The keys that every fault may have.
 const COMMON: [&str; 5] = ["at", "at_ms", "for", "in", "comment"];
 
-/// The fields that `for` can set, in order of preference.
+/// The duration fields of faults. The shorthand key `"for"` sets the first of these fields that the fault has.
 const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 
-/// The fields that the value after a fault's name can set, in order of preference. For example, `"crash": "n1"` sets
-/// `target` to `n1`.
+/// The fields that can be set with the shorthand `"fault": value`. The value goes to the first of these fields that the
+/// fault has. For example, `"crash": "n1"` sets `target` to `n1`.
 const SUBJECTS: [&str; 4] = ["target", "cut", "moment", "datacenter"];
 
 const ROLES: [&str; 2] = ["leader", "follower"];
@@ -151,9 +151,9 @@ struct Reader {
     sizes: Vec<usize>,
     /// The datacenter that the entry refers to, once it is known.
     datacenter: Option<usize>,
-    /// All fields of the fault, in the form that complete plans use.
+    /// All fields of the fault, as they are serialized in a fully specified plan.
     settings: Map<String, Value>,
-    /// The keys of the fields that the entry has set.
+    /// The names of the fields that the plan file sets explicitly for this fault.
     given: Vec<String>,
 }
 
@@ -231,8 +231,8 @@ impl Reader {
         }
     }
 
-    /// Reads a host, given by name or by number. Complete plans use numbers. `words` lists the other accepted values,
-    /// which the error message mentions.
+    /// Reads a host name or a host number. Complete plans identify hosts by number. `words` lists any keywords that the
+    /// field also accepts, for use in the error message.
     fn host(&mut self, node: &Node<'_>, words: &[&str]) -> Result<usize, String> {
         let home = self.datacenter.unwrap_or(0);
         if node.value.is_number() {

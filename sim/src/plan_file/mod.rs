@@ -140,10 +140,10 @@ impl Plan {
         text.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
     }
 
-    /// Returns a warning for each fault that starts after the fault phase, and is therefore skipped.
+    /// Returns a warning for each fault that will be skipped because it starts after the fault phase.
     ///
-    /// Such a fault is an error in a hand-written plan. A complete plan only gets a warning, because earlier releases
-    /// accepted such plans.
+    /// In a hand-written plan, such a fault is an error. In a complete plan, it is only a warning, for compatibility
+    /// with earlier releases.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -200,8 +200,8 @@ fn read(root: &Node<'_>) -> Result<Plan, String> {
     Ok(plan)
 }
 
-/// Rejects unknown top-level keys. For compatibility with earlier releases, a complete plan may have any key whose
-/// value is `null`.
+/// Rejects unknown top-level keys. In a complete plan, an unknown key is tolerated if its value is `null`. This keeps
+/// plans from earlier releases valid.
 fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
     let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL);
     let known: Vec<&str> = fields().chain(workload_keys()).collect();
@@ -224,7 +224,8 @@ fn check(plan: &Plan) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the fields that determine the defaults of the other fields.
+/// Reads the plan's basic fields, such as the scenario, the seed and the number of servers. The defaults of all other
+/// fields depend on these values.
 fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
     let count = |key: &str, low: usize, high: usize| {
         root.get(key).map(|node| node.integer(low as i128, high as i128).map(|count| count as usize)).transpose()
@@ -348,7 +349,8 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
     }
 }
 
-/// Describes a fault that starts after the fault phase. `key` is the field that sets the length of that phase.
+/// Returns the error message for a fault that is scheduled after the end of the fault phase. `key` names the plan field
+/// that sets the phase's length.
 fn too_late(at_ms: u64, plan: &Plan, key: &str) -> String {
     format!(
         "the fault can never fire: it starts at {}, but all faults end at {}. Start it earlier, or increase `{key}`",

@@ -21,7 +21,7 @@ const DAY: i128 = 86_400 * SECOND;
 const SHORT_NAMES: [(&str, &str); 4] =
     [("ms", "for"), ("ppm", "by"), ("trouble_ms", "duration"), ("calm_ms", "recovery")];
 
-/// The fields that must not be zero, because the run would make no progress.
+/// The plan fields that must be positive. A zero in any of them would stall the run.
 const POSITIVE: [&str; 12] = [
     "think_us",
     "patience_ms",
@@ -76,7 +76,8 @@ impl Unit {
         if (low..=high).contains(&number) { Ok(number) } else { Err(node.expected(limits)) }
     }
 
-    /// Reads a field with this unit. A range is a list of two values, or one value for both ends.
+    /// Parses a numeric field that is measured in this unit. If the field is a range, it accepts either `[low, high]`
+    /// or a single value, which then sets both ends.
     fn field(self, default: &Value, key: &str, node: &Node<'_>) -> Result<Value, String> {
         let is_range = default.is_array() || default.is_null() && node.value.is_array();
         let (low, high) = match node.items("a range").ok().filter(|_| is_range).as_deref() {
@@ -93,7 +94,8 @@ impl Unit {
         Ok(if is_range { json!([low as i64, high as i64]) } else { json!(low as i64) })
     }
 
-    /// Rejects a number without a unit. A field's short name has no unit suffix, so the value must include the unit.
+    /// Checks that a value includes its unit, as in `"2.5%"`. A bare number is rejected, because the short form of a
+    /// field's name does not state the unit.
     fn require_string(self, node: &Node<'_>) -> Result<(), String> {
         let ends = node.items("a range").unwrap_or_else(|_| vec![node.clone()]);
         ends.iter().try_for_each(|end| if self == Self::Ppm { ppm(end) } else { end.nanos() }.map(drop))
@@ -191,12 +193,12 @@ pub(super) fn datacenter_number(text: &str, count: usize) -> Result<usize, Strin
     })
 }
 
-/// Builds the JSON of a complete plan from a hand-written one.
+/// A builder that fills in the defaults of a hand-written plan, producing the JSON of a complete plan.
 #[derive(Clone, Copy)]
 pub(super) struct Overlay<'a> {
     outline: &'a Outline,
-    /// Whether a workload's settings are being merged. Any of these settings may be null, because the defaults do not
-    /// show which ones are optional.
+    /// Whether the merge is currently inside a workload's settings. If so, `null` is accepted for every field, because
+    /// a workload's default values do not reveal which fields are optional.
     is_in_workload: bool,
 }
 
@@ -205,8 +207,8 @@ impl<'a> Overlay<'a> {
         Self { outline, is_in_workload: false }
     }
 
-    /// Returns the JSON of the whole plan, except for the `faults` and `troubles` lists. If `is_complete` is true,
-    /// absent optional fields are not filled in.
+    /// Builds the plan's JSON from the plan file `root`, leaving out the `faults` and `troubles` lists. Missing
+    /// optional fields get their defaults, unless `is_complete` is true.
     pub(super) fn plan(self, root: &Node<'_>, is_complete: bool) -> Result<Value, String> {
         let mut first = fields_of(json!(self.outline.plan()));
         if is_complete {
@@ -237,7 +239,8 @@ impl<'a> Overlay<'a> {
         Ok(Value::Object(first))
     }
 
-    /// Applies the top-level fields to the plan of a datacenter. Most of them apply to all datacenters.
+    /// Merges the plan file's top-level fields into one datacenter's plan. Most fields apply to every datacenter, but a
+    /// few apply only to the first.
     fn datacenter(self, plan: &mut Map<String, Value>, root: &Node<'_>, is_first: bool) -> Result<(), String> {
         plan.insert("rare_choices".to_owned(), json!(false));
         for (written, node) in root.fields()? {
@@ -277,7 +280,8 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
-    /// Returns the value of the field `key`, after merging `node` over `default`. A null default accepts any value.
+    /// Returns the final value of the field `key`, by overlaying the plan file's `node` on `default`. If `default` is
+    /// null, `node` may have any type.
     fn merge(self, default: &Value, key: &str, node: &Node<'_>) -> Result<Value, String> {
         let is_optional = self.is_in_workload || default.is_null() || OPTIONAL.contains(&key) && default.is_object();
         if node.value.is_null() && is_optional {
@@ -331,8 +335,8 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Returns the defaults for the optional section `key`, such as `snapshots`, for use when the default plan omits
-    /// that section. Returns null for any other key.
+    /// Returns the default values for an optional plan section, such as `snapshots`. These values are used if the
+    /// default plan omits the section. Returns null if `key` is not an optional section.
     fn template(key: &str) -> Value {
         match key {
             "snapshots" => {

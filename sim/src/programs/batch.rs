@@ -9,7 +9,7 @@ use super::faults::Plan;
 use super::host::interrupt::is_interrupted;
 use super::run::{Outcome, Program, run};
 
-/// How long a run waits at most for the previous run's programs to start. Runs start one after another, because
+/// The maximum time to wait for one run's programs to start before launching the next run. Runs are staggered because
 /// starting all programs at once would slow them down.
 const START_TIME: Duration = Duration::from_secs(2);
 

@@ -47,8 +47,8 @@ impl Results {
         }
     }
 
-    /// Returns why the passing runs prove nothing, for example because no output matched `--acts`. Returns `None` if
-    /// the runs exercised the requested rules.
+    /// Explains why the test is inconclusive although its runs passed, for example because no output matched `--acts`.
+    /// Returns `None` if the runs exercised all rules that the user requested.
     fn inconclusive_reason(&self, args: &TestArgs) -> Option<&'static str> {
         let watches_keys = !args.fenced.is_empty() || !args.never_decreases.is_empty();
         if args.acts.is_some() && !self.has_acted {
@@ -165,7 +165,8 @@ fn progress_bar(bar: ProgressBar, template: &str) -> ProgressBar {
     bar
 }
 
-/// Shrinks a violation, and writes its plan file and HTML report.
+/// Shrinks the plan of a failed run to the faults that cause the violation. Then writes the plan file and an HTML
+/// report.
 fn explain(args: &TestArgs, program: &Program, outcome: Outcome) -> Result<Failure, String> {
     let (seed, fired) = (outcome.plan.seed, outcome.fired.len());
     let shrunk = match outcome.rule() {

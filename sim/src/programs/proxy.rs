@@ -1,4 +1,5 @@
-//! Forwards the copies' requests to their agents and returns the responses, applying the active faults to both.
+//! The proxy between the copies of the tested program and their agents. It applies the active faults to requests and
+//! responses.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -16,8 +17,8 @@ use super::host::port::{Arrival, RESPONSE_MEMORY, Responder, plain, too_much_unr
 use super::judge::{Judge, Writer};
 use super::live::Live;
 
-/// The memory limit for prefix reads. It applies to the combined results of one copy's open reads. The limit is needed
-/// because each reply crosses the simulated network in full.
+/// The maximum total size of the results of open prefix reads, per copy of the program. The limit saves memory, because
+/// the simulated network carries each reply in full.
 const PREFIX_READ_MEMORY: usize = 64 << 20;
 
 /// The components of a run that the proxy uses.
@@ -62,7 +63,7 @@ pub(super) struct Proxy {
     open: Vec<Open>,
     /// The origin of each write that is in flight or has an unknown outcome.
     writers: BTreeMap<CallId, Writer>,
-    /// The index of the last committed entry that was reported to the judge.
+    /// The log index up to which committed entries have been passed to the judge, which checks the program's behavior.
     judged: Index,
     /// The size of each value in the store. `stored_bytes` is the sum of these sizes.
     sizes: BTreeMap<Bytes, usize>,
@@ -101,8 +102,8 @@ impl Proxy {
         self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None });
     }
 
-    /// Returns whether a request's result fits within the memory limit. The other open requests of the same copy count
-    /// toward the limit. Assumes that each prefix read returns the whole store.
+    /// Returns whether a request's result fits within the memory limit. All open requests from one copy of the program
+    /// share the limit. The estimate assumes that each prefix read returns the whole store.
     fn has_memory_for(&self, request: &Request) -> bool {
         let others = self.open.iter().filter(|open| {
             open.request.copy == request.copy && matches!(open.stage, Stage::Unsent(_) | Stage::Sent(..))
@@ -111,7 +112,7 @@ impl Proxy {
         request.prefixes == 0 || prefixes() * self.stored_bytes <= PREFIX_READ_MEMORY
     }
 
-    /// Closes the connections of a copy whose process has exited.
+    /// Closes the connections of one copy of the program, after its process has exited.
     pub(super) fn drop_copy(&mut self, live: &mut Live, copy: usize) {
         for open in self.open.extract_if(.., |open| open.request.copy == copy) {
             if let Stage::Sent(_, call) = open.stage {
@@ -196,8 +197,10 @@ impl Proxy {
     }
 }
 
-/// Abandons a call whose client has disconnected. A write that was already sent still takes effect. This matters when a
-/// paused copy resumes and its request immediately times out.
+/// Abandons a call whose client has disconnected. A read is cancelled, but a write still takes effect.
+///
+/// This can happen when a paused program resumes: its request times out immediately, although the write has already
+/// been sent.
 fn abandon(live: &mut Live, request: &Request, call: CallId) {
     if request.kind.is_read() { live.hang_up(call) } else { live.ignore(call) }
 }
@@ -216,7 +219,8 @@ impl Open {
         if let Stage::Answered(response, _) = &self.stage { response.body().len() } else { 0 }
     }
 
-    /// Applies the active faults to a request that has no reply yet, and sends it if it may proceed.
+    /// Applies the active faults to an unanswered request. Then sends the request to the agent, unless a fault prevents
+    /// that.
     fn treat(&mut self, parts: &mut Parts) {
         let (question, sent) = match &self.stage {
             Stage::Unsent(question) => (question, None),
@@ -259,8 +263,8 @@ impl Open {
         };
     }
 
-    /// Returns the host that serves this request: the copy's client agent, or the first server for the `--check`
-    /// command.
+    /// Returns the host that serves this request. Each copy of the program under test uses its own client agent. The
+    /// `--check` command uses the first server.
     fn host(&self, parts: &Parts) -> u64 {
         if is_judged(parts, &self.request) { parts.live.servers + 1 + self.request.copy as u64 } else { 1 }
     }

@@ -21,7 +21,8 @@ use super::proxy::{Parts, Proxy};
 use super::text::seconds;
 use super::timeline::{Timeline, Topic};
 
-/// The delay before a copy is restarted after it exits. The restart imitates a service manager.
+/// The delay before an exited copy of the program is restarted. The simulator restarts the program as a service manager
+/// would.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// The time limit for the `--check` command.
@@ -84,8 +85,8 @@ impl Outcome {
 #[derive(Debug)]
 enum Input {
     Arrival(Box<Arrival>),
-    /// A process has printed output or exited. The first two fields are the copy's index and the process's sequence
-    /// number.
+    /// A process has printed output or exited. The first field identifies the copy of the program, and the second is
+    /// the process's sequence number.
     Activity(usize, u32, Activity),
 }
 
@@ -121,7 +122,8 @@ struct Run<'a> {
     proxy: Proxy,
     sender: mpsc::Sender<Input>,
     inputs: mpsc::Receiver<Input>,
-    /// The listening address for each copy, followed by the address for the `--check` command.
+    /// The HTTP API addresses that the simulator listens on. Each copy of the program under test has its own address.
+    /// The last address is for the `--check` command.
     addresses: Vec<SocketAddr>,
     /// The running processes and their sequence numbers. This field must be dropped before `folder`.
     processes: BTreeMap<usize, (u32, Process)>,

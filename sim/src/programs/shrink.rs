@@ -12,14 +12,14 @@ use super::host::interrupt::is_interrupted;
 use super::judge::{RuleName, Verdict};
 use super::run::{Outcome, Program};
 
-/// The number of times that each candidate runs.
+/// The number of times that each candidate plan is run during shrinking.
 pub(super) const REPEATS: usize = 3;
 
 /// The maximum number of shrinking rounds.
 const MAX_ROUNDS: usize = 4;
 
-/// The maximum number of single-fault plans to try. These plans use the last faults before the violation, because those
-/// are the likely causes.
+/// The maximum number of faults that the shrinker tries in isolation. It picks the last faults before the violation,
+/// because those are the most likely causes.
 const MAX_SINGLES: usize = 4;
 
 /// The extra running time for a candidate plan that has no faults. Such a plan runs for the duration of the failed run
@@ -32,8 +32,7 @@ pub(super) struct Shrunk {
     pub(super) plan: Plan,
     /// The outcome of a failed run of `plan`.
     pub(super) outcome: Outcome,
-    /// The number of runs of the plan that reproduced the failure, out of [`REPEATS`]. `None` if the plan was not
-    /// repeated.
+    /// How many of the [`REPEATS`] reruns reproduced the failure. `None` if the plan was not rerun.
     pub(super) reproduced: Option<usize>,
 }
 

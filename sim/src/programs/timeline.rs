@@ -8,12 +8,13 @@ use bytes::Bytes;
 
 use super::text::printable;
 
-/// The maximum number of entries in a timeline. At this limit, the oldest entries are discarded. Entries of major
-/// topics are always kept (see `Topic::is_major`).
+/// The maximum number of entries in a timeline. When the timeline is full, the oldest entries are discarded, except for
+/// important ones (see `Topic::is_major`).
 const MAX_ENTRIES: usize = 20_000;
 const MAX_SPANS: usize = 4_000;
 
-/// The rate limit for entries of minor topics, in entries per second. It applies separately to each copy and topic.
+/// The maximum number of timeline entries per second, counted separately for each topic and each copy of the program.
+/// Major topics (`Topic::is_major`) are exempt.
 const ENTRIES_PER_SECOND: usize = 20;
 
 /// The maximum length of an entry's text, in characters.
@@ -29,7 +30,7 @@ pub(super) enum Topic {
     Fault,
     /// A copy starts or exits.
     Process,
-    /// A copy acquires, releases or loses a lock or session.
+    /// A copy of the tested program acquires, releases or loses a lock or session.
     Lock,
     /// A line of output that matches `--acts`.
     Acts,
@@ -57,7 +58,7 @@ impl Topic {
         }
     }
 
-    /// Returns whether entries of this topic are always kept.
+    /// Returns whether entries of this topic are exempt from the timeline's rate limit and size limit.
     pub(super) const fn is_major(self) -> bool {
         matches!(self, Self::Fault | Self::Process)
     }
@@ -67,16 +68,17 @@ impl Topic {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) at: Duration,
-    /// The copy that the event concerns, or `None` if it concerns the cluster or all copies.
+    /// The affected copy of the program, or `None` if the event affects the cluster or all copies.
     pub(super) copy: Option<usize>,
     pub(super) topic: Topic,
     pub(super) key: Option<Bytes>,
     pub(super) text: String,
-    /// The number of later events with the same copy and topic that were dropped within the same second.
+    /// The number of similar events that were left out after this one. An event is similar if it has the same program
+    /// copy and topic, and occurs within the same second.
     pub(super) omitted: usize,
 }
 
-/// A period in which a copy held a lock or was affected by a fault.
+/// An interval on the timeline, during which a copy of the program held a lock or was affected by a fault.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     pub(super) copy: Option<usize>,
@@ -92,9 +94,10 @@ pub(super) struct Span {
 pub(super) struct Timeline {
     pub(super) entries: Vec<Entry>,
     pub(super) spans: VecDeque<Span>,
-    /// The last output lines of each copy's latest process.
+    /// For each copy of the program, the last lines printed by its most recent process.
     pub(super) tails: BTreeMap<usize, VecDeque<String>>,
-    /// For each copy and topic, the current second and the number of entries in that second.
+    /// The counters that rate-limit timeline entries, keyed by program copy and topic. Each value holds the second
+    /// being counted and the number of entries in that second.
     rates: BTreeMap<(Option<usize>, Topic), (u64, usize)>,
 }
 

@@ -70,8 +70,9 @@ impl Exchange {
         Ok(response)
     }
 
-    /// Checks that the translation preserved the call's options. The checkers would rarely notice a lost option. For
-    /// example, a linearizable read also satisfies `?stale`.
+    /// Checks that a call keeps its datacenter, token and read options when it is encoded as HTTP and parsed again.
+    /// Other checkers would rarely notice a lost option. For example, if `?stale` were lost, the resulting linearizable
+    /// read would still be valid.
     fn check_options(&self, intent: &Call, datacenter: &str) -> CheckOutcome {
         let options = |call: &Call| {
             let token = call.token.clone().filter(|token| !token.is_empty());
@@ -93,7 +94,8 @@ impl Exchange {
 /// depending on the seed.
 #[derive(Debug, Default)]
 pub(crate) struct Client {
-    /// A random number generator for each client that uses HTTP. The generator chooses among equivalent encodings.
+    /// A random number generator for each client that uses HTTP. It chooses among the equivalent ways to encode a
+    /// request.
     styles: Vec<Option<Rng>>,
     open: BTreeMap<CallId, Exchange>,
     /// The number of responses that were checked.
@@ -111,8 +113,8 @@ impl Client {
         Self { styles: (0..clients).map(style).collect(), ..Self::default() }
     }
 
-    /// Sends a call like [`World::ask`]. The call goes through HTTP if `client` was selected and the encoder supports
-    /// the request.
+    /// Sends a call like [`World::ask`]. If `client` was chosen to use HTTP, the call goes through the HTTP
+    /// translation. Requests that the encoder does not support are always sent directly.
     pub(crate) fn ask(
         &mut self,
         world: &mut World,

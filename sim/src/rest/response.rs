@@ -77,8 +77,8 @@ pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &Http
     check_body(&body, found)
 }
 
-/// Returns whether an HTTP status is acceptable for an error. Clients distinguish 403 and 404, and treat all other
-/// errors alike.
+/// Returns whether `status` is an acceptable HTTP status for `error`. Only 403 and 404 must match exactly, because
+/// clients treat all other error statuses alike.
 const fn is_status_of(error: &Error, status: u16) -> bool {
     match error {
         Error::PermissionDenied | Error::Lacks { .. } | Error::UnknownToken | Error::RootToken => status == 403,

@@ -9,7 +9,7 @@ use crate::plan::{
 };
 use crate::workload::{Cluster, KINDS, access, login, recipes, wan_keys};
 
-/// The settings of a hand-written plan that determine the defaults of its other settings.
+/// The main settings of a hand-written plan. The defaults for all other settings are derived from these.
 #[derive(Clone, Debug)]
 pub(crate) struct Outline {
     pub(crate) seed: u64,
@@ -23,7 +23,8 @@ pub(crate) struct Outline {
     pub(crate) clients: usize,
     pub(crate) raft_multiplier: u32,
     pub(crate) fault_ms: u64,
-    /// The keys of the workloads that the plan configures, whether or not its scenario includes them.
+    /// The names of the workloads that have settings in the plan. These may include workloads that are not part of the
+    /// plan's scenario.
     pub(crate) workloads: Vec<&'static str>,
 }
 

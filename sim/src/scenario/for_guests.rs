@@ -8,8 +8,8 @@ use crate::kernel::rng::{Stream, stream};
 use crate::plan::{HostPlan, Plan};
 use crate::workload::access;
 
-/// The default value of `performance.raft_multiplier`. This value also causes the fewest heartbeats, which keeps runs
-/// short.
+/// The `performance.raft_multiplier` for these simulations, which equals the agent's default. It minimizes the number
+/// of heartbeats, so the simulations finish sooner.
 const RAFT_MULTIPLIER: u32 = 5;
 
 /// The maximum duration of a pause or partition of an agent, in milliseconds.

@@ -25,7 +25,8 @@ use crate::plan::Plan;
 use crate::run::{Failure, Simulation};
 use passes::{PASSES, Pass};
 
-/// The number of other seeds to try before concluding that a part of the plan is necessary.
+/// The number of additional seeds to try if the failure disappears when a part of the plan is removed. If none of these
+/// seeds reproduces the failure, the shrinker keeps that part.
 const OTHER_SEEDS: u64 = 3;
 
 /// The extra simulated time that a candidate plan gets to reproduce the failure. A candidate is stopped after 125% of
@@ -129,8 +130,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Applies the passes that remove parts of the plan if `removes_parts` is true, and the other passes if it is
-    /// false. Returns whether the plan became smaller.
+    /// Runs one round of shrinking passes, and returns whether the plan became smaller. `removes_parts` selects the
+    /// passes: those that remove parts of the plan (`true`), or all others (`false`).
     fn round(&mut self, removes_parts: bool, other_seeds: u64) -> Result<bool, OutOfTime> {
         let mut has_shrunk = false;
         for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts) {
@@ -144,8 +145,8 @@ impl Search<'_> {
         Ok(has_shrunk)
     }
 
-    /// Runs a pass's proposals, starting at position `from`. Adopts the first proposal that reproduces the failure, and
-    /// returns its position.
+    /// Tries the simplified plans that `pass` proposes, skipping the first `from` of them. The first plan that
+    /// reproduces the failure becomes the new best plan. Returns that plan's position among the proposals.
     fn first_failing(&mut self, pass: &Pass, other_seeds: u64, from: usize) -> Result<Option<usize>, OutOfTime> {
         let mut proposals = Vec::new();
         for (place, plan) in pass.propose(&self.best.plan, self.best.failure.at).into_iter().enumerate().skip(from) {

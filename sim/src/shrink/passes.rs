@@ -24,7 +24,8 @@ pub(super) struct Pass {
     propose: fn(&Plan, u64) -> Vec<Plan>,
 }
 
-/// All passes. The passes that speed up later runs come first.
+/// All shrinking passes, in order. Passes that make the plan faster to simulate come first, to save time in the later
+/// passes.
 pub(super) const PASSES: [Pass; 9] = [
     Pass { name: "the run length", removes_parts: true, propose: end_sooner },
     Pass { name: "faults", removes_parts: true, propose: fewer_faults },
@@ -43,10 +44,12 @@ const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 /// The workload fields that hold a count of clients.
 const CLIENT_COUNTS: [&str; 4] = ["users", "operators", "managers", "bearers"];
 
-/// The fault and workload fields that hold a host number or a list of host numbers.
+/// The names of the fields that refer to hosts in the settings of faults and workloads. Each field holds one host
+/// number or a list of them.
 const HOSTS: [&str; 5] = ["host", "bridge", "halves", "one_way", "disabled"];
 
-/// The duration, in milliseconds, at or below which shrinking stops shortening a fault or the gap before it.
+/// The threshold for shortening a fault or the gap before it, in milliseconds. Shrinking shortens only durations above
+/// this threshold.
 const SHORT_MS: u64 = 1_000;
 
 impl Pass {
@@ -135,7 +138,8 @@ fn fewer_clients(plan: &Plan, _: u64) -> Vec<Plan> {
     chunks(0..plan.clients.len()).map(|chunk| with(plan, |plan| drop(plan.clients.drain(chunk)))).collect()
 }
 
-/// Proposes removing whole workloads, and then some of their clients.
+/// Returns smaller variants of `plan`. The first variants each drop a whole workload. The rest each drop some of a
+/// workload's clients.
 fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
     let keys = plan.workloads.keys().filter(|key| plan.has(key) && *key != access::KEY);
     let mut plans: Vec<Plan> = keys.map(|key| with(plan, |plan| drop(plan.workloads.remove(key)))).collect();
@@ -163,8 +167,8 @@ fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
     plans
 }
 
-/// Proposes removing client agents first, then pairs of servers, and then single servers. Removing a pair keeps the
-/// majority in proportion to the cluster size.
+/// Returns candidate plans with fewer hosts. The first candidates remove client agents, the next remove two servers,
+/// and the last remove one server. Removing two servers keeps an odd cluster size odd.
 fn fewer_hosts(plan: &Plan, _: u64) -> Vec<Plan> {
     let servers = plan.servers();
     let pairs = (2..=servers).rev().map(|end| end - 2..end);
@@ -225,7 +229,7 @@ fn edited(fault: &ScheduledFault, edit: impl FnOnce(&mut Value)) -> Option<Sched
     serde_json::from_value(json).ok()
 }
 
-/// Proposes all changes together, and then each change separately.
+/// Returns candidate plans: first one with all `changes` applied, and then one for each single change.
 fn all_or_each(plan: &Plan, changes: &[fn(&mut Plan)]) -> Vec<Plan> {
     let all = with(plan, |plan| changes.iter().for_each(|change| change(plan)));
     std::iter::once(all).chain(changes.iter().map(|change| with(plan, change))).collect()
@@ -277,7 +281,8 @@ fn simpler_settings(plan: &Plan, _: u64) -> Vec<Plan> {
     )
 }
 
-/// Proposes halving the gap before each fault, and then halving the durations of each fault.
+/// Proposes plans with shorter timings. The first proposals each halve the gap before one fault. The later proposals
+/// each halve one duration of a fault.
 fn shorter_durations(plan: &Plan, _: u64) -> Vec<Plan> {
     let half = |ms: u64| (ms > SHORT_MS).then(|| ms / 200 * 100);
     let mut plans = Vec::new();

@@ -113,7 +113,8 @@ impl Test {
         Self { client_agents, ..self }
     }
 
-    /// Enables ACLs with the default policy `deny`. A request without a token is sent with the management token.
+    /// Enables ACLs with the default policy `deny`. The simulator adds the management token to any request that has no
+    /// token.
     pub fn access_control(self) -> Self {
         Self { has_access_control: true, ..self }
     }
@@ -271,8 +272,10 @@ impl Test {
         plan
     }
 
-    /// Prepares the run of one plan with the guests and invariants of `setup`. Use it to add checkers, to get an event log
-    /// or a trace hash, or to draw a picture with [`Explanation`].
+    /// Builds a simulation of `plan` without running it. `setup` adds the guest programs and invariants.
+    ///
+    /// Use the returned value to add checkers, to get an event log or a trace hash, or to draw a picture with
+    /// [`Explanation`].
     #[must_use]
     pub fn simulation(&self, plan: Plan, setup: impl Fn(&mut Sim)) -> Simulation {
         self.prepare(plan, setup).0
@@ -397,7 +400,8 @@ fn unexplained(plan: &Plan, rule: &str, why: String) -> Box<TestFailure> {
     Box::new(TestFailure { seed: plan.seed, plan: plan.clone(), violation, story: String::new() })
 }
 
-/// Saves the plan of a failure next to the executable, and returns the path.
+/// Saves the plan of a failed run to the `lictor-failures` directory next to the test executable. Returns the file's
+/// path.
 fn save(test: &str, failure: &TestFailure) -> io::Result<PathBuf> {
     let directory = env::current_exe()?.with_file_name("lictor-failures");
     fs::create_dir_all(&directory)?;

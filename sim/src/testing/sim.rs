@@ -22,9 +22,10 @@ const MAX_GUESTS: usize = 256;
 pub struct Sim {
     pub(super) programs: Vec<Program>,
     pub(super) invariants: Vec<Invariant>,
-    /// The keys that a guest must write. Otherwise, the invariants of these keys would hold trivially.
+    /// The keys that guest programs must write at least once. An invariant on a key would hold trivially if the key
+    /// were never written.
     pub(super) expected_keys: BTreeSet<String>,
-    /// Whether an invariant requires progress after the faults.
+    /// Whether some invariant requires the guest programs to make progress after all faults have ended.
     pub(super) needs_progress: bool,
 }
 
@@ -113,7 +114,7 @@ impl Sim {
     }
 }
 
-/// Adapts the cluster to programs that may use the whole API.
+/// A workload that configures the cluster and its checkers so that guest programs can use the whole API.
 #[derive(Debug)]
 pub(super) struct OpenCluster;
 
@@ -122,8 +123,8 @@ impl Workload for OpenCluster {
         "test"
     }
 
-    /// Enables anti-entropy, so that services reach the catalog. The plan's anti-entropy setting is not used, because
-    /// it also enables a checker that rejects unexpected catalog entries.
+    /// Enables anti-entropy in the agent's configuration, so that services reach the catalog. Enabling it in the plan
+    /// instead would also turn on a checker that rejects unexpected catalog entries.
     fn configure(&self, _: usize, config: &mut Config) {
         if config.local.sync_interval.is_zero() {
             config.local.sync_interval = Duration::from_secs(60);

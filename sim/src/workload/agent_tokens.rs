@@ -1,7 +1,7 @@
 //! Simulates an operator who replaces the agents' own ACL tokens through the API and through configuration reloads.
 //!
-//! After every reply and every start, the agent's tokens must match a model of its configuration and its disk. This
-//! workload does nothing unless another workload enables access control.
+//! A model predicts each agent's tokens from its configuration and its disk. The tokens are checked whenever the agent
+//! replies or starts. This workload does nothing unless another workload enables access control.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,7 @@ counts! {
     Done {
         /// Tokens that were set through the API.
         set: "set",
-        /// Tokens that were set with the recovery token.
+        /// Updates of an agent's tokens that were authorized by the recovery token.
         recovered: "with the recovery token",
         /// Calls with a wrong recovery token.
         refused: "refused",
@@ -86,7 +86,7 @@ counts! {
     }
 }
 
-/// The model of one of an agent's tokens. `None` means that the token is not set.
+/// The expected state of a single agent token. In each field, a secret of `None` means that the token is not set.
 #[derive(Debug)]
 struct Slot {
     /// The secret that the agent uses.
@@ -106,7 +106,7 @@ impl Default for Slot {
     }
 }
 
-/// The credential of a call that sets a token.
+/// The token that authenticates a request to set one of the agent's tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Caller {
     Management,
@@ -245,8 +245,8 @@ impl AgentTokens {
         Ok(())
     }
 
-    /// Checks that the agent started with its persisted tokens. If a token was not persisted, the agent must use the
-    /// configured token instead.
+    /// Checks an agent's tokens after startup. Each token must have its persisted value if there is one, and its
+    /// configured value otherwise.
     fn check_start(&mut self, world: &World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         for which in PURPOSES {

@@ -45,7 +45,7 @@ const PREFIX: &str = "archived-";
 /// The settings of the archives workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ArchivesPlan {
-    /// The range of the pause between two requests.
+    /// The minimum and maximum pause between two requests, in milliseconds.
     pub pause_ms: (u64, u64),
     /// The size of the chunks in which an archive is uploaded.
     pub piece_bytes: usize,
@@ -116,7 +116,7 @@ enum Task {
 pub struct Archives {
     plan: ArchivesPlan,
     rng: Rng,
-    /// The expected state, except for the names in `uncertain`.
+    /// The expected state of the store. It does not apply to the keys and nodes listed in `uncertain`.
     state: State,
     /// The names of the keys and nodes whose writes have an unknown outcome.
     uncertain: BTreeSet<String>,
@@ -128,11 +128,13 @@ pub struct Archives {
     must_fail: BTreeSet<CallId>,
     /// The latest store index that the operator has seen.
     generation: Index,
-    /// The value that `attempted` had for the last completed restore, used to build outdated restore requests.
-    /// `attempted` is the latest store index that the operator had seen when the current restore began.
+    /// Store indexes that the operator had last seen before starting a restore. `attempted` belongs to the current
+    /// restore. `superseded` belongs to the last completed restore, and is used to build deliberately outdated restore
+    /// requests.
     superseded: Option<Index>,
     attempted: Index,
-    /// The archive of an unfinished restore. The restore may still have completed after the operator stopped.
+    /// The archive from a restore whose outcome is unknown. The operator gave up on the restore, but the cluster may
+    /// have completed it anyway.
     left_open: Option<usize>,
     /// The highest indexes that the operator has seen for keys and for nodes.
     seen: [Index; 2],

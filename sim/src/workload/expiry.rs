@@ -57,9 +57,10 @@ counts! {
         expiring: "writes with a TTL",
         /// Pages that had a continuation marker.
         continued: "pages with a successor",
-        /// Pages without a continuation marker, and reads of a single key.
+        /// Reads that needed no further page: the last page of a listing, or a read of a single key.
         last: "last pages",
-        /// Pages that were read with the narrow token. Only plans with access control have them.
+        /// The number of pages read with the restricted ACL token, which may read only some keys. Always 0 without
+        /// access control.
         narrow: "pages for the narrow token",
     }
 }

@@ -46,7 +46,7 @@ pub struct KeyringPlan {
     pub operators: usize,
     /// The number of keys that the operators choose from, in addition to the initial key.
     pub keys: u8,
-    /// The range of the pause between two commands of one operator.
+    /// The minimum and maximum time that an operator waits between commands, in milliseconds.
     pub pause_ms: (u64, u64),
     /// The range of an operator's timeout.
     pub timeout_ms: (u64, u64),
@@ -96,8 +96,8 @@ struct Operators {
     rng: Rng,
     /// The initial key from the agents' configuration.
     first: Option<Key>,
-    /// Whether the operators may start. They start once all agents know each other and would remember each other after
-    /// a restart.
+    /// Whether the simulated operators may start sending keyring commands. This becomes true once every agent knows all
+    /// other agents and would still know them after a restart.
     may_begin: bool,
     open: BTreeMap<CallId, usize>,
     commands: Commands,
@@ -136,7 +136,8 @@ impl Operators {
         }
     }
 
-    /// Returns the next command of the rotation to the final key, or `None` if every keyring holds only that key.
+    /// Returns the next keyring command needed to rotate all agents to the run's final key. Returns `None` once every
+    /// keyring holds only that key.
     fn last_request(&self, world: &World) -> Option<Request> {
         let last = self.key(self.plan.keys + 1);
         let rings: Vec<Vec<String>> =
@@ -191,8 +192,8 @@ fn all_keys(world: &World) -> Vec<Vec<Key>> {
     world.agents().map(|(_, agent)| keys_of(agent)).collect()
 }
 
-/// Pauses a host as soon as any keyring changes. The host has then already agreed to the change, but the pause prevents
-/// it from acknowledging the change.
+/// Pauses `host` as soon as any agent's keyring changes. This catches the host after it has agreed to the keyring
+/// change, and prevents it from acknowledging the change.
 fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, polls_left: u32) {
     let after = world.net.round_trip() / 4;
     world.schedule(

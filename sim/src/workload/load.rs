@@ -42,7 +42,7 @@ const OCCASIONAL_WRITER: usize = 2;
 /// The request timeout of all clients. An agent must always answer before the timeout expires.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The time limit for the servers' health status to show that writes are failing.
+/// How soon the servers must be reported as unhealthy once writes have started to fail.
 const NOTICED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The settings of the load workload.

@@ -1,9 +1,8 @@
-//! Runs all agents of a datacenter with the same protocol version. That version may be older than the version of the
-//! other datacenters.
+//! Pins all agents of a datacenter to one protocol version, which may be older than in the other datacenters.
 //!
-//! If either datacenter does not support protocol 10, the secondary replicates tokens by listing them all. The [access
-//! control](super::access) workloads and their checker verify the permissions of the replicated tokens. They also
-//! verify that revoked tokens stop working.
+//! This affects token replication. Unless both the primary and the secondary datacenter support protocol 10, the
+//! secondary must fetch the full list of tokens. The [access control](super::access) workloads and their checker verify
+//! that replicated tokens have the right permissions, and that revoked tokens stop working.
 
 use lictor_core::config::Config;
 use lictor_core::protocol::Protocol;

@@ -1,6 +1,6 @@
-//! Simulates an operator who manages the raft configuration. In place of gossip-based discovery, the operator adds new
-//! servers and reports changed addresses. The operator also sends the requests that a person would send with admin
-//! tools. Like any client, the operator calls a host, waits, times out and retries.
+//! Simulates an operator who manages the raft configuration. The operator adds new servers and updates their addresses,
+//! which gossip would otherwise do. The operator also sends the same requests as the admin tools. It behaves like any
+//! other client: it calls a host, waits for the reply, and retries after a timeout.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::{require, violation};
 /// The maximum number of open calls.
 const MAX_OPEN_CALLS: usize = 2;
 
-/// The maximum delay before an unanswered call takes effect.
+/// How long a call that received no answer may still take effect.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
 
 /// The registry entry of this workload.
@@ -38,7 +38,7 @@ pub(super) const KIND: Kind = Kind {
 /// The settings of the operator workload, which manages the raft configuration in place of gossip-based discovery.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OperatorPlan {
-    /// The range of the pause between two calls.
+    /// The minimum and maximum pause between two calls, in milliseconds.
     pub pause_ms: (u64, u64),
     /// The range of the call timeout.
     #[serde(rename = "patience_ms")]
@@ -104,10 +104,10 @@ pub struct Operator {
     rng: Rng,
     /// The open calls.
     open: BTreeMap<CallId, OpenRequest>,
-    /// The live voters that the operator has tried to remove, with an unknown outcome. Each value is the latest time at
-    /// which the removal may still take effect.
+    /// The live voters with an unresolved removal: the operator asked to remove them but did not learn the outcome.
+    /// Each value is the latest time at which the removal could still take effect.
     unknown: BTreeMap<usize, Instant>,
-    /// Whether the leader has the operator's autopilot settings.
+    /// Whether the simulated operator's autopilot settings have taken effect on the leader.
     has_configured: bool,
     calls: Calls,
 }
@@ -251,8 +251,8 @@ impl Workload for Operator {
         Ok(())
     }
 
-    /// Allows time to replace the servers that lost their disks. Each such server must receive a snapshot and
-    /// stabilize, one server at a time.
+    /// Returns the time needed to replace the servers that lost their disks. The servers are replaced one at a time,
+    /// and each must receive a snapshot and stabilize.
     fn time_to_finish(&self, world: &World) -> Duration {
         let (_, pause) = self.plan.pause_ms;
         let (_, timeout) = self.plan.timeout_ms;
@@ -308,7 +308,8 @@ impl Workload for Operator {
 }
 
 impl Operator {
-    /// Returns the next request for the given configuration, and whether the request must be rejected.
+    /// Picks the operator's next request, based on the raft configuration `members`. The returned flag is true if the
+    /// request is deliberately invalid, so the cluster must reject it.
     fn next_request(&mut self, world: &World, members: &Configuration) -> Option<(Need, bool)> {
         let needs = self.needs(world, members);
         let plain = |request| Need { request, removes: None };
@@ -395,7 +396,8 @@ impl Operator {
         }
     }
 
-    /// Publishes the live voters whose removal may still take effect, so that faults can avoid breaking the quorum.
+    /// Records in `world.removing` the live voters that a pending request may still remove. The fault injector uses
+    /// this list to avoid breaking the quorum.
     fn publish_removals(&self, world: &mut World) {
         let open = self.open.values().filter_map(|open| open.removes).map(|server| (server, Instant::NEVER));
         world.removing = self.unknown.clone().into_iter().chain(open).collect();

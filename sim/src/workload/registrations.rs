@@ -47,7 +47,8 @@ pub(super) const SERVICE_NAMES: [&str; 2] = ["service-0", "service-1"];
 /// A service tag. At the end of a run, the workload sets this tag directly in the catalog, bypassing the agent.
 const OUTSIDE: &str = "outside";
 
-/// The first ID of the timers that retry an event listing. Each host has one such timer.
+/// The start of a range of timer IDs, with one ID per host. Each timer retries the request that lists its host's user
+/// events.
 const LIST_AGAIN: u64 = 1;
 
 /// The registry entry of this workload.
@@ -94,8 +95,8 @@ pub struct RegistrationClients {
     rng: Rng,
     /// The purpose of each open call.
     open: BTreeMap<CallId, Kind>,
-    /// The possible ports of each service on each agent. A `None` in the set means that the service may not be
-    /// registered at all.
+    /// For each agent, the ports that each of its services could currently have. If a set contains `None`, the service
+    /// could also be unregistered.
     known: Vec<BTreeMap<String, BTreeSet<Option<i64>>>>,
     /// For each agent, the possible values of its maintenance mode.
     maintained: Vec<BTreeSet<bool>>,
@@ -103,11 +104,11 @@ pub struct RegistrationClients {
     received: Vec<ReceivedEvents>,
     /// The time at which the final events were fired.
     last_fired: Option<Instant>,
-    /// The number of late deliveries of the final events.
+    /// How often a user event fired at the end of the run took longer than `LONGEST_EVENT` to reach an agent.
     late: usize,
     /// The indexes of earlier catalog responses. Later responses must not have lower indexes.
     indexes: Indexes,
-    /// The service that the workload retagged in the catalog at the end of the run.
+    /// The service whose tags the workload changed directly in the catalog at the end of the run.
     retagged: Option<Retagged>,
     calls: Calls,
 }
@@ -335,8 +336,8 @@ impl RegistrationClients {
         }
     }
 
-    /// Checks that a tag change in the catalog persists and reaches the agent, if the service has `EnableTagOverride`
-    /// set. The check runs after the last fault.
+    /// Checks `EnableTagOverride` after the last fault. Changes a service's tags directly in the catalog. The new tags
+    /// must persist, and the service's agent must adopt them.
     fn changed_tags_persist(&mut self, world: &mut World) -> CheckOutcome {
         let Some(sync_ms) = world.plan.pool.as_ref().map(|pool| pool.sync_ms).filter(|ms| *ms > 0) else {
             return Ok(());
@@ -427,7 +428,7 @@ impl RegistrationClients {
         Ok(())
     }
 
-    /// Checks that each agent has the services and the maintenance mode that it acknowledged.
+    /// Checks that no agent has lost an acknowledged change to its services or its maintenance mode.
     fn registrations_persist(&self, world: &World) -> CheckOutcome {
         for (host, agent) in world.agents() {
             check_acknowledged(agent.local(), &self.known[host])

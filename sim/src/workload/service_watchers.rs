@@ -51,11 +51,12 @@ counts! {
 
 #[derive(Debug, Default)]
 struct Host {
-    /// The latest service definition, encoded with one bit per field.
+    /// The latest service definition as a bit mask. Each bit selects one of two possible values for a field.
     variant: u64,
-    /// The open write. Only one is open at a time, so that its effect can be checked when its reply arrives.
+    /// The write that is waiting for a reply. Writes are sent one at a time, so that each write's effect can be checked
+    /// as soon as the reply arrives.
     write: Option<CallId>,
-    /// The open queries, each with the hash that it sent.
+    /// The pending blocking queries. Each value is the content hash that was sent with the query.
     watches: BTreeMap<CallId, String>,
 }
 

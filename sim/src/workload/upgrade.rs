@@ -50,7 +50,7 @@ pub struct UpgradePlan {
     /// The percentage of steps that roll an agent back to the previous build. A rollback happens only if that build can
     /// still read the agent's data.
     pub back_percent: u64,
-    /// The range of the pause between two user requests.
+    /// The minimum and maximum pause between two user requests, in milliseconds.
     pub ask_ms: (u64, u64),
 }
 
@@ -89,11 +89,11 @@ counts! {
 struct Upgrade {
     plan: UpgradePlan,
     rng: Rng,
-    /// The open calls that create or read back a prepared query. Each entry holds the query's node metadata. For a
-    /// read, it also holds the query's ID.
+    /// The pending calls that create or read a prepared query. Each value holds the query's node metadata and, for a
+    /// read, the query's ID.
     open: BTreeMap<CallId, (Meta, Option<Uuid>)>,
-    /// The outdated servers, keyed by host. These servers were provisioned with the previous build after the new
-    /// protocol version became active.
+    /// The outdated servers, keyed by host. A server is *outdated* if it was set up with the previous build although
+    /// the cluster had already activated the new protocol version.
     outdated: BTreeMap<usize, usize>,
     asked: u64,
     steps: Steps,
@@ -184,7 +184,7 @@ impl Upgrade {
         }
     }
 
-    /// Reads back a newly created query through an agent that runs the new build.
+    /// Reads a newly created prepared query back, using an agent that has already been upgraded.
     fn read_again(&mut self, world: &mut World, node_meta: Meta, query: Uuid) {
         let newer = |host: &usize| world.hosts[*host].config.protocol > Protocol::V7;
         let hosts: Vec<usize> = (0..world.host_count()).filter(newer).collect();

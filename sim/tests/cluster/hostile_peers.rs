@@ -53,7 +53,7 @@ impl Victim {
     }
 }
 
-/// Records a cluster of three servers, and returns the messages that the second server received.
+/// Runs a cluster of three servers, and returns the recorded messages that were sent to server 2.
 fn recorded() -> Vec<(Instant, Envelope)> {
     let mut cluster = Cluster::new(5);
     cluster.record_messages();

@@ -17,8 +17,8 @@ use crate::slow_clock;
 /// An HTML injection payload. Without escaping, this text would end the page's data block and run a script.
 const MARKUP: &str = "</script><!-- <img src=x onerror=\"document.title='broken'\"> & /*data*/ \u{1}";
 
-/// A checker that reports the second successful put as a violation. Before that, the checker writes `lines` lines to
-/// the event log and cites the first put.
+/// A checker that deliberately fails at the second successful put. Just before failing, it floods the event log with as
+/// many lines as `lines` specifies, and cites the first put as evidence.
 #[derive(Debug)]
 struct NoisyChecker {
     lines: usize,

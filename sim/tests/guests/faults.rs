@@ -45,7 +45,7 @@ async fn program(guest: Guest, diary: Diary) {
     std::future::pending::<()>().await;
 }
 
-/// Runs `program` with one fault at 8 s, and asserts that its diary equals `expected`.
+/// Runs `program` and injects one fault after 8 s. Asserts that the program recorded exactly the `expected` events.
 #[track_caller]
 fn assert_diary(action: Action, ms: u64, expected: &[(u64, &str)]) {
     let fault = GuestFault::new(8_000, Target::Guest("app-1".to_owned()), action, ms);

@@ -6,8 +6,8 @@ use lictor_tests::require;
 
 use crate::{has_py_consul, source, start};
 
-/// Checks that the faulty worker fails and the fixed worker passes. Seed 0 begins with a pause before a write, and seed
-/// 1 begins with errors.
+/// Checks that the faulty worker fails and the fixed worker passes. With seed 0, the first fault pauses the worker
+/// before a write. With seed 1, the first fault makes requests fail.
 fn check_workers(faulty: &[&str], fixed: &[&str]) {
     let run = |seeds, worker: &[&str]| {
         let options = [

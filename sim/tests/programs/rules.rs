@@ -2,7 +2,7 @@
 
 use crate::{has_library, has_py_consul, source, start, start_plan};
 
-/// The rules, each paired with a fault. The fault exposes a worker that violates the rule.
+/// The test cases. Each pairs a rule with the faults that make a buggy worker violate it.
 const CASES: [(&str, &str); 6] = [
     ("two-leaders", r#"{ "invalidate": "holder" }"#),
     ("unfenced-write", r#"{ "pause": "holder", "on": "write" }"#),
@@ -68,7 +68,9 @@ fn failure_is_shrunk_to_the_necessary_fault_and_reproduces() {
         "stuck-watch",
     ];
     let failed = start("", &options).finish();
-    failed.expect(1, "FAILED stuck-watch: copy 1 ").expect(1, "needs 1 of 2 faults, and was reproduced in 3 of 3 runs");
+    failed
+        .expect(1, "FAILED stuck-watch: copy 1 ")
+        .expect(1, "had 2 faults. The failure needs 1, and was reproduced in 3 of 3 runs");
     let replay = failed.out.lines().find_map(|line| line.strip_prefix("Replay: ")).unwrap();
     let again = std::process::Command::new("sh").args(["-c", replay]).current_dir(&failed.folder).output().unwrap();
     assert_eq!(again.status.code(), Some(1), "{again:?}");

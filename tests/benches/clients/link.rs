@@ -56,7 +56,7 @@ struct Failures {
     is_killed: AtomicBool,
 }
 
-/// State that is shared by all stand-ins in a worker process.
+/// The state shared by all mock client agents in one worker process.
 pub(crate) struct Network {
     pub(crate) servers: Vec<Server>,
     /// The number of calls that ended with an error, or without a reply.
@@ -88,8 +88,8 @@ impl Network {
         self.failures[server].is_killed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns two counts of failed connections, and resets both. The first counts connections that the server closed,
-    /// and the second counts timeouts. Killed servers are excluded.
+    /// Returns the connection failure counts as `(closed_by_server, timed_out)`, and resets them. Ignores connections
+    /// to killed servers.
     pub(crate) fn take_failures(&self) -> (u64, u64) {
         let live = self.failures.iter().filter(|failures| !failures.is_killed.load(Ordering::Relaxed));
         live.fold((0, 0), |(refused, timed_out), failures| {
@@ -131,7 +131,7 @@ async fn accept(mut stream: TcpStream, network: Arc<Network>, events: UnboundedS
     receive(stream, &events).await
 }
 
-/// Passes messages to the stand-in until the connection fails.
+/// Reads messages from the connection and passes them to the mock client agent, until the connection fails.
 async fn receive(mut stream: impl AsyncRead + Unpin, events: &UnboundedSender<Event>) -> io::Result<()> {
     loop {
         let mut header = [0; HEADER_BYTES];

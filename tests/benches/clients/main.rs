@@ -34,7 +34,8 @@ const PER_WORKER: usize = 2_500;
 /// The interval at which stand-ins are started.
 const START_EVERY: Duration = Duration::from_millis(2);
 
-/// The timeout of a round. It starts when the last stand-in begins the round.
+/// The time limit for one benchmark round. It is counted from the moment when the last mock client agent begins the
+/// round.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::link::{self, Event, Network};
 
-/// The key that all stand-ins watch. Its value is the number of the round, as one byte.
+/// The key that all simulated client agents watch. Its value is one byte: the number of the current benchmark round.
 pub(crate) const WATCHED: &str = "round";
 
 /// The address of the first stand-in.
@@ -44,8 +44,8 @@ struct Attempt {
 /// The state of a round's write.
 #[derive(Clone, Copy)]
 enum Write {
-    /// The write is waiting for the leader to confirm its term. The field is the time at which a leader query was sent,
-    /// if any.
+    /// The write is held back until the leader confirms its term. The value is the time at which the confirmation was
+    /// requested, or `None` if it has not been requested.
     Held(Option<Instant>),
     Sent(Attempt),
     Done,
@@ -60,8 +60,11 @@ struct StandIn {
     last_id: CallId,
     leader: Option<LeaderInfo>,
     is_suspect: bool,
-    /// The time of the last message from the leader. `confirmed` is when the leader last confirmed its term, and
-    /// `asked` is when the last leader query was sent.
+    /// Three times that track contact with the leader:
+    ///
+    /// - `heard` is when the leader's last message arrived.
+    /// - `confirmed` is when the leader last confirmed its term.
+    /// - `asked` is when this client last asked who the leader is.
     heard: Option<Instant>,
     confirmed: Option<Instant>,
     asked: Option<Instant>,
@@ -71,7 +74,8 @@ struct StandIn {
     write: Write,
 }
 
-/// Starts a stand-in, and returns its inbox. The stand-in sends the duration of each round to `served`.
+/// Starts a stand-in (a mock client agent), and returns the sender for its inbox. After each benchmark round, the
+/// stand-in sends the round's duration to `served`.
 pub(crate) fn start(
     number: u32,
     network: &Arc<Network>,
@@ -254,8 +258,8 @@ impl StandIn {
         Attempt { id: self.last_id, sent: now, resend: RESEND_AFTER, due: now + RESEND_AFTER }
     }
 
-    /// Returns the attempt with a doubled timeout. If the leader was silent during the previous timeout, marks the
-    /// leader as suspect and returns `None`.
+    /// Doubles the resend timeout of a call, up to `LONGEST_RESEND`, and returns the updated attempt. If the leader
+    /// sent nothing during the previous timeout, marks the leader as suspect and returns `None` instead.
     fn back_off(&mut self, now: Instant, attempt: Attempt) -> Option<Attempt> {
         if !is_within(self.heard, attempt.resend) {
             self.is_suspect = true;

@@ -1,5 +1,5 @@
-//! Worker processes, which run the stand-ins. A worker reads one line for each round, and answers with one line of
-//! numbers.
+//! The worker processes that run the simulated client agents. In each benchmark round, a worker reads one line of
+//! instructions and prints one line of measurements.
 
 use std::io::{BufRead as _, BufReader, Write as _, stdin};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -18,10 +18,11 @@ use crate::stand_in;
 /// The first argument of a worker process.
 pub(crate) const ARGUMENT: &str = "--worker";
 
-/// A round of the benchmark. Every stand-in writes once, and waits until the watched key holds the round's number.
+/// A round of the benchmark. Each simulated client agent writes once, and then watches a key until its value is the
+/// round's number.
 pub(crate) struct Round {
     pub(crate) number: u8,
-    /// The ramp-up period. The stand-ins' start times are spread over this period.
+    /// The ramp-up period, over which the simulated client agents are started.
     pub(crate) ramp: Duration,
     pub(crate) timeout: Duration,
     /// The position of the killed server in the server list. Failed connections to this server are not counted.
@@ -30,7 +31,8 @@ pub(crate) struct Round {
 
 /// The result of a round in one worker.
 pub(crate) struct Outcome {
-    /// The time that each served stand-in needed for the round, in milliseconds.
+    /// The time to complete the round, in milliseconds. There is one sample for each simulated client agent that
+    /// completed it.
     pub(crate) millis: Vec<u64>,
     pub(crate) unserved: u64,
     pub(crate) refused: u64,
@@ -45,8 +47,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Starts a worker process that runs the stand-ins `(first..end).step_by(step)`. Each item of `servers` has the
-    /// form `ID@ADDRESS`.
+    /// Starts a worker process that runs one mock client agent for each number in `(first..end).step_by(step)`. Each
+    /// item of `servers` has the form `ID@ADDRESS`.
     pub(crate) fn start(first: usize, step: usize, end: usize, servers: &[String]) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("the benchmark knows its own path"));
         command.arg(ARGUMENT).args([first, step, end].map(|number| number.to_string())).args(servers);

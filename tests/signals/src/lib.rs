@@ -18,8 +18,8 @@ use libc::{SIG_DFL, SIG_IGN, SIGHUP, SIGINT, SIGQUIT, c_int, sighandler_t};
 #[unsafe(link_section = ".init_array")]
 static RESET: extern "C" fn() = reset;
 
-/// Stops ignoring and blocking signals. Runs while the process has only one thread, so all later threads inherit the
-/// new mask.
+/// Restores the default handling of ignored signals, and clears the signal mask. Runs while the process has only one
+/// thread, so all later threads inherit the new mask.
 extern "C" fn reset() {
     for signal in (1..=libc::SIGRTMAX()).filter(|signal| is_ignored(*signal)) {
         // Install a handler that does nothing, so that the test binary still survives a hangup under `nohup`. Child

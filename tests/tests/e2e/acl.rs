@@ -67,7 +67,7 @@ pub(super) fn wait_for_tokens(agent: &Agent) {
     until("the master token is there", || (ask(agent, ROOT, "GET", "/v1/acl/list", "").status == 200).then_some(()));
 }
 
-/// Starts three servers and a client agent whose default ACL policy is deny.
+/// Starts three servers and one client agent. All four use `deny` as the default ACL policy.
 fn start_cluster(directory: &Path) -> Vec<Agent> {
     let mut config = json!({
         "acl_datacenter": "DC1", "acl_default_policy": "deny", "acl_agent_token": AGENT, "disable_remote_exec": false,

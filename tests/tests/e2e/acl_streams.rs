@@ -18,8 +18,8 @@ fn guarded() -> Agent {
     agent
 }
 
-/// Opens a stream, and deletes the stream's token as soon as a line of output contains `begun`. Returns the remaining
-/// output, up to the end of the stream.
+/// Opens a stream with a new token, waits for a line that contains the text `begun`, and then deletes the token.
+/// Returns all output between that line and the end of the stream.
 fn rest_after_deletion(agent: &Agent, rules: &str, (method, path, body): (&str, &str, &str), begun: &str) -> String {
     let secret = token(agent, rules);
     let mut stream = TcpStream::connect(agent.address()).unwrap();

@@ -67,7 +67,7 @@ fn summary(record: &Value) -> String {
     fields.map(|field| field.as_str().unwrap_or("-")).join(" ")
 }
 
-/// Returns the operation, all objects and the outcome of a record.
+/// Formats an audit record as one line with its operation, its outcome and the objects involved.
 fn details(record: &Value) -> String {
     let words =
         |value: &Value, keys: &[&str]| keys.iter().filter_map(|key| value[key].as_str()).collect::<Vec<_>>().join(" ");

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::acl::{ROOT, ask, token, wait_for_tokens};
 
-/// An open stream. It uses HTTP/1.0, whose body has no chunk headers.
+/// An open change stream. The request uses HTTP/1.0, so that the response has no chunked encoding to parse.
 struct Stream {
     head: String,
     lines: Lines<BufReader<TcpStream>>,

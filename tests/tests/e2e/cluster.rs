@@ -13,8 +13,9 @@ use lictor_tests::wait::until_within;
 use lictor_tests::{Agent, binary, until};
 use serde_json::Value;
 
-/// Serf's upper bound on the time to detect a failure in a pool of five members. Every member is probed within four
-/// seconds, or within eight if a probe was missed. An unconfirmed suspicion then lasts 24 s.
+/// The longest time that Serf needs to detect a failure in a pool of five members. It takes up to 4 s until the failed
+/// member is probed, or 8 s if a probe was missed. The suspicion timeout adds 24 s if no other member confirms the
+/// suspicion.
 const FAILED_WITHIN: Duration = Duration::from_secs(32);
 
 /// Starts three servers and two client agents, which join through the first server. Waits until all agents know each

@@ -17,7 +17,7 @@ fn dev() -> Agent {
     agent
 }
 
-/// Runs a command whose arguments are separated by spaces.
+/// Splits `args` at spaces, and runs the resulting command against `agent`.
 fn line(agent: &Agent, args: &str) -> (i32, String, String) {
     run(agent, &args.split(' ').collect::<Vec<_>>())
 }

@@ -96,8 +96,8 @@ fn systemd_is_notified_of_the_agent_state() {
     assert_eq!(next(), "STOPPING=1");
 }
 
-/// Returns the `unshare` arguments that make an agent PID 1 of a container, or `None` if this machine does not allow
-/// that.
+/// Returns the `unshare` arguments for running an agent as PID 1, as in a container. Returns `None` if PID namespaces
+/// are unavailable on this machine.
 fn container() -> Option<[&'static str; 4]> {
     let unshare = ["--pid", "--fork", "--kill-child", "--mount-proc"];
     let tried = Command::new("unshare").args(unshare).arg("true").output().ok().filter(|done| done.status.success());

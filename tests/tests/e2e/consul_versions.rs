@@ -11,17 +11,17 @@ const PAGE: &str = include_str!("../../../docs/guide/consul.md");
 enum Source {
     /// The documents that define the API.
     Documents,
-    /// Consul 0.7.2, in cases where clients of that release depend on its behavior.
+    /// The behavior of Consul 0.7.2, where clients written for that release depend on it.
     OldClients,
     /// Consul 1.10.
     Today,
 }
 
-/// A conflict between Consul releases, and a request that demonstrates Lictor's behavior.
+/// A behavior that differs between Consul releases, with a request that shows which behavior Lictor follows.
 struct Row {
     subject: &'static str,
     lictor: &'static str,
-    /// The behavior of the Consul release that Lictor does not follow.
+    /// The conflicting behavior of another Consul release. Lictor does not implement this behavior.
     other: &'static str,
     source: Source,
     /// The method, target and body, separated by spaces.

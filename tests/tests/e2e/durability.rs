@@ -62,7 +62,8 @@ impl Load {
         }
     }
 
-    /// Asserts that each key holds its last acknowledged number, or a number that was sent later.
+    /// Asserts that no acknowledged write was lost. Each key must hold the value of its last acknowledged write or of a
+    /// later write.
     fn check(&self, agent: &Agent) {
         for (writer, knowledge) in self.writers.iter().enumerate() {
             let knowledge = knowledge.lock().unwrap();

@@ -220,7 +220,8 @@ fn interrupt_works_while_stdout_is_blocked(agent: &Agent) {
     wait_for_cleanup(agent);
 }
 
-/// Closing the pipe ends an otherwise endless job, as in `lictor exec ... | head -1`.
+/// Checks that an endless job stops when the standard output of `lictor exec` is closed, as in
+/// `lictor exec ... | head -1`.
 fn closed_stdout_interrupts_the_job(agent: &Agent) {
     let mut command = command(agent, &["exec", "-wait=20s", "-node=^s0$", "while echo again; do sleep 0.1; done"]);
     let mut running = command.stdout(Stdio::piped()).spawn().unwrap();

@@ -23,8 +23,8 @@ fn is_removed(installed: &Installed, cluster: &Value) -> bool {
     !has_servers && directories(installed) == 0 && !installed.path("ready").exists()
 }
 
-/// Runs `lictor dev` with one server and a script that prints a process ID. Returns the process, the contents of its
-/// ready file, and the printed ID.
+/// Runs `lictor dev` with one server and the shell command `script`, which must print a process ID. Returns the
+/// `lictor dev` process, the contents of its ready file, and the ID that the script printed.
 fn with_script(installed: &Installed, script: &str) -> (Process, Value, Value) {
     let dev = installed.start("lictor", &["dev", "-servers=1", "-ready-file=ready", "--", "sh", "-c", script]);
     let cluster = ready_file(&dev, &installed.path("ready"));

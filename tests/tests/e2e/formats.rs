@@ -1,10 +1,12 @@
 //! Tests that data written by earlier releases still loads completely. `data/` has a small archive for each format,
-//! named after the commit that wrote the data. Each archive holds the data directory of a killed server and a snapshot
-//! of that server's state.
+//! named after the commit that wrote the data. Each archive holds a killed server's data directory and a snapshot of
+//! its state.
 //!
-//! Two archives come from commit 89cece7. In `unreadable-rules`, a token's rules contain 31,360 keys followed by a
-//! block. These rules crashed that commit's server on every start. In `ignored-rules`, tokens have rules for a
-//! namespace and for ACL management.
+//! Two archives come from commit 89cece7:
+//!
+//! - `unreadable-rules` has a token whose rules contain 31,360 keys followed by a block. At that commit, these rules
+//!   crashed the server on every start.
+//! - `ignored-rules` has tokens with rules for a namespace and for ACL management.
 
 use std::fs::File;
 use std::path::Path;

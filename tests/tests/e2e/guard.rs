@@ -36,7 +36,7 @@ fn hanging(file: &Path) -> String {
     format!("trap '' TERM; sh -c 'echo $$ >>{file}; exec sleep 1000' & echo $$ >>{file}; wait")
 }
 
-/// Waits until `file` contains both process IDs, and returns them.
+/// Waits until the test command and its child have written their process IDs to `file`. Returns the two IDs.
 fn pids(file: &Path) -> Vec<i32> {
     until(&format!("the command that writes {} runs", file.display()), || {
         let text = fs::read_to_string(file).ok().filter(|text| text.ends_with('\n'))?;

@@ -160,7 +160,8 @@ fn the_command_line_puts_gets_and_deletes() {
     assert!(refused.contains("dial tcp 127.0.0.1:1: connect: connection refused"), "{refused}");
 }
 
-/// Hyphens in a session ID are optional, and only some routes treat an unknown ID as an error.
+/// Checks that a 36-character session ID is well-formed even if it has no hyphens, as in Consul. Also checks which
+/// routes return an error for an unknown ID.
 #[test]
 fn session_ids_are_parsed_as_in_consul() {
     let agent = dev();

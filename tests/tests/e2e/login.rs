@@ -40,7 +40,7 @@ fn jwt(key_number: u8, changes: &Value) -> String {
 /// A mock issuer that serves a key set at `/keys`, a discovery document, and several invalid responses.
 struct Issuer {
     url: String,
-    /// The number of the only key in the key set.
+    /// The number that identifies the issuer's current signing key. The published key set contains only this key.
     key: Arc<Mutex<u8>>,
     requests: Arc<AtomicUsize>,
 }

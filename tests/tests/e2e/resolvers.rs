@@ -88,7 +88,7 @@ fn dig(namespace: &Namespace, resolver: &str, arguments: &[&str]) -> String {
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
 
-/// Returns the first address that the C library finds when the agent is the only name server.
+/// Resolves `name` through libc, with the agent as the only name server. Returns the first IPv4 address.
 fn looked_up(namespace: &Namespace, directory: &Path, name: &str) -> String {
     let file = directory.join("resolv.conf");
     fs::write(&file, "nameserver 127.0.0.1\n").unwrap();

@@ -1,5 +1,5 @@
-//! Property tests that every writable object is read back exactly as it was written. Tools such as Terraform depend on
-//! this.
+//! Property tests for write-then-read round trips. Every writable object must read back exactly as it was written,
+//! because tools such as Terraform depend on this.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -134,7 +134,7 @@ impl Api {
     }
 }
 
-/// Runs a property for each seed against one agent.
+/// Starts one agent, and runs the property test `property` against it once for each seed.
 fn check(property: fn(&Api, &mut Draw)) {
     let guarded = GUARDED.replace(super::ui::ROOT, ROOT);
     let api = Api(Agent::start(&["-dev", "-node=n", &guarded]));

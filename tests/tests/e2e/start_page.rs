@@ -13,7 +13,7 @@ use rustix::process::{Pid, kill_process_group};
 
 const PAGE: &str = include_str!("../../../docs/start.md");
 
-/// Programs that the page uses and that may not be installed.
+/// The external programs that the commands in `docs/start.md` need. They might be missing on the test machine.
 const TOOLS: [&str; 4] = ["curl", "dig", "jq", "python3"];
 
 /// The marker that the shell prints after each command, followed by the exit status.

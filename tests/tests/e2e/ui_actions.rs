@@ -194,8 +194,8 @@ fn policies_roles_and_tokens_are_created_edited_and_deleted() {
     confirm(&tab, "Deregister", "your token does not have the required permission");
 }
 
-/// Returns one request for each kind of change. Each request consists of a page and its form data. The agent must be
-/// named `s1`, and [`guard`] must have filled it with data.
+/// Returns one request for each kind of change that the web UI can make. A request consists of a page's path and its
+/// form data. The agent must be named `s1`, and must contain the test data created by [`guard`].
 fn changes(agent: &Agent) -> Vec<(String, String)> {
     let role = read(agent, "acl/role/name/support");
     let (id, seen) = (role["ID"].as_str().unwrap(), &role["ModifyIndex"]);

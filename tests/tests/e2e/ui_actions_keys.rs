@@ -13,7 +13,8 @@ fn value(tab: &Tab<'_>) -> Value {
     tab.call("inputValue", &json!(["#value"]))
 }
 
-/// With `LICTOR_WRITE=1`, this test writes a screenshot for `docs/guide/ui.md`.
+/// Checks that the key editor validates JSON and detects conflicting changes. With `LICTOR_WRITE=1`, also writes a
+/// screenshot for `docs/guide/ui.md`.
 #[test]
 fn editor_validates_json_and_detects_conflicting_changes() {
     let Some(browser) = Browser::start() else { return };

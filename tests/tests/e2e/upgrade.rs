@@ -45,8 +45,8 @@ const LEAVES: usize = 4;
 /// The interval between renewals of a lock's session. A rival client tries to acquire the lock at the same interval.
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The errors that clients may see when their own agent restarts, in any build. Open connections break, new connections
-/// are refused, and blocking queries get a shutdown error.
+/// The errors that a client may get while its own agent restarts. Open connections break, new connections are refused,
+/// and blocking queries get a shutdown error. These errors are expected with every build.
 const OWN_ERRORS: [&str; 5] = [
     "unexpected end of file",
     "connection reset",
@@ -54,12 +54,12 @@ const OWN_ERRORS: [&str; 5] = [
     "connection refused",
     "503 the agent is shutting down",
 ];
-/// The errors that a write may get while a server other than the client's own agent restarts. On a busy machine, that
-/// server may stop before it has answered the forwarded write.
+/// The write errors that are allowed while a server restarts, for clients that are connected to a different agent. On a
+/// busy machine, the restarting server may stop before it answers a forwarded write.
 const WRITE_ERRORS: [&str; 1] =
     ["500 rpc error: lost contact with the leader; a write may or may not have taken place"];
-/// The errors that a blocking query may get while a server other than the client's own agent restarts. These errors
-/// occur if the query has been open for longer than the agent's timeout for finding a leader.
+/// The errors that are allowed for a blocking query while a server restarts, for clients that are connected to a
+/// different agent. A query gets such an error if it is already older than the agent's timeout for finding a leader.
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
 
 /// Unpacks the released binary into `folder` and returns its path. The error explains why the binary is unavailable.
@@ -309,8 +309,8 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-/// Removes fields that are newer than the released build. Such a field is removed only if one response has it and the
-/// other does not.
+/// Makes responses from two builds comparable, by removing the fields that were added after the released build. A field
+/// is kept if both responses have it.
 fn drop_later_fields(one: &mut Value, other: &mut Value) {
     const LATER: [&str; 12] = [
         "Connect",

@@ -63,8 +63,8 @@ fn top_level_modules_have_no_import_cycles() {
     assert!(edges > 200, "the check sees only {edges} imports");
 }
 
-/// Returns the import cycles of a small example crate. Its module `b` imports the module `a`, which consists of `code`
-/// and a submodule `inner`.
+/// Builds a small example crate and returns its import cycles. `code` is the source of module `a`, and `inner` is the
+/// source of `a::inner`. Module `b` always imports `a`.
 fn cycles_with(code: &str, inner: &str) -> Vec<String> {
     let files = [
         ("src/lib.rs", "mod a; mod b; mod c; pub use b::{B, Other as Renamed}; pub use self::b::all::*; struct Root;"),

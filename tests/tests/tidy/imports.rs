@@ -50,7 +50,7 @@ impl UsedPath {
     }
 }
 
-/// The target of a name in the crate root.
+/// The module or import that a name in the crate root refers to.
 enum Binding {
     /// A top-level module, or a macro that this module exports.
     Module(String),
@@ -173,7 +173,8 @@ impl Scanner<'_> {
     }
 }
 
-/// A complete path. Also holds the name that a `use` binds to the path, and the line on which the path ends.
+/// A complete Rust path found in a source file. `name` is the name under which a `use` imports the path, and `line` is
+/// where the path ends.
 struct Leaf {
     segments: Vec<String>,
     name: String,

@@ -21,12 +21,11 @@ pub(super) async fn collect(release_memory: fn()) {
     }
 }
 
-/// Runs `task` on a short-lived thread within the current runtime, so that the task's memory can be released
-/// afterwards.
+/// Runs `task` on a short-lived thread, so that the memory freed by `task` can return to the operating system. The
+/// thread has access to the current tokio runtime.
 ///
-/// The allocator returns freed memory to the thread that allocated it, and a sleeping thread does not release that
-/// memory to the system. Starting the agent allocates enough memory for the whole raft log, and a long-lived thread
-/// would retain all of it.
+/// The allocator caches freed memory for the thread that allocated it, and a sleeping thread never releases its cache.
+/// Agent startup allocates enough memory for the whole raft log, so a long-lived thread would keep all of that memory.
 pub(super) fn on_own_thread<T: Send>(task: impl FnOnce() -> T + Send) -> T {
     let runtime = tokio::runtime::Handle::current();
     let within_runtime = || {

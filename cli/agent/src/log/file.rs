@@ -26,7 +26,7 @@ pub(crate) struct LogFile {
     path: PathBuf,
     /// The name of the setting that configures this file. Error messages mention it.
     setting: &'static str,
-    /// The name of the file if `path` is a directory.
+    /// The default file name, which is used if `path` names a directory.
     name: &'static str,
     /// The permissions of a new file.
     mode: u32,

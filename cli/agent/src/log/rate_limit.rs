@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::callsite::Identifier;
 use tracing::{Level, Metadata, debug, warn};
 
-/// The period after which a budget is reset.
+/// The length of the rate-limit window. Each call site's line count is reset after this time.
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// The number of lines that one call site may log per period. At the debug and trace levels, the limit is `DEBUG_LINES`

@@ -45,7 +45,8 @@ use crate::blocking::unblock;
 /// Length of an interval, as in Consul.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The idle timeout for JSON metrics. If no client requests them for this long, the agent stops computing intervals.
+/// The idle timeout for JSON metrics. If no client requests them for this long, the agent stops aggregating metrics
+/// into intervals, unless statsd is configured.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The response to a scrape while Prometheus is disabled. It starts with Consul's wording.
@@ -68,7 +69,7 @@ pub(crate) struct Metrics {
     telemetry: Mutex<Telemetry>,
     /// A semaphore with one permit, so that concurrent requests scan the store one at a time.
     scan_permit: Arc<Semaphore>,
-    /// The last complete interval, or `None` while intervals are not computed.
+    /// The metrics of the last complete aggregation interval, or `None` while aggregation is not running.
     interval: watch::Receiver<Option<Arc<Interval>>>,
     /// Notifies the interval task whenever a client requests JSON metrics.
     json_requested: Notify,
@@ -113,7 +114,8 @@ impl Metrics {
             .on_metrics(move |format| Arc::clone(&asked).answer(format))
     }
 
-    /// Registers the HTTP server's connections. This is a separate step, because the server is created after the hooks.
+    /// Gives the metrics access to the HTTP server's connections. This cannot be done at construction, because the
+    /// server needs the metrics hooks and is therefore created later.
     pub(crate) fn set_connections(&self, connections: Connections) {
         self.connections.get_or_init(|| connections);
     }
@@ -170,10 +172,10 @@ impl Metrics {
         Some(unblock(read).await)
     }
 
-    /// Computes intervals until the agent stops.
+    /// Periodically computes the metrics for the latest time interval, until the agent stops.
     ///
-    /// If statsd is not configured, intervals are computed only while clients request JSON, so that an unmonitored
-    /// agent stays idle. The first interval after a pause starts where the previous interval ended.
+    /// Without statsd, the task pauses while no client requests the metrics as JSON, so an unmonitored agent stays
+    /// idle. When the task resumes, its first interval covers the whole pause.
     async fn make_intervals(self: Arc<Self>, publish: watch::Sender<Option<Arc<Interval>>>) {
         let mut statsd = self.telemetry().statsd.map(Statsd::new);
         let (mut earlier, mut begin) = (Snapshot::new(), self.started);

@@ -18,7 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::requests::RequestCounts;
 use crate::backup;
 
-/// All raw data at one point in time.
+/// The raw statistics from which the metrics are computed, sampled at one point in time.
 pub(super) struct Readings<'m> {
     pub(super) agent: Statistics,
     /// The object counts of the store, or `None` on a client agent.

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 /// The maximum size of a datagram, chosen to avoid fragmentation on common networks.
 const DATAGRAM_BYTES: usize = 1400;
 
-/// The timeout for resolving the server and sending to it.
+/// The timeout for resolving the statsd server's host name and sending the metrics.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client that sends metrics to one statsd server.

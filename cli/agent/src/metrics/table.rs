@@ -453,7 +453,8 @@ fn followers<V: Into<Value>>(readings: &Readings<'_>, value: fn(&ServerHealth, u
     }))
 }
 
-/// Creates the series of each gossip pool, with the pool's name as the first label.
+/// Calls `read` for the LAN pool and the WAN pool, and returns the resulting metric series. Each series gets the pool's
+/// name as its first label.
 fn pools(readings: &Readings<'_>, read: fn(&Pool) -> Vec<Series>) -> Vec<Series> {
     let mut all = Vec::new();
     for (name, pool) in [("lan", Some(&readings.agent.lan)), ("wan", readings.agent.wan.as_ref())] {
@@ -512,8 +513,8 @@ pub(super) mod tests {
         Series { labels: labels.iter().map(|label| (*label).to_owned()).collect(), value: value.into() }
     }
 
-    /// Returns timer readings with the given durations in seconds. The durations count as recent even if the test runs
-    /// slowly.
+    /// Returns the statistics of a timer that has recorded the given durations, in seconds. The samples are timestamped
+    /// in the future, so that they do not expire during a slow test.
     pub(in crate::metrics) fn times(seconds: impl IntoIterator<Item = u64>) -> Times {
         let (timer, end) = (Timer::default(), Instant::now() + Duration::from_hours(1));
         seconds.into_iter().for_each(|seconds| timer.record(Duration::from_secs(seconds), end));

@@ -41,8 +41,9 @@ impl Endpoints {
 
 /// Returns the addresses on which to serve HTTPS.
 ///
-/// If an HTTPS port is set without a certificate, this function disables HTTPS and only warns, because test harnesses
-/// use that configuration. It fails if HTTP is disabled too, because the API would be unreachable.
+/// An HTTPS port without a certificate is normally not an error, because test harnesses use that configuration. HTTPS
+/// is then disabled with a warning. However, if HTTP is disabled too, this function fails, because the API would be
+/// unreachable.
 fn https_addresses(
     config: &PartialConfig,
     client_addr: &str,

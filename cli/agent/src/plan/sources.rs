@@ -39,7 +39,7 @@ impl Sources {
         self
     }
 
-    /// Returns a copy with the current metadata of the files. This may block.
+    /// Rereads the metadata of the watched files, and returns an updated copy of `self`. May block on the file system.
     pub(crate) fn current(&self) -> Self {
         // Watch only the files that the agent reads, because its log or PID file may be in the same directory.
         let listed = |path: &PathBuf| files::list_files(path, self.format, &mut Vec::new()).unwrap_or_default();

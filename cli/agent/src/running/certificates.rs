@@ -85,7 +85,7 @@ impl Certificates {
         self.peers.is_none() && uses_tls(&plan.tls)
     }
 
-    /// Returns the handshake for HTTPS, if it is enabled.
+    /// Returns the TLS handshake handler for the HTTPS listener, or `None` if HTTPS is disabled.
     pub(crate) fn handshake(&self) -> Option<Handshake> {
         self.https.clone().map(https::handshake)
     }

@@ -46,7 +46,8 @@ const MAX_RELOADS: usize = 16;
 /// A client's request to reload the configuration. The result of the reload is sent on this channel.
 pub(crate) type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 
-/// The process-wide facilities of a standalone agent. An embedded agent does not have them.
+/// The resources that exist once per process: the log and the guard for child processes. Only a standalone agent has
+/// them. An agent that is embedded in another program does not.
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) log: Log,

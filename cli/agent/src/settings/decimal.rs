@@ -8,7 +8,7 @@ use super::kinds::{Kind, wrong};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Decimal(f64);
 
-/// Equality is reflexive, because JSON cannot represent NaN.
+/// `Eq` is valid for this float, because the value comes from JSON and can never be NaN.
 impl Eq for Decimal {}
 
 impl Decimal {

@@ -51,7 +51,7 @@ impl Format {
 }
 
 impl Files {
-    /// Adds the settings of a file, which take precedence over those added earlier.
+    /// Merges the settings of a configuration file. They override the settings of earlier files.
     fn add(&mut self, name: &str, parsed: ParsedFile) {
         self.config = std::mem::take(&mut self.config).overlaid(parsed.config);
         // If several keys are ignored for the same reason, report them in a single warning.

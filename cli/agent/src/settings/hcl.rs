@@ -13,8 +13,8 @@ const LISTS: [&str; 7] = ["checks", "commands", "params", "segments", "services"
 /// into the `checks` list.
 const REPEATED: [(&str, &str); 2] = [("check", "checks"), ("service", "services")];
 
-/// The keys of objects with user-defined field names. These field names keep their case, while all other field names
-/// are converted to lowercase.
+/// The settings whose values are maps with user-defined keys. These map keys keep their case. All other keys in the
+/// configuration are converted to lowercase.
 const USER_DEFINED_MAPS: [&str; 7] =
     ["header", "http_api_response_headers", "meta", "node_meta", "response_headers", "service_ttl", "tagged_addresses"];
 

@@ -56,7 +56,8 @@ impl PartialConfig {
         self
     }
 
-    /// Expands the address templates. An error names the key.
+    /// Expands the address templates in all settings by calling `fill`. An error message starts with the name of the
+    /// failed setting.
     pub(crate) fn fill_templates(&mut self, fill: impl Fn(&str) -> Result<String, String>) -> Result<(), String> {
         for setting in SETTINGS {
             for text in (setting.templates)(self).into_iter().filter(|text| text.contains("{{")) {

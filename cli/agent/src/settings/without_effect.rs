@@ -4,7 +4,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde_json::Value;
 
-/// Keys and options that are ignored for the same reason.
+/// A group of configuration keys and command-line options that the agent ignores. `why` gives the reason for the whole
+/// group.
 pub(super) struct WithoutEffect {
     pub(super) why: &'static str,
     pub(super) keys: &'static [&'static str],

@@ -125,7 +125,7 @@ fn writer(path: &Path) -> Option<u32> {
     read(path)?["pid"].as_u64()?.try_into().ok()
 }
 
-/// Returns whether the writer of a ready file still holds its lock.
+/// Returns whether a ready file is still locked by the process that wrote it.
 fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }

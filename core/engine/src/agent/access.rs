@@ -26,8 +26,8 @@ use crate::time::{Duration, Instant};
 /// The state file that holds the tokens set through the API.
 const FILE: &str = "tokens";
 
-/// The state file for the kinds of agent token that were added after release 0.2.0. They are stored separately because
-/// 0.2.0 rejects the whole main token file ([`FILE`]) if it contains an unknown kind.
+/// The state file for agent tokens whose kind is unknown to release 0.2.0. These tokens cannot go into the main token
+/// file ([`FILE`]), because 0.2.0 would then reject the whole file.
 const LATER_FILE: &str = "more-tokens";
 
 /// The ACL reset file. An operator creates this file in the leader's data directory to allow another ACL bootstrap.
@@ -54,7 +54,8 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Restores the API-provided tokens from the previous run.
+    /// Loads the agent's ACL tokens that were set through the API before the last restart. They are loaded only if
+    /// token persistence is enabled.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         self.configured = cx.config.acl.agent_tokens().collect();
         if cx.config.acl.persists_tokens {
@@ -66,9 +67,10 @@ impl Access {
         }
     }
 
-    /// Applies the agent tokens that changed in a configuration reload. A token that was set through the API and
-    /// persisted overrides the configured one, as it does at startup. Returns `false` if such a token kept a change
-    /// from taking effect.
+    /// Applies the agent tokens that changed in a configuration reload.
+    ///
+    /// As at startup, a persisted token from the API takes precedence over the configured token. Returns `false` if a
+    /// change was ignored for that reason.
     pub(super) fn reload_tokens(&mut self, cx: &mut Context, tokens: Vec<(AgentToken, String)>) -> bool {
         let mut is_complete = true;
         for (which, secret) in tokens {

@@ -1,5 +1,5 @@
-//! The values that the agent's state machines return. A state machine changes only its own state. It requests every
-//! other effect through these values, and `machines.rs` performs the effect.
+//! The actions that the agent's state machines return. A state machine changes only its own state. For any other
+//! effect, it returns an action, which `machines.rs` performs.
 
 use super::calls::tokens::Question;
 use crate::api::{Call, Reply};
@@ -9,7 +9,8 @@ use crate::raft::Configuration;
 use crate::services::exec::PendingRequest;
 use crate::time::Instant;
 
-/// An effect on the open calls, on raft or on another state machine.
+/// An effect that one of the agent's state machines asks the agent to perform. An action affects the pending calls,
+/// raft, or another state machine.
 #[derive(Debug)]
 pub(super) enum Action {
     /// Answers a request that the state machine deferred earlier with [`Served::Later`].

@@ -21,12 +21,13 @@ use crate::time::Duration;
 /// log.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// How many bytes of already applied log entries stay in memory, even if no follower is waiting for them. This is about
-/// 100,000 small writes. A follower that falls further behind receives a snapshot instead.
+/// The total size of the applied log entries that are kept in memory, even if no follower needs them. This is enough
+/// for about 100,000 small writes. A follower that lags by more than this receives a snapshot instead.
 const LOG_BYTES: usize = 16 << 20;
 
 impl Agent {
-    /// Closes the batch. The order of the steps matters.
+    /// Finishes the current batch of inputs: applies committed entries, answers calls, and emits the resulting writes
+    /// and messages. The order of the numbered steps in the body matters.
     pub(super) fn close_batch(&mut self) {
         let published = self.view.store().index();
 
@@ -208,10 +209,11 @@ impl Agent {
         }
     }
 
-    /// Runs the periodic cleanup if it is due: performs part of the store's deferred work, and trims the in-memory log.
+    /// Runs the periodic cleanup if it is due. The cleanup performs some of the store's deferred work, and trims the
+    /// in-memory log.
     ///
-    /// The log is trimmed only up to `published`, the last index applied before this batch. Code that inspects the
-    /// agent between batches therefore sees every committed entry before it is dropped.
+    /// `published` is the last index that was applied before the current batch of inputs. Later entries are not trimmed
+    /// yet, so an observer that inspects the agent between batches never misses a committed entry.
     fn maybe_sweep(&mut self, published: Index) {
         if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
             let bytes = if self.cx.chooses_rarely(&mut self.rng, 1024) { 0 } else { LOG_BYTES };

@@ -32,11 +32,12 @@ const MAX_RESPONSES: usize = 4096;
 /// The maximum wait time of the blocking query that refreshes an entry.
 const WATCH_WAIT: Duration = Duration::from_secs(30);
 
-/// The wait time of a cache entry's refresh query while a client is blocking on a newer index than the cached one.
+/// A short wait time for the blocking query that refreshes a cache entry. It applies while a client is ahead of the
+/// cache, that is, while the client blocks on a newer index than the cached one.
 ///
 /// Suppose that the cache holds result A, the client has seen a later result B, and the data then changes back to A.
-/// The refresh query keeps blocking, because it returns early only if its result, after filters and ACLs, differs from
-/// A. This short timeout makes the query return with the current index, so that the client can be answered.
+/// The refresh query sees no change in its result (after filters and ACLs), so it keeps blocking. The short wait time
+/// makes the query return with the current index, so that the client can be answered.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// The minimum interval between two blocking queries for one entry. The pause coalesces bursts of changes.
@@ -61,7 +62,8 @@ pub(super) enum Outcome {
     Reply(Reply),
     /// Leaves the call open until [`ReadCache::handle_reply`] returns its outcome.
     Wait,
-    /// Blocks the call. A blocked call is looked up again when its entry is refreshed, and at its deadline.
+    /// Blocks the call. The cache lookup is repeated when the cache entry is refreshed, or when the call's deadline
+    /// passes.
     Block,
     /// Serves the inner request without the cache.
     Bypass,
@@ -74,13 +76,13 @@ pub(super) struct Lookup<'a> {
     pub(super) request: &'a cached::Request,
     /// The secret of the caller's token.
     pub(super) token: &'a str,
-    /// The permissions that the servers would currently apply to the read.
+    /// The caller's current permissions, as the servers would determine them for this read.
     pub(super) authority: Result<Authority, Error>,
     /// Whether the call is still allowed to block until the index advances.
     pub(super) may_block: bool,
 }
 
-/// The cache for `?cached` reads. `bytes` and `copies` are the total size and number of the cached responses.
+/// The cache for `?cached` reads. `copies` is the number of cached responses, and `bytes` is their total size.
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
     ids: BTreeMap<Bytes, u64>,
@@ -110,8 +112,8 @@ struct Entry {
     /// Whether the permissions have changed since the last response. The next response may then differ even if it has
     /// the same index.
     has_new_rules: bool,
-    /// Whether a blocked call has a newer index than the cached response. If so, the refresh query uses
-    /// [`CATCH_UP_WAIT`].
+    /// Whether a client's blocking query has a higher index than the cached response. If so, the query that refreshes
+    /// this entry waits for at most [`CATCH_UP_WAIT`].
     is_behind_client: bool,
     /// The time of the last lookup.
     used: Instant,
@@ -164,7 +166,8 @@ impl Entry {
         limit.is_none_or(|limit| copy.age(now) < limit.max(freshness.stale_if_error)).then(|| copy.hit(now))
     }
 
-    /// Sends the entry's next call to the servers. The call blocks at `index`, or does not block if `index` is 0.
+    /// Queries the servers to refresh this cache entry. The query waits for a change after `index`. If `index` is 0,
+    /// the query returns immediately.
     fn ask(&mut self, cx: &mut Context, id: u64, index: Index) {
         let mut call = self.call.clone();
         if let Some(read) = call.request.read_options_mut() {
@@ -230,8 +233,8 @@ impl ReadCache {
         outcome
     }
 
-    /// Shortens the wait time of an entry's refresh query if a client has seen newer data than the cache has. `known`
-    /// is the index from the client's blocking query.
+    /// Speeds up the refresh of a cache entry that lags behind a client. `known` is the index from the client's
+    /// blocking query. If it exceeds the cached index, the entry's refresh query uses a shorter wait time.
     fn catch_up(&mut self, cx: &mut Context, id: u64, known: Index) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.is_behind_client) else { return };
         let Some(index) = entry.copy.as_ref().map(|copy| copy.index).filter(|index| *index < known) else { return };
@@ -303,8 +306,8 @@ impl ReadCache {
         entry.ask(cx, id, Index(0));
     }
 
-    /// Handles the servers' reply for an entry and returns the outcomes of the entry's calls. Calls with
-    /// [`Outcome::Block`] must be looked up again.
+    /// Handles a server's reply for the cache entry `id`. Returns an outcome for each call that the reply wakes. If the
+    /// outcome is [`Outcome::Block`], the caller must repeat the cache lookup.
     pub(super) fn handle_reply(&mut self, cx: &mut Context, id: u64, reply: Reply) -> Vec<(Ticket, Outcome)> {
         match reply {
             Ok(response) => self.handle_answer(cx, id, response),

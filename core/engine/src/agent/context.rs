@@ -66,14 +66,14 @@ impl Context {
         }
     }
 
-    /// Returns `true` with a probability of 1 in `n` if `rare_choices` is enabled, and `false` otherwise. Simulations
-    /// enable that option to exercise code paths that are legal but rare.
+    /// Decides whether to take a code path that is legal but rare. Always returns `false` unless `rare_choices` is
+    /// enabled. Simulations enable that option, and then get `true` with probability `1/n`.
     pub(super) fn chooses_rarely(&self, rng: &mut Rng, n: u64) -> bool {
         self.config.rare_choices && rng.one_in(n)
     }
 
-    /// Sets the wall-clock time. Adjustments of less than a second are ignored, because they only reflect how long the
-    /// input was queued.
+    /// Sets the wall-clock time. Ignores a difference of less than one second, which only reflects the delay between
+    /// reading the clock and calling this method.
     pub(super) fn set_time_of_day(&mut self, time: Duration) {
         if self.config.time_of_day(self.now).is_none_or(|known| known.abs_diff(time) >= Duration::from_secs(1)) {
             let local = &mut Arc::make_mut(&mut self.config).local;

@@ -32,29 +32,30 @@ pub(crate) enum SnapshotTask {
 /// The action to take once a state file is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WhenDurable {
-    /// Do nothing. If the task fails because the disk is full, it is not retried.
+    /// Take no action. A write with this action is not retried if it fails because the disk is full.
     Nothing,
     /// Answer this call.
     Answer(Ticket),
-    /// Deliver the user events up to the Lamport time that was written.
+    /// Deliver the user events that were waiting for their Lamport time to be saved to disk.
     DeliverEvents,
     /// Record that the LAN member list has been saved. The agent rejoins these members after a restart.
     Members,
-    /// Record that the WAN server list has been saved. The agent rejoins these servers after a restart.
+    /// Mark the list of WAN servers as saved. After a restart, the agent uses this list to rejoin the WAN pool.
     WanServers,
     /// Finish leaving the gossip pool.
     Left,
     /// Send the bootstrap promise with this number to the proposing server (see `membership/bootstrap.rs`).
     Promise(u64),
-    /// Allow the next batch of check states to be written.
+    /// Allow the agent to write the next batch of health check states to disk.
     CheckStates,
-    /// Allow the next write of the log mark, the file that records where the raft log ends.
+    /// The log mark has been written, so its next write may start. The log mark is the file that records where the raft
+    /// log ends.
     LogMark,
     /// Advertise this datacenter's ID to other agents.
     DatacenterId,
     /// Record that the names and IDs of remote datacenters have been saved.
     DatacenterNames,
-    /// Answer all pending keyring changes up to this revision.
+    /// Reply to the keyring requests that were waiting for this write. The write saves all changes up to `revision`.
     Keyring { wan: bool, revision: u64 },
 }
 

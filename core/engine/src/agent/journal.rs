@@ -55,7 +55,8 @@ pub(super) struct Journal {
     /// The index of the last entry that is treated as a replay. An entry is a replay if it was already committed when
     /// this server received it, or if it was already on disk at startup.
     replayed: Index,
-    /// The events of each subject with their serial numbers, oldest first.
+    /// The recent events, grouped by category. Each queue is ordered oldest first, and pairs each event with its serial
+    /// number.
     events: BTreeMap<Subject, VecDeque<(u64, Event)>>,
     serial: u64,
     /// The store's failing checks by node and check ID.
@@ -79,7 +80,8 @@ impl Journal {
         self.replayed = self.replayed.max(commit);
     }
 
-    /// Reloads the journal's state after the whole store was replaced. An unchanged check keeps its timestamp.
+    /// Rebuilds the journal's lists of failing checks and sessions after the whole store was replaced. If a failing
+    /// check is unchanged, the journal keeps the time at which it began to fail.
     pub(super) fn reload(&mut self, store: &Store) {
         let before = std::mem::take(&mut self.failing);
         for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING)
@@ -223,8 +225,8 @@ impl Journal {
         events.push_back((self.serial, Event { time, ..event }));
     }
 
-    /// Returns the latest `count` events that the caller may read. If `with_failing` is set, also returns when each
-    /// failing check entered its status.
+    /// Returns the latest `count` events that the caller may read. If `with_failing` is set, the result also lists the
+    /// failing checks, each with the time of its last status change.
     pub(super) fn read(&self, authority: &Authority, count: usize, with_failing: bool) -> Activity {
         let mut events = Vec::new();
         for of_subject in self.events.values() {
@@ -291,7 +293,8 @@ mod tests {
     use super::*;
     use crate::api::catalog::{Node, Registration};
 
-    /// Registers a node check at the next log index. The index also serves as the time, in seconds.
+    /// Registers a node check and records the change in the journal. The change uses the next log index, and its
+    /// timestamp in seconds equals that index.
     fn report(journal: &mut Journal, store: &mut Store, id: &str, status: &str, output: &str) {
         let (node, index) =
             (Node { name: "a".into(), address: "10.0.0.1".into(), ..Node::default() }, store.index().next());

@@ -153,7 +153,8 @@ impl Agent {
         }
     }
 
-    /// Passes the current store to the leader's tasks, and resumes the held calls once this leader is ready to serve.
+    /// Lets the leader's background tasks inspect the current store. If this leader has just become ready to serve
+    /// clients, also resumes the calls that were waiting for it.
     pub(super) fn observe_store(&mut self) {
         let was_ready = self.leadership.is_ready();
         let protocol_of = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
@@ -167,8 +168,8 @@ impl Agent {
         }
     }
 
-    /// Delivers the reply of each internal call to the state machine that made the call. Opens another batch for the
-    /// resulting work.
+    /// Delivers the reply to each internal call to the state machine that made the call. A reply can cause more work,
+    /// so it opens a new batch, just as an input does.
     pub(super) fn handle_internal_replies(&mut self) {
         for (id, reply) in self.calls.internal.take_answered() {
             let Some(purpose) = self.calls.internal.finish(id) else { continue };
@@ -233,8 +234,8 @@ impl Agent {
         }
     }
 
-    /// Replaces the log and the store with a leader's durable snapshot, unless the log has already moved past the
-    /// snapshot.
+    /// Installs a snapshot that was received from the leader and saved to disk. The snapshot replaces the log and the
+    /// store. It is not installed if the log has advanced past it in the meantime.
     fn install_snapshot(&mut self, Snapshot { meta, store, .. }: Snapshot, receipt: Receipt) {
         if !self.raft.install(&meta) {
             lictor_base::reached!("a snapshot completes after the log has already moved past it");

@@ -155,8 +155,9 @@ impl Agent {
         }
     }
 
-    /// Detects a cloned server. If the server `id` recently sent a message from an address other than `address`,
-    /// returns that other address. Always returns `None` if the raft configuration lists the server at `address`.
+    /// Checks whether the sender at `address` may be a clone of the server `id`. If a recent message with the same ID
+    /// came from a different address, returns that address. The address listed in the raft configuration is never
+    /// suspected of being the clone.
     fn conflicting_address(&self, id: PeerId, address: SocketAddr) -> Option<SocketAddr> {
         if self.raft.address(id) == Some(address) {
             return None;
@@ -196,8 +197,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether this server must announce its address. A non-voter must do so while it knows no leader. Voters
-    /// reveal their address by starting an election, but a non-voter never starts one.
+    /// Returns whether this server is a non-voter with no known leader, and must therefore announce its address. A
+    /// voter needs no announcement: it starts an election, and its vote requests reveal its address.
     pub(super) fn announces(&self) -> bool {
         self.raft.leader().is_none() && {
             let members = self.raft.members();

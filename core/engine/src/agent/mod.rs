@@ -122,7 +122,7 @@ pub struct Agent {
     /// rows in memory until it is replaced.
     has_swept: bool,
     dropped_messages: u64,
-    /// Whether an input has been handled since the last batch was closed.
+    /// Whether a batch of inputs is open, meaning that the agent has handled an input since it last closed a batch.
     open_batch: bool,
     /// Whether an input has been handled since the timers last ran.
     timers_deferred: bool,
@@ -263,7 +263,7 @@ impl Agent {
         }
     }
 
-    /// Runs all timers that are due, regardless of the kind of input.
+    /// Fires all timers that are due. This runs for every kind of input to the agent, not only for timeouts.
     fn handle_timeouts(&mut self, now: Instant) {
         if self.raft.poll_timeout().is_some_and(|due| due <= now) {
             self.raft.handle_timeout(now);
@@ -286,9 +286,11 @@ impl Agent {
         }
     }
 
-    /// Returns the next output. The first call after an input closes the batch. Closing a batch may open a new batch,
-    /// but the new batch stays open until all outputs of the first batch have been polled. The agent's state therefore
-    /// always matches the outputs that the driver is polling.
+    /// Returns the next output.
+    ///
+    /// Inputs are processed in batches, and the first call after an input finishes the current batch. This can create
+    /// work for another batch. That work waits until the driver has polled all pending outputs, so the agent's state
+    /// always matches the outputs being polled.
     pub fn poll_output(&mut self) -> Option<Output> {
         while !self.cx.has_outputs() && self.open_batch {
             if std::mem::take(&mut self.timers_deferred) {

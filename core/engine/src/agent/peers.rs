@@ -8,18 +8,18 @@ use crate::id::PeerId;
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
-/// The maximum number of candidates whose addresses are kept.
+/// The maximum number of election candidates whose addresses this server remembers.
 const MAX_CANDIDATES: usize = 16;
 
 /// The last contact with a server.
 #[derive(Clone, Copy, Debug)]
 struct ObservedAddress {
     address: SocketAddr,
-    /// The server's address in the raft configuration at the time of the contact.
+    /// The address that the raft configuration listed for the peer when this observation was made.
     listed: Option<SocketAddr>,
     at: Instant,
-    /// The newest protocol version that the server supported at the time of the contact. It is `None` if this server
-    /// learned the address from a third server.
+    /// The newest protocol version that the peer supported when it was heard from. `None` if the peer's address was
+    /// learned indirectly, from another server.
     knows: Option<Protocol>,
 }
 
@@ -70,9 +70,11 @@ impl Peers {
         self.heard.get(&id).filter(|heard| now.since(heard.at) < window).and_then(|heard| heard.knows)
     }
 
-    /// Returns the last observed address of the server `id` if it differs from `address` and was in use within
-    /// `window`. A server that has moved stops sending from its old address. Two active addresses therefore mean that
-    /// the sender at `address` runs on a copy of the server's disk.
+    /// Detects two running servers with the same `id`. Returns the other server's address if `id` has sent a message
+    /// from an address other than `address` within the last `window`.
+    ///
+    /// A server that has moved stops sending from its old address. Two active addresses therefore mean that the sender
+    /// at `address` runs on a copy of the server's disk.
     pub(super) fn conflicting_address(
         &self,
         now: Instant,

@@ -56,7 +56,8 @@ impl<'a> RaftView<'a> {
         self.followers.is_some()
     }
 
-    /// Returns a follower's progress, or `None` unless the follower has responded to this leader within `timeout`.
+    /// Returns a follower's progress if the follower has responded to this leader within `timeout`. Otherwise returns
+    /// `None`.
     pub(super) fn responsive_follower(&self, id: PeerId, timeout: Duration) -> Option<&'a Progress> {
         self.followers?.get(&id).filter(|progress| self.now.since(progress.heard) < timeout)
     }

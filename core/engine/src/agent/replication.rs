@@ -22,10 +22,10 @@ use crate::state::store::Command;
 const CHANGE_BYTES: usize = 1024;
 
 impl Agent {
-    /// Claims disk space in the log for an entry of this size.
+    /// Reserves disk space for a log entry of `size` bytes.
     ///
     /// # Errors
-    /// Fails if the disk is full or the leader cannot commit. In that state, a new entry would achieve nothing and
+    /// Fails if the disk is full or the leader cannot commit. An entry that was appended anyway would not commit, and
     /// would block later entries.
     pub(super) fn claim_room(&mut self, size: usize) -> Result<(), Error> {
         match self.leadership.commit_failure() {
@@ -113,8 +113,10 @@ impl Agent {
         self.storage.maybe_delete_peers_file(cx, are_committed);
     }
 
-    /// Sends a message to a server, and returns the destination address. Returns `None` if the message was not sent, or
-    /// was sent to two addresses.
+    /// Sends a message to a server, and returns the address that was used. Returns `None` if no address is known.
+    ///
+    /// If the server was last seen at an address other than its raft address, sends the message to both and also
+    /// returns `None`.
     pub(super) fn send(&mut self, to: PeerId, body: Body) -> Option<SocketAddr> {
         let listed = self.raft.address(to);
         let heard = self.peers.address(to, listed);
@@ -140,11 +142,10 @@ impl Agent {
         Some(address)
     }
 
-    /// Returns a live server's address in the gossip pool, unless [`Self::send`] already uses that address.
+    /// Returns a live server's address according to gossip. Returns `None` if [`Self::send`] already uses that address.
     ///
-    /// If all servers restart at new addresses, their logs contain only the old addresses. Sending a pre-vote to the
-    /// gossip address solves this. The receiver learns the sender's new address from the pre-vote, and the sender
-    /// learns the receiver's new address from the reply.
+    /// If all servers restart at new addresses, their logs contain only the old addresses. To reconnect, a server also
+    /// sends its pre-votes to the gossip address. The pre-vote and its reply tell each side the other's new address.
     fn gossip_only_address(&self, id: PeerId) -> Option<SocketAddr> {
         let listed = self.raft.address(id);
         let used = [listed, self.peers.address(id, listed)];

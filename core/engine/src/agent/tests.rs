@@ -194,8 +194,8 @@ fn single_server_elects_itself_immediately_and_serves() {
     assert_eq!(lone.reply(id), Some(Ok(Response::Leader(Some("127.0.0.1:8300".parse().unwrap())))));
 }
 
-/// Checks that anti-entropy goes on from reading the catalog to writing it without waiting for another input. This must
-/// hold even if the batch with the reads produced no other work.
+/// Checks that anti-entropy starts its catalog writes as soon as its catalog reads finish. The agent must not wait for
+/// another input, even if it has no other work in that batch.
 #[test]
 fn internal_calls_advance_without_another_input() {
     let mut lone = Lone::with(config::Local::default());
@@ -339,8 +339,8 @@ fn forwarded_query_blocks_only_for_its_remaining_wait() {
     }
 }
 
-/// Checks that an agent's first registration adds the `serfHealth` check to its node. Without that check, the node
-/// would stay in the catalog if the agent died before gossip announced its arrival.
+/// Checks that an agent's first registration adds the `serfHealth` check to its node. This matters if the agent dies
+/// before gossip has announced it: without `serfHealth`, its node would never be removed from the catalog.
 #[test]
 fn first_registration_of_an_agent_includes_the_serf_check() {
     let mut lone = Lone::new();
@@ -373,7 +373,8 @@ impl OneOfThree {
         server
     }
 
-    /// Feeds a raft message without closing the batch.
+    /// Delivers a raft message to the agent, but does not poll the agent's outputs. The current batch of inputs
+    /// therefore stays open.
     fn hear(&mut self, from: u64, term: u64, kind: MessageKind) {
         self.hear_body(from, Body::Raft(Message { term: Term(term), kind }));
     }
@@ -405,7 +406,8 @@ impl OneOfThree {
         self.agent.handle_input(self.now, Input::Timeout);
     }
 
-    /// Closes the batch and confirms all writes immediately. Returns the servers to which key reads were forwarded.
+    /// Drains the agent's outputs, and reports each log write as durable at once. Returns the destination server of
+    /// each KV read that the agent forwarded.
     fn drain(&mut self) -> Vec<PeerId> {
         let mut forwarded = Vec::new();
         while let Some(output) = self.agent.poll_output() {
@@ -505,8 +507,8 @@ fn long_blocked_query_gets_the_full_wait_for_the_next_leader() {
     assert_eq!(server.drain(), [PeerId::numbered(3)], "it is not given up before");
 }
 
-/// A read must see all writes that were acknowledged before a restart. This also holds if the read arrives just as the
-/// new term's first entry becomes durable, in the same batch. The simulator found this case.
+/// Checks that a read sees all writes that were acknowledged before a restart. This test covers an edge case found by
+/// the simulator: one batch contains both the read and the confirmation that the new term's first entry is durable.
 #[test]
 fn read_in_first_batch_of_a_term_sees_earlier_commits() {
     let mut lone = Lone::new();

@@ -235,7 +235,8 @@ pub struct CheckDefinition {
     pub deregister_critical_service_after: Duration,
     /// The token used to register the check in the catalog. If it is empty, the agent's token is used.
     pub token: String,
-    /// The fields for newer check types. Version 1 of the encoding cannot represent these fields.
+    /// The fields for check types that Consul added in release 0.8 or later. Version 1 of the check definition's
+    /// encoding cannot represent these fields.
     #[serde(skip)]
     pub later: LaterKinds,
 }
@@ -299,7 +300,8 @@ const FAILURES_BEFORE_CRITICAL: &str = ":failures-before-critical";
 /// with a colon, so the formats of messages and state files need no new fields. If a build of Lictor does not know an
 /// option, the check fails instead of running without the option.
 impl CheckDefinition {
-    /// Returns the options that are stored in the pseudo-headers.
+    /// Decodes the check's options. They are stored as special entries (pseudo-headers) in the check's map of HTTP
+    /// headers.
     #[must_use]
     pub fn options(&self) -> CheckOptions {
         let text = |name: &str| self.header.get(name).and_then(|values| values.first()).cloned().unwrap_or_default();

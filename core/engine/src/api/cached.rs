@@ -47,7 +47,8 @@ impl From<Request> for super::Request {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Freshness {
-    /// The maximum age of the cached result, or `None` for no limit. An older result is fetched from the servers again.
+    /// The maximum age of the cached result, or `None` for no limit. If the cached result is older, the agent fetches a
+    /// fresh one from the servers.
     pub max_age: Option<Duration>,
     /// The maximum age of a stale result that the agent may return if the servers fail. As in Consul, this limit
     /// applies to prepared queries but not to service and health results.

@@ -256,8 +256,8 @@ pub struct NodeServices {
 }
 
 impl Check {
-    /// Returns Consul's name for the type of the check. If an external program runs the check, the type is derived from
-    /// the check's definition.
+    /// Returns the check's type as Consul names it, such as `http`. A check that an external monitor runs may have no
+    /// stored type. Its type is then derived from its definition.
     #[must_use]
     pub fn type_name(&self) -> &str {
         match self.definition.as_deref().filter(|_| self.kind.is_empty()) {
@@ -268,8 +268,11 @@ impl Check {
         }
     }
 
-    /// Returns the tags of the check's service, taken from `service` if it is given. Pass `service` if the response
-    /// contains both the check and its service, because the check then carries no copy of the tags.
+    /// Returns the tags of the service that this check belongs to. Reads them from `service` if given, and otherwise
+    /// from the check's own copy.
+    ///
+    /// Always pass `service` if it came in the same response as the check. Such responses omit the check's copy of the
+    /// tags.
     #[must_use]
     pub fn tags_of_service<'a>(&'a self, service: Option<&'a Service>) -> &'a [String] {
         let tags = service.filter(|_| !self.service_id.is_empty()).and_then(|service| service.tags.as_deref());

@@ -35,7 +35,8 @@ pub enum Request {
         prefix: String,
         /// The session that locks the job's keys.
         session: SessionId,
-        /// The client's progress, by node name. Nodes without output are omitted.
+        /// How much output the client has received from each node, keyed by node name. Nodes without output are
+        /// omitted.
         progress: BTreeMap<String, Progress>,
         /// The maximum time to block. If it is `None`, the maximum wait time of blocking queries applies.
         wait: Option<Duration>,
@@ -93,8 +94,8 @@ pub struct Inbox {
 pub struct Piece {
     /// The name of the node that the command runs on.
     pub node: String,
-    /// The chunk's sequence number. A command uses one sequence for all of its chunks, whether they are sent directly
-    /// or written to the store.
+    /// The chunk's sequence number within the command's output. Chunks that are sent directly and chunks that are
+    /// written to the store share one sequence.
     pub number: u32,
     /// The output bytes. An empty chunk is a heartbeat, which shows that the command is still running.
     pub output: Bytes,

@@ -80,7 +80,7 @@ pub enum Request {
         scope: Scope,
         /// The index of [`Difference::before`].
         from: Index,
-        /// The index of [`Difference::after`], or `None` for the current index.
+        /// The index of the second state in the comparison ([`Difference::after`]). `None` selects the current state.
         to: Option<Index>,
         /// The page to return.
         page: Page,
@@ -102,7 +102,7 @@ pub enum Request {
     Purge {
         /// The keys to purge.
         scope: Scope,
-        /// Whether the same write also deletes the keys.
+        /// Whether to delete the keys themselves too, in the same write that purges their history.
         delete: bool,
         /// An optional check-and-set index for purging a single key. If the key exists, it must have this modify index.
         cas: Option<Index>,
@@ -300,7 +300,7 @@ pub enum Answer {
     Versions {
         /// The history-enabled prefix that contains the requested keys.
         prefix: Key,
-        /// The oldest index at which the whole scope can be read.
+        /// The oldest index for which the history of all requested keys is still available.
         since: Index,
         /// The versions.
         versions: Vec<Version>,
@@ -325,7 +325,7 @@ pub enum Answer {
         /// The cursor for the next page, or `None` on the last page.
         next: Option<Cursor>,
     },
-    /// The outcome of a rollback. The index in the metadata is the index of the rollback's write.
+    /// The outcome of a rollback. The response metadata holds the index at which the rollback was written.
     Rollback {
         /// Whether the `cas` condition was met. If not, nothing was changed.
         is_applied: bool,
@@ -394,8 +394,11 @@ pub struct Version {
     /// The leader's wall-clock time at the change, as a duration since the Unix epoch. It is `None` if the change is
     /// older than the retained history.
     pub time: Option<Duration>,
-    /// The accessor of the token that made the change. It is `None` if the caller lacks `acl = "read"`, if no token
-    /// made the change, or if the change is older than the retained history.
+    /// The accessor ID of the token that made the change. This is `None` in any of these cases:
+    ///
+    /// - The caller lacks `acl = "read"`.
+    /// - The change was made without a token.
+    /// - The change is older than the retained history.
     pub accessor: Option<Uuid>,
     /// The entry, or `None` if the change deleted the key.
     pub entry: Option<Arc<Entry>>,

@@ -27,7 +27,7 @@ pub(crate) enum Kind<R> {
     Renewal,
     /// A request that becomes a command in the log.
     Write,
-    /// A change of raft's members or leader, or a query about the leader's background tasks.
+    /// A raft membership change, a leadership transfer, or a query about the leader's background tasks.
     Operate,
 }
 
@@ -175,8 +175,8 @@ impl Request {
         matches!(self.kind(), Kind::KeyChange)
     }
 
-    /// Removes informational fields from the request if protocol `version` cannot represent them. A request with such
-    /// fields would be rejected until all servers are upgraded.
+    /// Removes the request's informational fields that protocol `version` cannot represent. If these fields remained,
+    /// the request would be rejected until all servers are upgraded.
     pub(crate) fn fit(&mut self, version: Protocol) {
         match self {
             _ if version >= Protocol::V10 => {}

@@ -216,7 +216,8 @@ impl PageRequest {
         Self { prefix, separator: None, after: None, limit }
     }
 
-    /// Creates a request for the first page of the keys under a prefix. An empty separator leaves keys unchanged.
+    /// Creates a request for the first page of the keys under a prefix. If `separator` is empty, keys are listed in
+    /// full instead of being grouped into folders.
     #[must_use]
     pub const fn keys(prefix: Key, separator: Bytes, limit: u32) -> Self {
         Self { prefix, separator: Some(separator), after: None, limit }
@@ -275,7 +276,7 @@ impl Page {
         if let PageItems::Keys(keys) = &self.items { keys } else { &[] }
     }
 
-    /// Returns the names on the page, whether it holds entries or keys.
+    /// Returns the keys on this page. This works both for a page of full entries and for a keys-only page.
     pub fn names(&self) -> impl Iterator<Item = &Key> {
         self.entries().iter().map(|(entry, _)| &entry.key).chain(self.keys())
     }
@@ -292,7 +293,7 @@ impl Page {
         self.len() == 0
     }
 
-    /// Returns whether the page is too large to be encoded on a thread that also serves other requests.
+    /// Returns whether the page is so large that encoding it would delay other requests on the same thread.
     pub(super) fn is_long(&self) -> bool {
         self.len() >= LONG || self.entries().iter().map(|(entry, _)| entry.value.len()).sum::<usize>() >= LONG_BYTES
     }

@@ -46,10 +46,11 @@ use crate::time::Duration;
 pub struct Call {
     /// The target datacenter (`?dc=`). `None` means the agent's own datacenter.
     pub datacenter: Option<String>,
-    /// The caller's ACL token (`?token=` or `X-Consul-Token`). An empty token selects the agent's default token.
+    /// The caller's ACL token (`?token=` or `X-Consul-Token`). An empty string or `None` selects the agent's default
+    /// token.
     ///
-    /// `None` usually selects the default token too. In a request about the agent itself, however, `None` means that
-    /// the caller is the agent's driver, which has all permissions.
+    /// There is one exception. In a request about the agent itself, `None` means that the caller is the agent's driver,
+    /// which has all permissions.
     pub token: Option<String>,
     /// The operation.
     pub request: Request,
@@ -137,7 +138,8 @@ requests_of! {
 }
 
 impl Request {
-    /// Returns the inner read of a cached or refined request. Returns any other request unchanged.
+    /// Strips any `Cached` and `Refined` wrappers, and returns the request inside. A request without wrappers is
+    /// returned unchanged.
     #[must_use]
     pub fn unwrapped(&self) -> &Self {
         match self {
@@ -189,7 +191,8 @@ impl Request {
         }
     }
 
-    /// Returns whether the request refers to the receiving agent implicitly instead of by name.
+    /// Returns whether the meaning of the request depends on which agent receives it. For example, a new session
+    /// without a node name belongs to the receiving agent's node.
     #[must_use]
     pub fn means_this_agent(&self) -> bool {
         match self.unwrapped() {
@@ -206,7 +209,8 @@ impl Request {
         }
     }
 
-    /// Fills in the receiving agent's name if the request refers to that agent (see [`Request::means_this_agent`]).
+    /// Replaces a request's implicit reference to the local agent with the node name `name`. Does nothing if the
+    /// request has no such reference (see [`Request::means_this_agent`]).
     pub fn name_this_agent(&mut self, name: &str) {
         if !self.means_this_agent() {
             return;
@@ -367,8 +371,9 @@ pub enum Response {
     Health(operator::Health),
     /// The response to [`keyring::Request`]: the results for the WAN pool and the LAN pool.
     Keyrings(Vec<keyring::Ring>),
-    /// The response to a [`snapshot::Request::Save`] from another server. That server must apply the log up to this
-    /// index before it takes the snapshot. The snapshot is then at least as recent as the request.
+    /// The response when another server sends a [`snapshot::Request::Save`]. The requesting server must apply its log
+    /// up to this index before it takes the snapshot. This ensures that the snapshot is at least as recent as the
+    /// request.
     CaughtUpAt(Index),
     /// The response to [`exec::Request::Open`]: the collector that receives the job's output.
     Inbox(exec::Inbox),

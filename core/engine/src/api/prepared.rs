@@ -145,7 +145,7 @@ pub enum Request {
         /// The consistency mode.
         read: ReadOptions,
     },
-    /// Returns the query that would be executed for a name. This request never blocks.
+    /// Resolves a name to a prepared query, and returns that query without executing it. This request never blocks.
     Explain {
         /// The query's ID or name, or a name that matches a template.
         name: String,

@@ -8,7 +8,7 @@ use crate::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Rate {
-    /// The time it takes to refill one token.
+    /// The time in which the token bucket gains one token.
     pub interval: Duration,
     /// The capacity of the bucket. With a capacity of 0, every request exceeds the limit.
     pub burst: u32,

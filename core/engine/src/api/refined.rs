@@ -90,8 +90,8 @@ pub(crate) struct Refinement {
 }
 
 impl Refinement {
-    /// Unwraps a refined request: leaves the inner request in `call`, and returns the filter and staleness bound. `own`
-    /// is the local datacenter.
+    /// Removes the `Refined` wrapper from the request in `call`, and returns the wrapper's filter and staleness bound.
+    /// Returns `None` if there is no wrapper. `own` is the name of the local datacenter.
     pub(crate) fn take(call: &mut Call, own: &str) -> Option<Box<Self>> {
         let super::Request::Refined(refined) = &call.request else { return None };
         let Request { request, filter, max_stale } = Request::clone(refined);

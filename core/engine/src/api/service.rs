@@ -1,8 +1,8 @@
 //! The rarely used details of a service (weights and tagged addresses), and the binary encoding of services.
 //!
-//! Version 1 of the encoding has no fields for the details, so they are attached to the `enable_tag_override` flag. The
-//! flag is encoded as an enum with four variants. The first two match `false` and `true`, so a service without details
-//! is encoded exactly as in version 1. The other two also carry the details.
+//! Version 1 of the encoding has no fields for the details. To stay compatible, the encoding extends the boolean
+//! `enable_tag_override` into an enum with four variants: `false`, `true`, `false` with details, and `true` with
+//! details. A service without details is therefore encoded exactly as in version 1.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +62,8 @@ impl ServiceDetails {
     }
 }
 
-/// The combined encoding of a service's `enable_tag_override` flag and its optional details `D`. `Off` and `On` have
-/// the same encoding as the `bool` in version 1 of the format.
+/// A service's `enable_tag_override` flag and its optional details `D`, encoded as one value. Format version 1 stored a
+/// plain `bool` here, so `Off` and `On` encode exactly like `false` and `true`.
 #[derive(Serialize, Deserialize)]
 enum Flag<D> {
     Off,

@@ -73,7 +73,7 @@ pub enum Behavior {
     /// The keys are released.
     #[default]
     Release,
-    /// The keys are deleted, which makes them ephemeral.
+    /// When the session ends, the keys that it has locked are deleted. This makes the keys ephemeral.
     Delete,
 }
 

@@ -22,10 +22,10 @@ pub enum Request {
     /// Downloads a snapshot in chunks, for client agents and remote datacenters. The leader keeps the snapshot as long
     /// as the download is active.
     Read {
-        /// A unique ID for the download. The request for the first chunk creates the snapshot.
+        /// A unique ID for the download. The server takes the snapshot when the download's first chunk is requested.
         id: Uuid,
-        /// The number of the requested chunk. It must name the next chunk, or the previous chunk in the case of a
-        /// retry.
+        /// The number of the requested chunk. Chunks must be requested in order, but the latest request may be
+        /// repeated.
         number: u32,
         /// The consistency mode of the snapshot. The read never blocks.
         read: ReadOptions,
@@ -42,8 +42,8 @@ pub enum Request {
     },
 }
 
-/// The mask for the `generation` index in the low 64 bits of a conditional restore's ID. The top two bits hold the UUID
-/// variant.
+/// The mask that extracts the `generation` index from a conditional restore's ID. The index occupies the ID's lowest 62
+/// bits. The two bits above them hold the UUID variant.
 const GENERATION_MASK: u64 = (1 << 62) - 1;
 
 /// Returns an ID for a conditional restore. Such a restore fails if another restore has completed after the index
@@ -57,7 +57,8 @@ pub fn conditional_id(generation: Index, random: u64) -> Uuid {
     uuid::Builder::from_custom_bytes(bytes).into_uuid()
 }
 
-/// Returns the generation stored in an ID from [`conditional_id`], or `None` for any other ID.
+/// Extracts the `generation` index that [`conditional_id`] embedded in a restore ID. Returns `None` if the ID was
+/// created in another way.
 pub(crate) fn generation_of(id: Uuid) -> Option<Index> {
     (id.get_version() == Some(uuid::Version::Custom)).then(|| Index(id.as_u64_pair().1 & GENERATION_MASK))
 }

@@ -33,14 +33,17 @@ impl Report {
         Some(Self { interval, last_good, failure })
     }
 
-    /// Returns the time of the last good snapshot. Returns `None` if that time is more than one interval in the future.
-    /// Such a timestamp comes from a wrong clock, and could suspend the schedule or make old snapshots look recent.
+    /// Returns the time of the last successful snapshot.
+    ///
+    /// Returns `None` if that time is more than one backup interval after `time_of_day`. Such a timestamp comes from a
+    /// wrong clock. Trusting it could suspend backups, or make old snapshots look recent.
     #[must_use]
     pub fn last_good_at(&self, time_of_day: Duration) -> Option<Duration> {
         self.last_good.filter(|time| *time <= time_of_day.saturating_add(self.interval))
     }
 
-    /// Adds the tag to a member's identity. The failure's cause is truncated if the tags would otherwise be too large.
+    /// Adds this backup report to a member's identity, as a gossip tag. The report's failure message is truncated if
+    /// the tags would otherwise be too large.
     pub(crate) fn add_to(&self, identity: &mut Identity) {
         let last_good = self.last_good.map(|time| time.as_millis().to_string()).unwrap_or_default();
         let cause = self.failure.as_deref().unwrap_or_default();

@@ -7,10 +7,11 @@ use crate::api::{Call, ReadOptions, Response, status};
 use crate::state::view::View;
 use crate::time::{Duration, Instant};
 
-/// The startup delay of the schedule. It gives a server time to receive the other servers' reports.
+/// How long a server waits after startup before it schedules backups. The wait lets it first receive the other servers'
+/// backup reports.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// The polling interval for the servers' reports. It applies while no snapshot is due.
+/// How often to reread the servers' backup reports while no snapshot is due.
 const REFRESH: Duration = Duration::from_secs(10);
 
 /// The initial retry delay after a failure. The delay doubles up to `LONGEST_RETRY`, and never exceeds the snapshot
@@ -42,7 +43,7 @@ impl Clocks {
 pub struct Save {
     /// The final name of the file.
     pub name: String,
-    /// The name of the file until it is verified.
+    /// The temporary file name, which is used until the snapshot has been verified.
     pub temporary: String,
     /// The snapshot's contents.
     pub image: Image,
@@ -130,7 +131,8 @@ impl Schedule {
         clocks.now >= self.next_refresh || self.is_due(clocks, view)
     }
 
-    /// Reads the reports in the tags of the LAN pool's members.
+    /// Updates the time of the cluster's newest snapshot. Each server in the LAN pool reports its own newest snapshot
+    /// in a gossip tag.
     pub fn handle_members(&mut self, clocks: Clocks, members: &[Member]) {
         let reports = members.iter().filter_map(|member| Report::parse(member.tags.get(TAG)?));
         // A restarting server briefly has no report, so keep the time that was reported earlier.
@@ -195,7 +197,8 @@ impl Schedule {
         is_new.then(|| self.published.insert(self.own.clone()).clone())
     }
 
-    /// Returns the cause of this server's last failure, unless any server has since saved a newer snapshot.
+    /// Returns why this server last failed to save a snapshot. Returns `None` if it has not failed, or if any server
+    /// has saved a newer snapshot since the failure.
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.own.failure.as_deref()

@@ -52,8 +52,8 @@ pub enum Body {
         /// The result of the call.
         outcome: ForwardOutcome,
     },
-    /// An announcement that a member sends when it has no contact with a leader. If the member's address has changed,
-    /// the leader learns the new address from the envelope.
+    /// Announces the sender's address. A raft member sends this message when it has no contact with a leader, in case
+    /// its address has changed. The leader reads the address from the message's envelope.
     Announce,
     /// Tells the leader that a member has a new address. A server sends this report when a member contacts it from an
     /// address other than the one in the Raft configuration. Without the report, the leader and the member might never
@@ -95,17 +95,18 @@ pub struct SentCall {
 }
 
 impl Body {
-    /// Returns the `SentCall` that identifies this message, or `None` unless the message forwards a non-idempotent
-    /// call.
+    /// If this message forwards a non-idempotent call, returns the call's identity. Returns `None` for all other
+    /// messages.
     #[must_use]
     pub fn unrepeatable_call(&self) -> Option<SentCall> {
         let Self::Forward(Forward { id, term, run, call, .. }) = self else { return None };
         (!call.request.is_idempotent()).then_some(SentCall { id: *id, term: *term, run: *run })
     }
 
-    /// Returns whether this message may be sent between datacenters. Calls that name a datacenter may be sent, and so
-    /// may their replies and cancellations. Leader queries are allowed too, because they also check that a server is
-    /// reachable.
+    /// Returns whether this message may be sent to another datacenter. The allowed messages are:
+    ///
+    /// - Forwarded calls that name a datacenter, and their replies and cancellations.
+    /// - Leader queries and their replies, because they also test whether a server is reachable.
     #[must_use]
     pub fn crosses_datacenters(&self) -> bool {
         match self {
@@ -159,7 +160,8 @@ pub enum ExecMessage {
 /// The maximum number of output bytes in one [`ExecMessage::Piece`].
 pub const MAX_PIECE_BYTES: usize = 32 << 10;
 
-/// Identifies a running command and the collector that receives its output on another agent.
+/// The identity of an output stream. It names the running command, and the collector on another agent that receives the
+/// output.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OutputSource {
     /// The ID of the collector.
@@ -239,18 +241,18 @@ pub struct Forward {
     /// A random number that identifies the sender's current run, from startup to shutdown. It distinguishes this call
     /// from calls made before a restart.
     pub origin: u64,
-    /// The receiver's term as leader, as far as the sender knows. It is 0 if any server may answer the call or pass it
-    /// on to the leader.
+    /// The term in which the sender believes the receiver to be the leader. The value 0 means that any server may
+    /// answer the call or forward it to the leader.
     ///
-    /// The term lets the leader recognize a delayed duplicate of this message even after a restart, because a restarted
-    /// server never leads the same term again.
+    /// The leader uses the term to recognize a delayed duplicate of this message. This works even across a restart,
+    /// because a restarted server never leads the same term again.
     pub term: Term,
-    /// The receiver's run ID, or 0 if the sender does not know it. A run is one lifetime of an agent's process. The
-    /// receiver puts the same ID in [`Forward::origin`] when it forwards calls itself.
+    /// The receiver's run ID, or 0 if the sender does not know it. A run ID identifies one lifetime of an agent's
+    /// process. It is the ID that the agent puts in [`Forward::origin`] when it forwards its own calls.
     ///
-    /// The ID protects non-idempotent calls that any server may handle. After a restart, the receiver could not
-    /// recognize a delayed duplicate of such a call. It therefore executes the call only if the ID matches its current
-    /// run.
+    /// This field prevents duplicate execution of non-idempotent calls that any server may handle. A restart makes the
+    /// receiver forget which calls it has seen. The receiver therefore executes such a call only if this field matches
+    /// its current run ID.
     pub run: u64,
     /// The call itself.
     pub call: Call,
@@ -263,7 +265,8 @@ pub enum ForwardOutcome {
     Reply(Reply),
     /// The receiver is not the leader and did not execute the call. The sender should try another server.
     NotLeader {
-        /// The term, copied from [`Forward::term`]. The sender uses it to match this reply to one attempt of the call.
+        /// The term from the request ([`Forward::term`]). The agent that forwarded the call uses it to tell which
+        /// attempt this reply belongs to.
         term: Term,
         /// The current leader, if the receiver knows it.
         leader: Option<LeaderInfo>,
@@ -271,8 +274,8 @@ pub enum ForwardOutcome {
     /// The receiver did not execute the call, because the message was addressed to a different run of the receiver. A
     /// run is one lifetime of an agent's process.
     OtherRun {
-        /// The run ID, copied from [`Forward::run`]. If the ID is not 0, the receiver may have executed the call during
-        /// that run.
+        /// The run to which the call was addressed, copied from [`Forward::run`]. Unless this ID is 0, the receiver may
+        /// already have executed the call during that other run.
         named: u64,
         /// The ID of the receiver's current run.
         run: u64,

@@ -71,7 +71,7 @@ pub enum Malformed {
     /// The message belongs to another cluster or is for another agent.
     #[error("the message is addressed to another agent or belongs to another cluster")]
     Misdirected,
-    /// The sender has the same ID as another server, which is active at a different address.
+    /// Another server with the sender's ID is running at this address. The sender may be a clone of that server.
     #[error("a server with the same ID is running at {0}: the sender may be a clone of that server")]
     Copied(std::net::SocketAddr),
 }

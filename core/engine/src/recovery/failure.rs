@@ -42,7 +42,7 @@ pub enum Failure<E> {
         /// The problem with the snapshot file.
         problem: SnapshotProblem,
     },
-    /// The log starts at an index that no snapshot covers.
+    /// The log's earlier entries have been compacted, but the snapshot that replaces them is missing or damaged.
     #[error(
         "snapshot {}, which the log depends on, is missing or damaged. Nothing was changed. If files were moved out of \
          the data directory, put them back and restart the agent. {ADVICE}",
@@ -79,7 +79,7 @@ pub enum Failure<E> {
         /// The position of the log's last entry.
         last: Position,
     },
-    /// The log mark, which records how far the log reached, is unreadable.
+    /// The log mark cannot be read. The mark is the file `agent/log`, which records where the raft log ended.
     #[error(
         "cannot read agent/log, which records how far the raft log reached: {problem}. The log ends with entry {} of \
          term {}, and later entries may be lost. Nothing was changed. {ADVICE} {}",
@@ -105,13 +105,14 @@ pub enum Failure<E> {
 }
 
 impl<E> Failure<E> {
-    /// Returns whether the failure is a truncated log, detected because more segment files follow the log's last entry.
+    /// Returns whether recovery failed because the log ends too early: there are more segment files after the log's
+    /// last entry.
     pub(super) const fn is_early_end(&self) -> bool {
         matches!(self, Self::Corrupt(Corrupt { problem: Problem::EndsEarly { .. }, .. }))
     }
 
-    /// Returns whether the server can rejoin its cluster as a new server. Rejoining requires that other servers have
-    /// the lost entries. See [`set_log_aside`](super::set_log_aside).
+    /// Returns whether the server can recover from this failure by rejoining its cluster as a new server. This is
+    /// possible only if other servers have copies of the lost entries. See [`set_log_aside`](super::set_log_aside).
     #[must_use]
     pub const fn can_rejoin(&self) -> bool {
         match self {

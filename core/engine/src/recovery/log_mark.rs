@@ -24,10 +24,10 @@ use crate::disk::file::FileName;
 use crate::disk::state_file::{self, FOLDER, Unreadable};
 use crate::disk::wal::Extent;
 
-/// The name of the log mark's state file in [`FOLDER`].
+/// The name of the file in [`FOLDER`] that stores the log mark, a record of how much of the log is durable.
 pub const LOG_MARK: &str = "log";
 
-/// A record of how far the log reached.
+/// A record of how much of the raft log was durable. Recovery compares it with the log to detect lost writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogMark {
     /// How far the log was known to be durable.
@@ -37,7 +37,8 @@ pub struct LogMark {
 }
 
 impl LogMark {
-    /// Decodes the mark from the agent's state files. Returns `None` if there is no mark.
+    /// Decodes the log mark from the agent's state files. The mark records how far the log reached. Returns `None` if
+    /// its file does not exist.
     pub(super) fn find(files: &BTreeMap<FileName, Bytes>) -> Result<Option<Self>, Unreadable> {
         files.get(&format!("{FOLDER}{LOG_MARK}")).map(|bytes| state_file::open(bytes)).transpose()
     }

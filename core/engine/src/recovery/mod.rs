@@ -110,8 +110,8 @@ pub struct Recovered {
     /// before the agent starts. Each rename must be durable before the next operation begins. This ensures that a power
     /// loss leaves only a prefix of this list applied.
     pub repairs: Vec<FileOp>,
-    /// The membership that the operator has forced. `None` if no membership is forced, or if the log already contains
-    /// it. [`PEERS`] must be removed once this membership is committed.
+    /// The raft configuration that the operator has forced through the [`PEERS`] file. The file must be removed once
+    /// this configuration is committed. `None` if nothing is forced, or if the log already contains the configuration.
     pub forced: Option<Configuration>,
     /// The contents of the agent's [state files](crate::state_file) and [keyrings](crate::keyring), by file name.
     pub files: BTreeMap<FileName, Bytes>,
@@ -175,10 +175,10 @@ pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protoc
     entries.into_iter().map(version).max().unwrap_or_default()
 }
 
-/// Returns the target version if `entry` is an upgrade to protocol 8 or 9. Both upgrades are encoded in version 8, so
-/// the entry must be decoded to tell them apart.
+/// If `entry` upgrades the cluster to protocol 8 or 9, returns that protocol version.
 ///
-/// Later upgrades are encoded in their target version, so the function `needed` detects them without this special case.
+/// For later upgrades, `needed` reads the target version from the entry's encoding version. That does not work for
+/// these two upgrades, because both are encoded in version 8, so this function decodes the command.
 fn upgrade_in(entry: &Entry) -> Option<Protocol> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {
@@ -203,8 +203,8 @@ pub fn recover<F: Files>(files: &mut F) -> Result<Recovered, Failure<F::Error>> 
     recover_from(files, None)
 }
 
-/// Recovers the server `id` as [`recover`] does, but can also accept a log that has lost its tail. The server continues
-/// with the remainder of such a log if [`PEERS`] lists this server as the only voter.
+/// Recovers the server `id` like [`recover`], with one difference. If [`PEERS`] lists this server as the only voter, a
+/// log that has lost its most recent entries is accepted. The server then continues with the entries that remain.
 ///
 /// # Errors
 /// Fails in the same cases as [`recover`].
@@ -300,7 +300,7 @@ struct FileNames {
     /// The snapshot positions, newest first.
     snapshots: Vec<Position>,
     unfinished: Vec<FileName>,
-    /// The files of a log that was set aside.
+    /// The files of an unusable log, which an earlier recovery renamed to `raft/lost-*`.
     set_aside: Vec<FileName>,
     has_peers: bool,
     agent: Vec<FileName>,
@@ -351,8 +351,8 @@ fn read_state_file<F: Files>(files: &mut F, name: &str) -> Result<Option<Bytes>,
     Ok(Some(bytes.into()))
 }
 
-/// Returns whether the log files reach `extent`. If the extent's segment exists, it must be at least as long as
-/// recorded. If that segment was removed, a later segment must contain data.
+/// Returns whether the log on disk is at least as long as `extent` records. If the segment `extent.segment` exists, its
+/// size must be at least `extent.bytes`. Otherwise a later segment must contain data.
 fn reaches<F: Files>(files: &mut F, segments: &[u64], extent: wal::Extent) -> Result<bool, F::Error> {
     if segments.contains(&extent.segment) {
         return Ok(files.size(&wal::segment_name(extent.segment))? >= extent.bytes);
@@ -370,13 +370,13 @@ struct Rest {
     log: wal::Recovered,
     /// Segments that the log does not need.
     obsolete: Vec<u64>,
-    /// The error to report for a log that has lost its tail. It is set if the readable part is followed by segment
-    /// files that contain only zeros.
+    /// The corruption error to report if the end of the log was lost. The loss is detected when the last segment files
+    /// contain only zeros.
     damage: Option<wal::Corrupt>,
 }
 
-/// Reads the log as [`read_log`] does. If several segments at the end contain only zeros, returns the log before those segments
-/// and records the corruption in `damage`.
+/// Reads the log like [`read_log`], but tolerates trailing segments that contain only zeros. In that case, returns the
+/// log up to those segments, and reports the corruption in the result's `damage` field.
 fn read_rest<F: Files>(files: &mut F, segments: &[u64], scan: &SnapshotScan) -> Result<Rest, Failure<F::Error>> {
     let damage = match read_log(files, segments, scan) {
         Ok((log, stale)) => return Ok(Rest { log, obsolete: stale.to_vec(), damage: None }),
@@ -405,7 +405,8 @@ fn is_blank<F: Files>(files: &mut F, name: &str) -> Result<bool, F::Error> {
     Ok(is_blank)
 }
 
-/// Reads the segments after the last gap in the segment numbers. Also returns the numbers of the segments before the gap.
+/// Recovers the log from its segment files. If the segment numbers have gaps, skips all segments before the last gap.
+/// Returns the log and the numbers of the skipped segments.
 fn read_log<'a, F: Files>(
     files: &mut F,
     segments: &'a [u64],
@@ -437,7 +438,8 @@ fn read_log<'a, F: Files>(
     }
 }
 
-/// Converts `corrupt` to a failure. If a gap in the segment numbers is the cause, the failure names the missing segment.
+/// Wraps a log corruption error in a `Failure`. If the error was caused by a gap in the segment numbers, reports the
+/// missing segment instead.
 fn missing<E>(mut corrupt: wal::Corrupt, stale: &[u64], needed: &[u64]) -> Failure<E> {
     use wal::Problem::{FirstWrite, Missing, NeedsSnapshot};
     if let (false, Some(first)) = (stale.is_empty(), needed.first())

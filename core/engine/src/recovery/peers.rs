@@ -17,9 +17,8 @@ use crate::raft::{Configuration, Server};
 /// The maximum size of the file, which is far more than any real list of servers needs.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The amount by which a server raises its term before it continues with a log that has lost its tail. The lost writes
-/// may have recorded later terms that already had leaders. Skipping past those terms ensures that no term has two
-/// leaders.
+/// The number of terms that a server skips when it resumes after losing the tail of its log. The lost writes may have
+/// recorded later terms, which may already have had leaders. Skipping those terms ensures that no term has two leaders.
 const SKIPPED_TERMS: u64 = 1_000_000;
 
 /// Reads the file. Keeps at most one byte more than the limit, which is enough to detect a file that is too long.
@@ -53,8 +52,8 @@ pub(super) fn continue_alone(text: &[u8], recovered: &mut Recovered) -> Result<(
     Ok(())
 }
 
-/// Validates the file and schedules its removal, but does not apply its contents. A server without a log cannot vote
-/// safely, so the server waits until its cluster adds it.
+/// Validates `peers.json` and schedules its removal without applying it. This is for a server that has lost its log.
+/// Such a server cannot vote safely, so it must wait until the cluster adds it again.
 pub(super) fn ignore(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     parse(text, &Configuration::default())?;
     recovered.warnings.push(format!(
@@ -65,7 +64,8 @@ pub(super) fn ignore(text: &[u8], recovered: &mut Recovered) -> Result<(), Strin
     Ok(())
 }
 
-/// Parses the file and records the forced members.
+/// Parses the contents of `peers.json`, and stores the listed servers in `recovered` as the forced raft configuration.
+/// If the configuration already matches, only schedules the file's removal.
 pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     let known = recovered.configuration().cloned().unwrap_or_default();
     let members = parse(text, &known)?;

@@ -39,13 +39,14 @@ fn former_name(name: &str) -> Option<FileName> {
     (wal::segment_number(&former).is_some() || crate::state::snapshot::position_of(&former).is_some()).then_some(former)
 }
 
-/// Returns the file operations that set the log aside. They are needed after the log has lost its tail.
+/// Plans the file operations that move a raft log out of the way after the log has lost its tail.
 ///
 /// Call this after a failure that allows the server to [rejoin](Failure::can_rejoin). The server then starts as a new
-/// server. The driver must write a new ID before it applies the repairs, because the server may have voted under the
-/// old ID. The agent keeps its local registrations and the known members of its gossip pool.
+/// server, but keeps its local registrations and the known members of its gossip pool. The driver must write a new
+/// server ID before it applies the operations, because the server may have voted under the old ID.
 ///
 /// # Errors
+///
 /// Fails if a file cannot be read.
 pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     let names = FileNames::of(files.names()?);
@@ -134,8 +135,10 @@ pub(super) struct RestoredFiles<'a, F> {
 }
 
 impl<'a, F: Files> RestoredFiles<'a, F> {
-    /// Creates a view in which the `set_aside` files have their original names. If a file with data already has one of
-    /// those names, the server has started a new log, and the view shows all files unchanged.
+    /// Creates a view that shows the `set_aside` files under their original names.
+    ///
+    /// If any original name is taken by a file with data, the server has since started a new log. The view then renames
+    /// nothing.
     fn new(files: &'a mut F, set_aside: Vec<FileName>) -> Result<Self, F::Error> {
         let with_former = |now: FileName| former_name(&now).map(|before| (now, before));
         let renamed: Vec<_> = set_aside.into_iter().filter_map(with_former).collect();
@@ -148,8 +151,8 @@ impl<'a, F: Files> RestoredFiles<'a, F> {
         Ok(Self { files, renamed })
     }
 
-    /// Creates a view of the files. The view includes the set-aside log if the operator has told this server to
-    /// continue alone with that log. Otherwise the view shows the files unchanged.
+    /// Creates a view of the data directory's files. Normally the view shows the files unchanged. If the operator has
+    /// listed this server as the only voter, and its truncated log was set aside, the view puts that log back in place.
     pub(super) fn if_wanted(files: &'a mut F, id: Option<PeerId>) -> Result<Self, F::Error> {
         let names = FileNames::of(files.names()?);
         let mut set_aside = Vec::new();
@@ -167,8 +170,8 @@ impl<'a, F: Files> RestoredFiles<'a, F> {
         Self::new(files, set_aside)
     }
 
-    /// Returns the operations that restore the original file names. If the operations are interrupted, the remaining
-    /// files stay set aside.
+    /// Returns the operations that rename the set-aside log files back to their original names. After an interruption,
+    /// any files not yet renamed simply stay set aside.
     pub(super) fn renames(&self) -> Vec<FileOp> {
         let rename = |(now, before): &(FileName, FileName)| FileOp::Rename { file: now.clone(), to: before.clone() };
         let mut ops: Vec<_> = self.renamed.iter().map(rename).collect();

@@ -15,7 +15,7 @@ const KEPT: usize = 2;
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScan {
     snapshot: Option<Snapshot>,
-    /// Corrupt snapshots that are newer than the complete one, newest first.
+    /// The corrupt snapshots that were skipped during the search for an intact one, newest first.
     damaged: Vec<(Position, SnapshotProblem)>,
     /// Older snapshots that were not read, newest first.
     unread: Vec<Position>,
@@ -80,16 +80,16 @@ impl SnapshotScan {
         Some(Failure::SnapshotDamaged { file: snapshot::file_name(*position), problem: problem.clone() })
     }
 
-    /// Returns the failure for a log that lacks a usable snapshot. The log needs a complete snapshot that reaches the
-    /// index `up_to`. `named` is the position of that snapshot, if the log records it.
+    /// Returns the failure to report when recovery finds no complete snapshot that covers the log through index
+    /// `up_to`. `named` is the position of the required snapshot, if the log records that position.
     pub(super) fn refuse<E>(&self, up_to: Index, named: Option<Position>) -> Failure<E> {
         let missing = Failure::SnapshotMissing { file: named.map(snapshot::file_name), up_to };
         let reaches = self.damaged.iter().any(|(position, _)| position.index >= up_to);
         self.first_damaged().filter(|_| reaches).unwrap_or(missing)
     }
 
-    /// Checks that the log contains the last entry of each corrupt snapshot. Otherwise, discarding the snapshot could lose
-    /// entries that this server has acknowledged.
+    /// Checks that the corrupt snapshots are safe to discard. The log must still contain the last entry that each of
+    /// them covers. Otherwise this server could lose entries that it has acknowledged.
     pub(super) fn check_nothing_lost<E>(&self, log: &wal::Recovered) -> Result<(), Failure<E>> {
         let holds = |position: &Position| log.entries.iter().any(|entry| entry.position() == *position);
         if self.damaged.iter().all(|(position, _)| holds(position)) {

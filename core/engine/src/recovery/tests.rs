@@ -51,7 +51,8 @@ impl Disk {
     }
 }
 
-/// Builds a disk with twelve durable entries, about three per segment, and updates the log mark as an agent does.
+/// Builds a disk with twelve durable log entries, about three per segment. Like a real agent, this function also writes
+/// the log mark, the file that records where the log ends.
 fn disk(has_peers: bool) -> (Disk, Vec<usize>) {
     let options = wal::Options { segment_bytes: 16 << 10, first_quantum: 4 << 10, ..wal::Options::default() };
     let (mut disk, mut frames) = (Disk::default(), Vec::new());

@@ -132,7 +132,8 @@ struct Reader<'a> {
     last: usize,
     /// The number of open groups.
     open: usize,
-    /// The text that opens a capture group in `out`.
+    /// The text to write to `out` at the start of each capture group. It determines whether the group still captures in
+    /// the translated expression.
     group: &'static str,
 }
 

@@ -107,8 +107,8 @@ fn patterns_match_as_in_go() {
 }
 
 proptest! {
-    /// The `regex` crate accepts every translated expression unless it exceeds the size limit. The expressions in this
-    /// test are too short to exceed the limit.
+    /// Checks that the `regex` crate compiles every translated expression. The crate may reject an expression only for
+    /// its size, and the expressions in this test are too short for that.
     #[test]
     fn translated_patterns_compile(signs in prop::collection::vec(
         prop::sample::select(vec![

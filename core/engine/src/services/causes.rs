@@ -17,8 +17,8 @@ use super::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
 
-/// The length in bytes above which a check's output line is shortened in a summary. Only the text after the last `": "`
-/// is then kept.
+/// The length limit in bytes for quoting a full line of check output in a summary. For a longer line, the summary keeps
+/// only the text after the last `": "`.
 const CLAUSE_BYTES: usize = 60;
 
 /// The maximum length of a summary in bytes, excluding the ellipsis.
@@ -132,7 +132,7 @@ pub struct Report {
     pub services: BTreeMap<String, Affected>,
 }
 
-/// A list of failing checks, each with its fault.
+/// A list of failing health checks, each paired with its kind of failure.
 type Checks = Vec<(Fault, Arc<Check>)>;
 
 /// The input for grouping failures by cause: the failing checks and the affected instances.

@@ -74,8 +74,8 @@ pub enum CheckKind {
         /// The connection options.
         by: Connection,
     },
-    /// Sends a datagram. The result is [`CheckResult::Connected`] unless the datagram is refused, because many UDP
-    /// services never reply.
+    /// Sends a UDP datagram. Many UDP services never reply, so silence counts as success: the result is
+    /// [`CheckResult::Connected`] unless the datagram is refused.
     Udp {
         /// The target, as `host:port`.
         address: String,
@@ -102,7 +102,7 @@ impl CheckKind {
     }
 }
 
-/// The connection options of a check. The default values have no effect.
+/// The TLS and redirect options of a health check. By default, all of these options are unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Connection {

@@ -134,8 +134,9 @@ impl TableRead {
         Outcome::Table(evaluation, fresh)
     }
 
-    /// Applies the request's filter and the reply size limit on the background thread. The agent's thread repeats both
-    /// steps for every reply, but then has no discarded rows to free.
+    /// Applies the request's filter and the reply size limit, so that the discarded rows are freed on the background
+    /// thread. The agent's thread later applies both again, as it does for every reply, but finds nothing left to
+    /// discard.
     fn trim(&self, reply: &mut Reply) -> Result<(), Error> {
         if let (Some(refinement), Ok(response)) = (&self.refinement, &mut *reply) {
             refinement.filter(response)?;

@@ -71,8 +71,8 @@ impl View {
         self.store.misunderstood_tokens()
     }
 
-    /// Creates a view. `is_ready` is true if this server is the leader and is ready to serve calls. On a leader that is
-    /// not ready yet, the view reports no leader.
+    /// Creates a view. `is_ready` is true if this server is the leader and can serve calls. Until a newly elected
+    /// leader is ready, its own view reports that there is no leader.
     pub(crate) fn new(
         config: &Arc<Config>,
         raft: &Raft,

@@ -20,15 +20,15 @@ pub enum Interest {
     Key(Key),
     /// A change to any key with this prefix. The empty prefix matches all keys.
     Prefix(Key),
-    /// A change to the query results that this topic covers.
+    /// A change to the part of the store that this `Topic` identifies.
     Topic(Topic),
     /// A change outside the store: a user event, or a change to one of this agent's services.
     Local,
 }
 
 impl Interest {
-    /// Returns the interest to register for a query, or `None` if the request is a write. Every change to the query's
-    /// result triggers this interest.
+    /// Returns the data that a blocking query must watch, or `None` if the request is a write. Watching this data
+    /// catches every change to the query's result.
     #[must_use]
     pub fn of<'a>(query: impl Into<StoreQuery<'a>>) -> Option<Self> {
         match query.into() {
@@ -49,9 +49,11 @@ impl Interest {
 /// stream's keys and prefixes.
 const STREAM_INTERESTS: usize = 16;
 
-/// The keys, prefixes and topics that wake a blocked change stream. Their number is capped, so blocking takes the same
-/// time and memory for any number of selectors. The watch may therefore cover more than the stream selects. A stream
-/// that wakes needlessly finds nothing in the journal, and blocks again.
+/// The keys, prefixes and topics that wake a blocked change stream.
+///
+/// The watch has a size limit, so the time and memory needed to block a stream do not grow with its number of
+/// selectors. To fit the limit, the watch may cover more data than the stream selects. Extra wake-ups are harmless: the
+/// stream finds no changes in the journal, and blocks again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StreamWatch {
     /// Distinct keys, prefixes and topics.
@@ -87,10 +89,12 @@ impl StreamWatch {
 
 /// The watches of all blocked calls. Invariants:
 ///
-/// - each call in `interests` is in exactly one set of `keys`, `prefixes` or `topics`, or in `local`;
-/// - each call in `streams` is in the sets of its interests, and no other call is in any set;
-/// - no set is empty, except `local`;
-/// - `lengths` counts the keys of `prefixes` by their length.
+/// - Each call in `interests` appears in exactly one set. That set is either `local` or a value of `keys`, `prefixes`
+///   or `topics`.
+/// - Each call in `streams` appears in one set for each item that it watches.
+/// - The sets contain no other calls.
+/// - `keys`, `prefixes` and `topics` contain no empty sets.
+/// - `lengths` holds the number of watched prefixes of each length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watches {
     interests: BTreeMap<Ticket, Interest>,
@@ -177,7 +181,7 @@ impl Watches {
         }
     }
 
-    /// Finds the calls that are woken by a change, and adds them to `into`.
+    /// Adds to `into` the blocked calls that the store change `touch` should wake.
     pub fn touched(&self, touch: &StoreChange, into: &mut BTreeSet<Ticket>) {
         let key = match touch {
             StoreChange::Key(key) => key,

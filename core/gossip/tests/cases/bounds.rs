@@ -1,4 +1,5 @@
-//! Tests of the limits on untrusted input: every claim can be refuted, and fake members cannot fill the pool.
+//! Tests the limits on untrusted gossip messages. A member must be able to refute any false claim about itself, and
+//! fake members must not fill the pool.
 
 use std::sync::Arc;
 

@@ -25,8 +25,8 @@ pub(crate) struct Machine {
     clocks: (LamportTime, LamportTime),
     /// The end of the machine's stall. Until then, the machine handles neither packets nor timeouts.
     stalled_until: Instant,
-    /// The end of the machine's network delay. Until then, its incoming and outgoing packets are held back, but its
-    /// timers keep running.
+    /// The time until which this machine's incoming and outgoing packets are held back. The machine's timers keep
+    /// running meanwhile.
     blocked_until: Instant,
     side: u32,
 }
@@ -323,7 +323,8 @@ impl Pool {
         self.machines.iter().filter_map(|(name, machine)| Some((name, machine.gossip.as_ref()?)))
     }
 
-    /// Returns whether every running machine sees all running machines, and no others, as alive.
+    /// Returns whether membership has converged. On every running machine, the live members must be exactly the running
+    /// machines.
     pub(crate) fn agree(&self) -> bool {
         let up: Vec<&str> = self.up().map(|(name, _)| name.as_str()).collect();
         self.up().all(|(_, gossip)| {

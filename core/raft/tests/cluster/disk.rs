@@ -46,7 +46,8 @@ impl Disk {
         self.last_seq = write.seq;
     }
 
-    /// Makes the log start after `base`. Later entries are kept only if the log contains `base`.
+    /// Discards the log entries up to and including the snapshot position `base`. If the log does not contain that
+    /// position, discards all entries.
     fn rebase(&mut self, base: Position) {
         if base != self.base && !self.log.iter().any(|entry| entry.position() == base) {
             self.log.clear();

@@ -6,7 +6,7 @@ use lictor_raft::Change;
 
 use super::{Cluster, MessageFilter, address};
 
-/// The number of servers in a walk. The first three bootstrap the cluster.
+/// The number of servers in a random-walk test. The first three bootstrap the cluster.
 const SERVERS: u64 = 5;
 
 impl Cluster {

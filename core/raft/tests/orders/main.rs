@@ -28,7 +28,7 @@ use world::Atlas;
 /// The default limit on the number of states in one search.
 const MAX_STATES: usize = 150_000;
 
-/// The maximum number of crashes along one path.
+/// The maximum number of crashes in any one sequence of steps that the search explores.
 const CRASHES: u8 = 1;
 
 /// The index of the first server. The servers are symmetric, so it does not matter which one plays which role.
@@ -39,7 +39,8 @@ const N3: usize = 2;
 /// A script that leads to the initial state of a search.
 type Start = fn(Script<'_>) -> Script<'_>;
 
-/// Runs a search from the state that `start` produces. A reported violation includes all steps since the bootstrap.
+/// Runs the script `start` on a newly bootstrapped cluster, and then searches the reachable states for a violation. The
+/// trace of a violation includes the script's steps.
 fn search_from(forgets_vote: bool, most: usize, start: Start) -> SearchResult {
     let mut atlas = Atlas::new();
     let bootstrapped = atlas.bootstrapped(forgets_vote, CRASHES);

@@ -18,8 +18,8 @@ impl<'a> Script<'a> {
         Self { atlas, world, lines: Vec::new(), arrived: Vec::new() }
     }
 
-    /// Takes the first possible step that matches `chosen`. Steps that do not change the state are skipped. Returns
-    /// whether a step was taken.
+    /// Executes the first available step that satisfies the predicate `chosen` and changes the state. Returns `false`
+    /// if there is no such step.
     fn take_first(&mut self, chosen: impl Fn(&Atlas, Step) -> bool) -> bool {
         for step in self.atlas.steps(&self.world) {
             if self.arrived.contains(&step.input) || !chosen(self.atlas, step) {

@@ -23,7 +23,7 @@ pub(crate) const MOMENT_MS: u64 = 20;
 /// lease. All other clocks are fast, which lets the followers vote early.
 const SLOW_MOMENT_MS: u64 = 19;
 
-/// How far a non-leader's clock advances in one moment.
+/// How far the clock of a follower or candidate advances in one moment (a time step of the model), in milliseconds.
 const FAST_MOMENT_MS: u64 = 21;
 
 /// Returns the options for all servers. Election timeouts need no jitter, because the model can fire an expired timeout
@@ -51,9 +51,10 @@ pub(crate) enum Input {
     Packet(u32),
     /// The oldest write in progress becomes durable.
     Persisted,
-    /// The server crashes, loses its writes in progress, and restarts. A write could also reach the disk just before
-    /// the crash. The model covers that case as `Persisted` followed by `Crash`, with the resulting messages never
-    /// delivered.
+    /// The server crashes, loses its unfinished writes, and restarts.
+    ///
+    /// A write that reaches the disk just before a crash needs no separate step. It is modeled as `Persisted` followed
+    /// by `Crash`, where the messages triggered by `Persisted` are never delivered.
     Crash,
     /// A client proposes a command.
     Propose,
@@ -91,7 +92,8 @@ pub(crate) struct Server {
     raft: Raft,
     disk: Disk,
     seq: WriteSeq,
-    /// The last vote that was reported as durable. A crash never erases this field, even if it erases the vote on disk.
+    /// The last vote that was reported to raft as durable. The test keeps this record across crashes, even if the disk
+    /// loses the vote.
     confirmed_vote: Option<(Term, PeerId)>,
 }
 
@@ -263,7 +265,8 @@ pub(crate) struct ServerSummary {
     pub(crate) has_lease: bool,
     /// Whether the server's timeout has expired.
     pub(crate) is_due: bool,
-    /// The number of moments until the timeout or the lease expires, whichever comes first.
+    /// The time until the server's next timeout or the end of its lease, whichever comes first. The unit is the moment,
+    /// the model's time step.
     pub(crate) next_in: Option<u32>,
     /// The number of writes in progress.
     pub(crate) writes: usize,

@@ -69,7 +69,8 @@ impl<K: Hash + Eq, V> Interner<K, V> {
 /// describes the violated invariant.
 type Outcome = Result<(u32, Rc<[u32]>), String>;
 
-/// The interned components of all cluster states, and a cache of server transitions.
+/// The model checker's shared storage. It interns the parts of each cluster state, such as servers, packets and logs.
+/// It also caches the outcome of each input to a server.
 pub(crate) struct Atlas {
     servers: Interner<Vec<u8>, (Server, ServerSummary)>,
     packets: Interner<Vec<u8>, Packet>,
@@ -89,7 +90,8 @@ impl Atlas {
         }
     }
 
-    /// Returns a freshly bootstrapped cluster. If `forgets_vote` is set, the first server loses its vote in a crash.
+    /// Returns a freshly bootstrapped cluster. `forgets_vote` injects a bug: the first server forgets its vote when it
+    /// crashes.
     pub(crate) fn bootstrapped(&mut self, forgets_vote: bool, crashes: u8) -> World {
         let servers = std::array::from_fn(|number| self.add_server(Server::new(number, forgets_vote && number == 0)));
         let (network, committed) = (self.networks.number(Vec::new(), Vec::new), self.add_log(&[]));

@@ -16,8 +16,8 @@ use uuid::Uuid;
 /// The timeout of a lookup call.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timeout of the final, stale read. It is longer because a secondary datacenter first waits for the primary
-/// datacenter, and only then answers from its replica.
+/// The timeout of the stale read that a lookup uses as its last resort. It exceeds `TIMEOUT`, because a secondary
+/// datacenter waits for the primary before it answers from its own replica.
 const STALE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a successful lookup is cached. The time is short because a secret can be reassigned to a new token.
@@ -45,7 +45,7 @@ pub(super) enum Found {
     Token(Uuid),
     /// The token does not exist.
     Nothing,
-    /// No server has answered. The value is the last known accessor.
+    /// No server has answered the token lookup. The field holds the token's last known accessor ID, if any.
     Unconfirmed(Option<Uuid>),
 }
 
@@ -59,7 +59,7 @@ impl Found {
     }
 }
 
-/// An agent's cache of accessor lookups. The cache contains no secrets.
+/// An agent's cache of the accessor IDs that it has looked up for ACL tokens. The cache contains no token secrets.
 #[derive(Debug, Default)]
 pub struct Accessors {
     /// The lookup results and their expiry times.
@@ -80,8 +80,8 @@ impl Accessors {
 enum Stage {
     /// The next step is to check the cache.
     Cache,
-    /// The next step is to query the datacenter that the request names. That datacenter may store a local token with
-    /// this secret.
+    /// The next lookup goes to the request's target datacenter, because the secret may belong to a token that is local
+    /// to that datacenter.
     Remote,
     /// The next step is to query the agent's own datacenter.
     Own,
@@ -112,15 +112,16 @@ impl Lookup {
         self.stage == Stage::Done
     }
 
-    /// Restarts the lookup, bypassing the cache, unless an accessor is already known.
+    /// Restarts the lookup of the token's accessor ID, bypassing the cache. Does nothing if the accessor ID is already
+    /// known.
     pub(super) fn retry(&mut self) {
         if self.found.accessor().is_none() {
             self.stage = self.first_query_stage();
         }
     }
 
-    /// Returns the timeout of the next call. `is_local` is true if the audited request needs no server. Such a request
-    /// always gets the short timeout, so that it is not delayed for long.
+    /// Returns the timeout for the next token lookup. `is_local` means that the agent can serve the audited request
+    /// without a server. The lookup then always uses the short timeout, to avoid holding up that request.
     pub(super) fn timeout(&self, is_local: bool) -> Duration {
         if self.stage == Stage::AnyServer && !is_local { STALE_READ_TIMEOUT } else { TIMEOUT }
     }

@@ -36,7 +36,8 @@ pub struct Health {
 pub struct Backlog {
     capacity: usize,
     lines: VecDeque<String>,
-    /// The dropped records that the log does not mention yet, as `(count, time of the first, time of the last)`.
+    /// A summary of the dropped records that have not been reported in the audit log yet. It holds their count, and the
+    /// times of the first and last drop.
     gap: Option<(u64, SystemTime, SystemTime)>,
     /// The number of lines in the write in progress, and the time at which the write started.
     writing: Option<(usize, Instant)>,
@@ -99,8 +100,8 @@ impl Backlog {
         self.writing.map(|_| batch)
     }
 
-    /// Handles the result of writing a batch. A failed write must leave no part of the batch in the file, because the batch is
-    /// written again.
+    /// Handles the result of writing a batch of audit records. After a failure, the whole batch is retried, so the
+    /// caller must not leave a partial batch in the file.
     pub fn handle_written(&mut self, result: Result<(), String>) {
         let Some((count, _)) = self.writing.take() else { return };
         if result.is_ok() {

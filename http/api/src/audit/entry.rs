@@ -310,15 +310,15 @@ impl Entry {
         self.is_write
     }
 
-    /// Returns whether the request may be rejected while the log cannot be written. Session renewals and check updates
-    /// are never rejected, because rejecting them would release locks and remove services from the catalog.
+    /// Returns whether this request may be rejected when the audit log is unwritable. This applies to all writes except
+    /// session renewals and check updates. Rejecting those would release locks and remove services from the catalog.
     #[must_use]
     pub const fn may_be_refused(&self) -> bool {
         self.is_write && !self.is_heartbeat
     }
 
-    /// Returns the next call for looking up a token's accessor (its public ID). Pass the reply to
-    /// [`handle_lookup`](Self::handle_lookup).
+    /// Returns the next call that is needed to resolve a token's secret to its public accessor ID, if any. Pass the
+    /// reply to [`handle_lookup`](Self::handle_lookup).
     pub fn poll_lookup(&mut self, accessors: &Accessors, now: Instant) -> Option<Call> {
         if self.caller.is_none() && matches!(self.auth, Auth::Token | Auth::DefaultToken) {
             self.caller = Some(Lookup::new(&self.secret, self.datacenter.as_deref()));

@@ -3,7 +3,8 @@
 use serde::Serialize;
 use serde::ser::{Impossible, Serializer};
 
-/// Returns the names of a value's nested enum variants, such as `acl.change.create_token`. The data inside is never read.
+/// Returns the names of the nested enum variants in `value`, joined with dots, such as `acl.change.create_token`. Never
+/// reads the data in the innermost variant.
 pub(super) fn variants(value: &impl Serialize) -> String {
     let mut path = String::new();
     // The serializer always stops with an error at the first value that is not a variant.

@@ -19,7 +19,7 @@ use crate::form::Route;
 /// The maximum length of a name in bytes.
 const NAME_BYTES: usize = 512;
 
-/// The length of a UUID in text form. Only its first `UUID_PREFIX` bytes are recorded.
+/// The length of a UUID in text form. The audit log records only the first `UUID_PREFIX` bytes of the UUID.
 const UUID_BYTES: usize = 36;
 const UUID_PREFIX: usize = 8;
 
@@ -31,7 +31,8 @@ pub(super) struct Object {
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     verb: Option<String>,
-    /// Whether the cluster supplied the name, rather than the client. A name from the cluster is never a secret.
+    /// Whether the name is known not to be a secret. This holds for names that come from the cluster, but not for names
+    /// that the client supplied.
     #[serde(skip)]
     is_public: bool,
 }
@@ -48,7 +49,8 @@ impl Object {
         Self { kind, name, verb: None, is_public: false }
     }
 
-    /// Returns an object whose ID the cluster supplied.
+    /// Creates an audit object for an ID that came from the cluster rather than from a client. Such an ID is not
+    /// redacted.
     pub(super) fn public(kind: &'static str, id: Uuid) -> Self {
         Self { kind, name: id.to_string(), verb: None, is_public: true }
     }
@@ -57,7 +59,8 @@ impl Object {
         Self { verb: Some(variants(verb)), ..self }
     }
 
-    /// Returns a copy for the record, with `secret` masked and the name truncated.
+    /// Returns a copy that is safe to write to the audit log. Unless the object's name is public, masks `secret` in the
+    /// name and truncates the name.
     pub(super) fn redacted(&self, secret: &str) -> Self {
         let name = if self.is_public { self.name.clone() } else { redacted(&self.name, secret) };
         Self { name, verb: self.verb.clone(), ..*self }
@@ -81,8 +84,8 @@ fn shorten_uuids(text: &str) -> String {
     shortened + rest
 }
 
-/// Returns an object with a truncated ID. Use this for IDs that grant access by themselves, such as session IDs. `id`
-/// does not have to be well-formed.
+/// Describes an object for the audit log, keeping only the start of its ID. Use this if knowing the full ID grants
+/// access, as with session IDs. Malformed IDs are accepted.
 fn capability(kind: &'static str, id: &str) -> Object {
     Object::new(kind, format!("{}-***", &id[..id.floor_char_boundary(UUID_PREFIX)]))
 }
@@ -252,8 +255,8 @@ fn of_auth_change(change: &AuthChange) -> Vec<Object> {
     }
 }
 
-/// Returns the token secret that a legacy ACL request names. The legacy API uses the secret as the token's ID. The
-/// audit record contains the token's accessor instead.
+/// Returns the secret of the token that a legacy ACL request operates on. The legacy API identifies tokens by their
+/// secrets. The audit record contains the token's accessor instead of the secret.
 pub(super) fn legacy_token(request: &Request) -> Option<&str> {
     let secret = match request {
         Request::Acl(acl::Request::Set(token)) => &token.id,

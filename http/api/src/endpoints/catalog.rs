@@ -71,13 +71,13 @@ pub(crate) fn instances_of(form: Form<'_>) -> Parsing {
     form.call(request, Shape::Read)
 }
 
-/// Parses a request for a node and its services, keyed by ID.
+/// Parses a request to read a node and its services. In the response, the services are keyed by ID.
 pub(crate) fn node(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.call(Request::Node { name: required(form.name, "Missing node name")?, read }, Shape::Read)
 }
 
-/// Parses a request for a node and its services, as a list.
+/// Parses a request for a node and its services. The response gives the services as a JSON array.
 pub(crate) fn node_services(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| {

@@ -115,8 +115,8 @@ fn position(form: &Form<'_>, index: Index) -> Result<Option<Position>, Refusal> 
     }
 }
 
-/// Fails if a selector would expose blocked data. Data counts as blocked if `restrictions` block the endpoint that
-/// normally serves the data.
+/// Prevents a change stream from bypassing the endpoint blocklist in `restrictions`. Fails with status 403 if the
+/// regular endpoint for a selected key or service is blocked.
 pub(crate) fn check_blocked(restrictions: &Restrictions, selection: &Selection) -> Result<(), Refusal> {
     if restrictions.is_empty() {
         return Ok(());

@@ -120,8 +120,8 @@ fn scope(form: Form<'_>) -> Result<Scope, Refusal> {
     kv::require_key(form).map(|()| Scope::Key(name))
 }
 
-/// Returns whether the query has the flag `name`. Rejects a value such as `false`. Otherwise `?delete=false`, for
-/// example, would enable deletion against the caller's intent.
+/// Returns whether the query has the flag `name`. Fails if the flag has a value other than `1` or `true`. This keeps
+/// `?delete=false`, for example, from enabling deletion by accident.
 fn flag(form: Form<'_>, name: &str) -> Result<bool, Refusal> {
     match form.params.first(name) {
         Some(value) if !matches!(value, b"" | b"1") && !value.eq_ignore_ascii_case(b"true") => {

@@ -56,7 +56,8 @@ pub(crate) fn health(form: Form<'_>) -> Parsing {
     form.call(Request::AutopilotHealth, Shape::Json)
 }
 
-/// Parses a request for the health of the servers in the format of Consul 1.9. The status is 200 even if servers are unhealthy.
+/// Parses a request for the autopilot state, which reports the health of the servers. The response uses Consul 1.9's
+/// format, and has status 200 even if servers are unhealthy.
 pub(crate) fn state(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| {
@@ -222,7 +223,8 @@ impl From<&Autopilot> for AutopilotJson {
 }
 
 impl<'h> ClusterHealthJson<'h> {
-    /// Converts the health report. `now` is the current wall-clock time, which is needed to compute `StableSince`.
+    /// Converts the servers' health report to its JSON form. `now` is the current wall-clock time, which is needed to
+    /// compute `StableSince`.
     pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
         let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
         Self {

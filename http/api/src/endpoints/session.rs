@@ -16,8 +16,8 @@ use crate::response::Refusal;
 use crate::types::borrowed::Text;
 use crate::types::{CreatedSessionJson, SessionCheckJson, SessionJson};
 
-/// The smallest lock delay that is interpreted as nanoseconds. A smaller value is interpreted as a number of seconds.
-/// As in Consul, this rule applies to both numbers and strings.
+/// The threshold that determines the unit of a lock delay. Values below it are seconds, and all other values are
+/// nanoseconds. As in Consul, this rule applies to both numbers and strings.
 const SECONDS_BELOW: u64 = 1000;
 
 /// Parses a request for a new session.

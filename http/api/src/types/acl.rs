@@ -23,7 +23,7 @@ object! {
         "LastSuccess" last_success: String,
         /// The time of the last failed replication round.
         "LastError" last_error: String,
-        /// The reason why the last round failed, if it did.
+        /// The error message of the last replication round, if that round failed.
         "LastErrorMessage" [skip_serializing_if = "Omit::is_empty"] last_error_message: Option<String>,
     }
 }

@@ -37,7 +37,8 @@ object! {
         "Reason" [skip_serializing_if = "Omit::is_empty"] reason: String => &'a str,
         /// Whether this change may combine several writes. If so, the states between those writes are skipped.
         "Merged" [skip_serializing_if = "Omit::is_empty"] merged: bool,
-        /// Whether this state, reset or change is incomplete and continues in the next event.
+        /// Whether the next event continues this one. A full state, a reset or a change can be split across several
+        /// events.
         "More" [skip_serializing_if = "Omit::is_empty"] more: bool,
         /// The keys that were created or changed.
         "Keys" [skip_serializing_if = "Vec::is_empty"] keys: Vec<Entry> => Vec<EntryJson<'a>>,

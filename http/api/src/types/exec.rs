@@ -10,7 +10,7 @@ object! {
     ExecInbox / ExecInboxJson {
         /// The UUID of the inbox.
         "ID" id: String,
-        /// The UUID of the agent that hosts the inbox.
+        /// The UUID of the agent that hosts the job's inbox, the buffer to which nodes send their command output.
         "Peer" peer: String,
         /// The address of the agent that hosts the inbox.
         "Address" address: String,

@@ -64,8 +64,8 @@ object! {
     KeyDiff / KeyDiffJson<'a> {
         /// The index of the first state.
         "From" from: u64,
-        /// The index at which the diff ends. It defaults to the current index if the request has no `?to`. In that
-        /// case, a client can pass it as `?cas` in a rollback.
+        /// The index at which the diff ends. If the request has no `?to`, this is the current index, which a client can
+        /// pass as `?cas` in a rollback.
         "To" to: u64,
         /// The keys whose existence, value or flags differ, in byte order.
         "Differences" differences: Vec<KeyDifference> => Vec<KeyDifferenceJson<'a>>,

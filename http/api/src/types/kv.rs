@@ -63,8 +63,8 @@ pub struct EntryWithTtl {
     /// The TTL from the key's last write, such as `1m30s`. `None` if the key does not expire.
     #[serde(rename = "TTL", default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// The earliest time at which the key can expire, in RFC 3339 format. The time is based on the leader's wall clock
-    /// at the time of the write. Deletion normally follows after a further 5% of the TTL.
+    /// The earliest time at which the key can expire, in RFC 3339 format. It is computed from the leader's wall clock
+    /// when the key is written. The key is normally deleted slightly later, by about 5% of the TTL.
     #[serde(rename = "ExpiresAfter", default, skip_serializing_if = "Option::is_none")]
     pub expires_after: Option<String>,
 }

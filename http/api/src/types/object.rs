@@ -78,7 +78,8 @@ macro_rules! plain_field {
     };
 }
 
-/// The JSON encoding of a field of an owned type.
+/// A type that can be a field in the owned form of a JSON object. The trait defines how the field is serialized and
+/// deserialized.
 pub(super) trait Field: Sized {
     /// Deserializes the field. `null` yields the default value.
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;

@@ -34,7 +34,7 @@ pub enum UpdateKind {
     State,
     /// The full state, which replaces everything that the stream has reported.
     Reset {
-        /// The cause, such as `expired`, `restored` or `permissions`.
+        /// The reason why the stream was reset, such as `expired`, `restored` or `permissions`.
         reason: String,
     },
     /// The changes since the previous update.

@@ -165,7 +165,7 @@ impl Put {
         self.param("acquire", session)
     }
 
-    /// Releases the key's lock, and writes only if `session` held the lock.
+    /// Makes this write also release the key's lock. The write takes effect only if `session` holds the lock.
     pub fn release(self, session: &str) -> Self {
         self.param("release", session)
     }

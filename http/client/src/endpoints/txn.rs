@@ -145,7 +145,7 @@ impl Op {
         Self(Target::Kv(KvOp::new("delete-tree", prefix)))
     }
 
-    /// Deletes a key. Fails unless it has this `modify_index`.
+    /// Deletes a key. Fails unless the key's modify index equals `modify_index`.
     pub fn delete_cas(key: &str, modify_index: u64) -> Self {
         Self(Target::Kv(KvOp { index: modify_index, ..KvOp::new("delete-cas", key) }))
     }

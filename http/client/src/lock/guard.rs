@@ -101,11 +101,11 @@ impl Guard {
         self.sequencer.as_ref()
     }
 
-    /// Returns a transaction operation that fails unless the session still holds the lock. The failure rolls back the
-    /// whole transaction.
+    /// Returns an operation that makes a transaction conditional on this lock. If the session no longer holds the lock,
+    /// the operation fails and the whole transaction is rolled back.
     ///
-    /// For a semaphore, the operation checks the contender's key. Other contenders can take the slot only after that
-    /// key is released.
+    /// For a semaphore, the operation checks that the session still holds its own contender key. This is sufficient,
+    /// because no other client can take the slot until that key is released.
     pub fn fence(&self) -> Op {
         Op::check_session(&self.key, &self.session)
     }

@@ -143,7 +143,8 @@ impl Semaphore {
         removed.map(drop).map_err(LockError::writing("remove contender entry"))
     }
 
-    /// Deletes the record. Fails with [`LockError::InUse`] if a slot is held.
+    /// Deletes the key that stores the semaphore's list of holders. Fails with [`LockError::InUse`] if a session still
+    /// holds a slot.
     pub async fn clean_up(&self) -> Result<(), LockError> {
         let (record, _) = self.read(0).await?;
         if record.modify_index == 0 {
@@ -170,8 +171,8 @@ impl Semaphore {
         Ok((self.live_record(&read.value)?, read.index))
     }
 
-    /// Decodes the semaphore's record from `entries`. Omits each holder whose session no longer locks a key in
-    /// `entries`.
+    /// Decodes the semaphore's record from `entries`, keeping only the live holders. A holder is live if its session
+    /// still locks a key in `entries`.
     fn live_record(&self, entries: &[Entry]) -> Result<LiveRecord, LockError> {
         let key = self.key(KEY);
         let Some(entry) = entries.iter().find(|entry| entry.key == key) else {
@@ -215,8 +216,10 @@ impl Semaphore {
         }
     }
 
-    /// Makes one attempt to acquire a slot, and returns whether it succeeded. Updates `index`, on which the next
-    /// attempt's read will block.
+    /// Tries once to acquire a semaphore slot, and returns `true` on success.
+    ///
+    /// The attempt starts with a blocking query that waits for a change after `index`. It updates `index` for the next
+    /// attempt.
     async fn attempt(&self, session: &str, index: &mut u64) -> Result<bool, LockError> {
         let (mut record, read_at) = self.read(*index).await?;
         if record.limit != self.limit {
@@ -235,9 +238,11 @@ impl Semaphore {
         self.write(&record).await.map_err(LockError::writing("update lock"))
     }
 
-    /// Makes one attempt to remove a holder from the record. Returns false if the record was changed concurrently.
+    /// Makes one attempt to remove `session` from the semaphore's record of holders. Returns false if another client
+    /// changed the record concurrently.
     ///
-    /// The last holder deletes the record, so that no key is left behind even if nobody calls `clean_up`.
+    /// If no holder remains, this method deletes the record's key. The key therefore disappears even if `clean_up` is
+    /// never called.
     async fn remove_holder(&self, session: &str) -> Result<bool, LockError> {
         let (mut record, _) = self.read(0).await?;
         if !record.holders.remove(session) {

@@ -66,11 +66,10 @@ impl Tenure {
         self.lease.expiry.clone()
     }
 
-    /// Waits until the lock is lost or may be lost, and renews the session meanwhile. This method is cancel safe.
+    /// Keeps renewing the session, and returns as soon as the lock may have been lost. This method is cancel safe.
     ///
-    /// The `holds` callback receives an index and must run a blocking query on it. The callback returns whether the
-    /// session still has the lock, together with the new index. `is_transient` decides which of the callback's errors
-    /// are retried.
+    /// `holds(index)` must run a blocking query that waits for a change after `index`. It returns whether the session
+    /// still holds the lock, and the new index. If `holds` fails, `is_transient` decides whether to retry.
     pub async fn lost<E, F>(&mut self, holds: impl Fn(u64) -> F, is_transient: impl Fn(&E) -> bool)
     where
         F: Future<Output = Result<(bool, u64), E>>,

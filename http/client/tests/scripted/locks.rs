@@ -1,4 +1,5 @@
-//! Tests locks and semaphores with lost responses, unresponsive agents, and keys that are used for something else.
+//! Tests how locks and semaphores handle lost responses, unresponsive agents, and a key that is already in use for
+//! another purpose.
 
 use std::time::Duration;
 
@@ -128,7 +129,8 @@ async fn semaphore_rejects_incompatible_records() {
     }
 }
 
-/// Compiles only if the futures can run on a multi-threaded executor.
+/// Checks at compile time that the futures of locks and semaphores are `Send`, so that they can run on a multi-threaded
+/// executor.
 #[tokio::test(start_paused = true)]
 async fn locks_can_be_held_in_spawned_tasks() {
     let (_, client) = Script::start(acquired([held_by(None), ("create", Reply::Unreachable)]));

@@ -28,7 +28,7 @@ use lictor_api::exec::{self, EventWriter, outcome_json, outcome_name, summary_js
 
 /// The maximum number of concurrent jobs.
 const MAX_JOBS: usize = 16;
-/// The maximum number of finished jobs that are kept for the list.
+/// The maximum number of finished jobs that remain visible in the job list.
 const FINISHED_JOBS: usize = 64;
 /// The number of lines that are buffered for a slow client. When the buffer is full, the job waits.
 const BUFFERED_LINES: usize = 256;
@@ -110,8 +110,8 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     Ok(response::lines(lines))
 }
 
-/// Returns the JSON lines that report a job as failed. They end the response if the client's token loses its
-/// permission.
+/// Returns the final JSON lines of a response, reporting that the job failed with `error`. These lines are sent if the
+/// client's token loses its permission during the job.
 fn last_lines(error: &Error) -> Bytes {
     let failed = EventWriter::default().write(&CoordinatorEvent::Failed(error.to_string()));
     failed

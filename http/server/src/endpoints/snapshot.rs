@@ -144,8 +144,8 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Reads a log index that is at or after the last restore. A conditional restore uses this index to detect whether
-/// another restore has completed in the meantime.
+/// Fetches a log index that is no lower than the index of the last restore. A conditional restore uses the result to
+/// detect whether another restore has completed since this call.
 async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
     // This read requires no permission.
     let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();
@@ -159,8 +159,8 @@ async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Er
 enum State {
     /// This server's own state.
     Own(Image),
-    /// A state that was downloaded from another server. The state is stored in `file` and is `size` bytes long. `index`
-    /// and `term` identify the last log entry that it covers.
+    /// A snapshot that was downloaded from another server. Its data is stored in `file` and is `size` bytes long.
+    /// `index` and `term` identify the last log entry that the snapshot includes.
     Fetched { index: Index, term: Term, size: u64, file: Arc<File> },
 }
 

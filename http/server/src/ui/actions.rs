@@ -30,7 +30,7 @@ enum Owner {
     OtherAgent,
     /// An agent that has failed.
     FailedAgent,
-    /// No agent: the node was registered directly in the catalog.
+    /// No agent owns the node, because it was registered directly in the catalog.
     Catalog,
 }
 

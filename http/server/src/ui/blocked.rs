@@ -14,7 +14,8 @@ use uuid::Uuid;
 
 use crate::backend::Backend;
 
-/// Returns a backend that rejects calls whose API endpoint is blocked.
+/// Wraps a backend to enforce `restrictions`. The wrapper rejects a call if the equivalent HTTP API endpoint is
+/// blocked.
 pub(super) fn restrict(call: &Backend, restrictions: &Restrictions) -> Backend {
     let (call, restrictions) = (Arc::clone(call), restrictions.clone());
     if restrictions.is_empty() {

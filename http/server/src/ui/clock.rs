@@ -17,22 +17,23 @@ use crate::backend::Backend;
 /// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest gap between two samples that still yields an exact time. After a longer gap, the clock knows only an
-/// upper bound for when a new index was reached.
+/// The maximum gap between two samples of the log index for a timestamp to count as exact. If a new index appears after
+/// a longer gap, its timestamp is only an upper bound.
 const LONGEST_GAP: Duration = Duration::from_secs(5);
 
 /// The maximum number of samples. When it is reached, old samples are merged.
 const MAX_SAMPLES: usize = 8192;
 
-/// The precision of merged samples. Two samples are merged only if the gap between them is at most `age / PRECISION`,
-/// where `age` is the age of the older sample.
+/// The factor that limits the timing error caused by merging samples. Two samples are merged only if they are at most
+/// `age / PRECISION` apart, where `age` is the age of the older sample.
 const PRECISION: u32 = 256;
 
 /// The exact or approximate time of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Moment {
     At(SystemTime),
-    /// An upper bound. The event happened at or before this time, during a gap in sampling.
+    /// The event happened at or before this time. The exact time is unknown, because the event fell into a gap between
+    /// samples.
     Before(SystemTime),
 }
 
@@ -51,8 +52,8 @@ pub(super) struct Clock {
 
 #[derive(Default)]
 struct Samples {
-    /// The samples in ascending index order. Each sample gives the time for a range of indexes. The range starts after
-    /// the previous sample's index and ends with this sample's index.
+    /// The `(index, time)` samples, sorted by index. A sample's time applies to all indexes after the previous sample,
+    /// up to and including its own index.
     list: Vec<(Index, Moment)>,
     /// The index that the leader last reported, and the time at which that response arrived.
     last_answer: Option<(Index, Instant)>,
@@ -83,7 +84,7 @@ impl Clock {
         });
     }
 
-    /// Returns the time at which `index` was reached. The index must already have been reached.
+    /// Estimates the wall-clock time at which the log reached `index`. The caller must not pass a future index.
     pub(super) fn time_of(&self, index: Index) -> Moment {
         self.samples().time_of(index, SystemTime::now())
     }
@@ -103,7 +104,8 @@ impl Samples {
         self.last_answer = Some((newest, Instant::now()));
     }
 
-    /// Returns the time at which `index` was reached. If `index` is newer than all samples, adds a sample for it.
+    /// Estimates the wall-clock time at which the raft log reached `index`, using the recorded samples. If `index` is
+    /// newer than all samples, records a new sample at `now`.
     fn time_of(&mut self, index: Index, now: SystemTime) -> Moment {
         if let Some((_, moment)) = self.list.get(self.list.partition_point(|(sampled, _)| *sampled < index)) {
             return *moment;

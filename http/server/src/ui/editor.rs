@@ -170,9 +170,9 @@ pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
     html! { (draft.notice(&html! { "someone else has changed this key." })) (editor.render(&html! {}, "Save")) }
 }
 
-/// Renders an edit conflict: a diff between the stored value and the draft, followed by the editor form. This is the
-/// only place where a draft gets the key's new modify index. The user therefore cannot overwrite the stored value
-/// without seeing it.
+/// Renders an edit conflict: a diff between the stored value and the user's draft, followed by the editor form. The
+/// form carries the key's current modify index, so that saving again can succeed. No other page updates a draft's
+/// index, so the user always sees the stored value before overwriting it.
 fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
     let edit = Edit { flags, index, ..draft.edit.clone() };

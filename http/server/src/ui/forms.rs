@@ -22,8 +22,8 @@ const MAX_FIELDS: usize = 4096;
 pub(super) enum Submitted {
     /// The change was applied. The page at this URL shows the confirmation.
     Done(String),
-    /// Content that is shown directly instead of through a redirect, because it has no URL. The content is a draft, a
-    /// preview, or the secret of a new token.
+    /// Content to show in the form's response: a draft, a preview, or the secret of a new token. Such content has no
+    /// URL to redirect to.
     Shown(Content),
     Failed(Flash),
 }
@@ -97,8 +97,8 @@ pub(super) async fn apply(visitor: Visitor<'_>, request: Request) -> Result<(), 
     }
 }
 
-/// Sends a write request for a form that has no user input to preserve on failure. `then` is the result to return on
-/// success. `what` names the operation in the error message.
+/// Sends a form's write request. Returns `then` on success, or else an error message that names the operation `what`.
+/// Use this only for forms without user input, because a failure does not preserve the input.
 pub(super) async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
     apply(visitor, request).await.map_or_else(|failure| failed(what, &failure), |()| then)
 }

@@ -109,8 +109,8 @@ pub(super) fn deciding<'c>(checks: impl Iterator<Item = &'c Arc<Check>>) -> Opti
     failing.min_by_key(|(fault, check)| (*fault, !check.service_id.is_empty())).map(|(_, check)| check)
 }
 
-/// Explains why a check is not passing. The text is meant for places that do not display the check's status, so it
-/// mentions maintenance mode explicitly.
+/// Returns a text that explains why a check is not passing. For maintenance mode, the text starts with `maintenance:`,
+/// because the UI shows this text without the check's status.
 pub(super) fn reason(check: &Check) -> String {
     match Fault::of(check) {
         Some(Fault::Maintenance) => format!("maintenance: {}", summary(check)),

@@ -120,7 +120,8 @@ pub(super) async fn create(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Subm
     })
 }
 
-/// Saves the editor's contents. If the contents were not saved, returns them as a draft.
+/// Saves the value from the key editor's form. Returns `None` if the value was saved. Otherwise returns a draft with
+/// the unsaved edit and the reason, such as a conflict.
 async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option<Draft>, Refusal> {
     let edit = Edit::submitted(form)?;
     let hold = match (form.action(), edit.json_error(key)) {

@@ -70,8 +70,8 @@ fn time_of_day() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Waits until the banner or the page differs from the content that `seen` identifies, and returns the changed part.
-/// Returns `None` if nothing changes within `LONGEST_WAIT`.
+/// Waits for the banner or the page to change, and returns the changed part. `seen` identifies the content that the
+/// browser currently shows. Returns `None` if nothing changes within `LONGEST_WAIT`.
 pub(super) async fn follow(visitor: Visitor<'_>, seen: Cursor) -> Option<Markup> {
     tokio::select! {
         update = next_banner(visitor, seen) => Some(update),

@@ -110,7 +110,8 @@ pub(crate) struct Visit<'v> {
     pub(crate) raw_path: &'v str,
     pub(crate) query: &'v str,
     pub(crate) headers: &'v HeaderMap,
-    /// The token from a header. A token in the URL is ignored, because it would remain in the browser's history.
+    /// The ACL token from the request's headers. The UI ignores a token in the URL, because URLs remain in the
+    /// browser's history.
     pub(crate) token: Option<&'v str>,
     pub(crate) client: &'v Client,
     /// The body of a POST request.

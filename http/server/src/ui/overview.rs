@@ -13,7 +13,7 @@ use super::widgets::{Content, Paged, ROWS, count, heading, link, load_error, mor
 /// The number of recent events shown on the overview.
 const EVENTS: usize = 6;
 
-/// The maximum number of nodes that a row lists. Also limits the number of check outputs in an expanded row.
+/// The maximum number of nodes shown in one row of the overview. An expanded row shows at most this many check outputs.
 const NAMED: usize = 3;
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {

@@ -173,8 +173,9 @@ impl Place {
         })
     }
 
-    /// Rereads the service or node name from the undecoded `raw_path` if the name contains an encoded slash, as in
-    /// `services/a%2Fb`. In the decoded path, that slash looks like a separator.
+    /// Corrects a service or node name that contains an encoded slash, as in `services/a%2Fb`. Once the path is
+    /// decoded, that slash looks like a path separator. This method therefore takes the name from the undecoded
+    /// `raw_path`.
     pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
         let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
         if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
@@ -208,8 +209,9 @@ impl Place {
         self.to(Page::Nodes(Some(name.to_owned())))
     }
 
-    /// Returns the URL's path, and an optional value for `?name=`. An object name such as `..` goes into that
-    /// parameter, because browsers or the API would alter it when they normalize the path.
+    /// Returns the page's URL path and an optional value for the `?name=` parameter. An object's name normally goes in
+    /// the path. A name such as `..` goes in the parameter instead, because browsers or the API would normalize it in a
+    /// path.
     pub(super) fn path(&self) -> (String, Option<&[u8]>) {
         fn named<'n>(section: &str, name: Option<&'n str>) -> (String, Option<&'n [u8]>) {
             match name {

@@ -33,7 +33,8 @@ use super::place::Place;
 /// The polling interval for data that has no blocking query.
 pub(super) const POLL: Duration = Duration::from_secs(2);
 
-/// The timeout for a long poll. The script treats the agent as unreachable if a response takes much longer.
+/// The timeout for a long poll. If a response takes much longer than this, the UI's JavaScript treats the agent as
+/// unreachable.
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 /// The timeout for a read that is required to render a page.
@@ -139,7 +140,7 @@ impl fmt::Display for Failure {
 /// The data sources from which a page was rendered.
 #[derive(Default)]
 pub(super) struct Sources {
-    /// Blocking queries that return once the result of a read has changed.
+    /// The blocking queries for live updates. Each query waits for the result of an earlier read to change.
     queries: Vec<Call>,
     /// A call that fetches the newest activity event, and the call's last result. Live updates poll with this call,
     /// which is much cheaper than rendering the page again.
@@ -183,7 +184,8 @@ impl Sources {
     }
 }
 
-/// Reads the data for one page and records its sources.
+/// A reader for the data of one UI page. It records each read with its index, so that live updates can detect when the
+/// page is out of date.
 pub(super) struct Reader<'r> {
     pub(super) visitor: Visitor<'r>,
     pub(super) place: &'r Place,
@@ -213,7 +215,7 @@ impl<'r> Reader<'r> {
         self.sources.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the page shows data that has no blocking query.
+    /// Marks the page as needing polling, because some of its data cannot be watched with a blocking query.
     pub(super) fn poll(&self) {
         self.sources().is_polled = true;
     }
@@ -428,7 +430,8 @@ impl<'r> Reader<'r> {
         Ok(response)
     }
 
-    /// Records a failure and returns it. Unless the token caused the failure, the page is rendered again after a delay.
+    /// Records a failed read, and returns the failure unchanged. A failure makes the page render again after a delay,
+    /// unless the cause is the ACL token.
     pub(super) fn note(&self, failure: Failure) -> Failure {
         self.sources().has_failed |= !failure.is_refusal();
         failure

@@ -12,12 +12,14 @@ use super::reader::{Failure, POLL, Reader, Sources, Visitor};
 use super::widgets::Content;
 use super::{access, activity, find, frame, keys, locks, nodes, overview, servers, services, sign_in};
 
-/// The factor for the render cooldown, which is the minimum delay between two renderings of a page. The cooldown is the
-/// last rendering time multiplied by this factor. This limits a tab to less than 1 % of a CPU core, even in a busy
-/// cluster. A very slow page can use more, because `MAX_COOLDOWN` caps the cooldown.
+/// The ratio of a page's cooldown to the duration of its last render. The cooldown is the minimum delay before the page
+/// is rendered again.
+///
+/// This ratio keeps each browser tab's cost below 1 % of a CPU core, even in a busy cluster. A very slow page can cost
+/// more, because `MAX_COOLDOWN` caps the cooldown.
 const COOLDOWN_FACTOR: u32 = 150;
 
-/// The lower and upper bounds of the delay between two renderings of a page.
+/// The minimum delay before a page is rendered again. `MAX_COOLDOWN` is the maximum.
 const MIN_COOLDOWN: Duration = Duration::from_millis(250);
 pub(super) const MAX_COOLDOWN: Duration = Duration::from_secs(10);
 

@@ -24,7 +24,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// An embedded static file.
 #[derive(Hash)]
 pub(super) struct Asset {
-    /// The URL path. It cannot collide with a page, because datacenter names contain no dots.
+    /// The URL path of the static file. It cannot be mistaken for a datacenter's page, because file names contain a dot
+    /// and datacenter names do not.
     path: &'static str,
     kind: &'static str,
     text: &'static str,
@@ -92,7 +93,7 @@ pub(super) async fn page(status: StatusCode, page: Markup, memory: &Memory, clie
     response(status, "text/html; charset=utf-8", "no-store", body)
 }
 
-/// Returns the 204 response to a long poll that timed out. The script then polls again.
+/// Returns the 204 response to a long poll that timed out without a change. The browser then polls again.
 pub(super) fn unchanged() -> HttpResponse {
     response(StatusCode::NO_CONTENT, "text/plain", "no-store", Bytes::new())
 }

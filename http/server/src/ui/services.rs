@@ -35,8 +35,8 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
     }
 }
 
-/// Renders one page of the service list. The instances of healthy services are read only for the rows on this page,
-/// because the failing checks are enough to sort the list.
+/// Renders one page of the service list. Sorting the list needs only the failing checks, so a healthy service's
+/// instances are read only if the service appears on this page.
 async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0))?;

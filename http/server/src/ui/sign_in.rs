@@ -1,5 +1,7 @@
-//! Renders the sign-in forms and the notice for visitors without a token. ACL filtering can hide an outage from these
-//! visitors, so an empty result is never presented as a healthy cluster.
+//! Renders the sign-in forms, and a notice for visitors without a token.
+//!
+//! ACLs may hide failing checks from these visitors. The UI therefore never takes an empty result to mean that the
+//! cluster is healthy.
 
 use lictor_core::api::kv::Key;
 use maud::{Markup, html};

@@ -10,10 +10,10 @@ use maud::{Markup, html};
 
 use super::reader::{Failure, Reader};
 
-/// The maximum number of failing nodes for which the survey looks up services. Each lookup takes one call.
+/// The maximum number of failing nodes whose services are looked up. Each node requires one call to the agent.
 const FAILING_NODES: usize = 256;
 
-/// The maximum number of affected services for which the survey counts instances. Each count takes one call.
+/// The limit on how many failing services have their instances counted. Counting takes one call per service.
 const COUNTED_SERVICES: usize = 256;
 
 /// The causes of all failures that are visible to the token.

@@ -44,7 +44,7 @@ impl Content {
         Self { status: StatusCode::NOT_FOUND, ..Self::new(&format!("No such {thing}"), &body) }
     }
 
-    /// Returns the error content for a failed read.
+    /// Returns the page content to show when a read has failed: the error, and advice for the user.
     pub(super) fn failed(failure: &Failure) -> Self {
         let (title, advice) = match failure {
             Failure::UnknownToken => ("Your token was rejected", "The token may have expired or been deleted."),
@@ -244,7 +244,7 @@ pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: 
     }
 }
 
-/// Renders a time in UTC. The script converts it to the user's time zone.
+/// Renders a time in UTC. In the browser, the page's JavaScript converts it to the user's time zone.
 pub(super) fn time(time: SystemTime) -> Markup {
     // The formatter supports only the years 1970 to 9999.
     let last = SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799);

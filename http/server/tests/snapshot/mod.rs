@@ -164,7 +164,8 @@ struct Counts {
     ended: AtomicUsize,
 }
 
-/// A guard that increments `ended` when its iterator is dropped.
+/// A drop guard that an iterator owns. It increments `Counts::ended`, so that the test can tell when the iterator has
+/// been dropped.
 struct Taken(Arc<Counts>);
 
 impl Drop for Taken {
@@ -173,7 +174,8 @@ impl Drop for Taken {
     }
 }
 
-/// Creates a 64 MiB image and its counters.
+/// Creates a 64 MiB snapshot image. The returned counters track how many chunks it has produced and how many of its
+/// iterators were dropped.
 fn counted() -> (Arc<Counts>, Image) {
     let counts = Arc::new(Counts::default());
     let (counting, piece) = (counts.clone(), noise());

@@ -44,7 +44,7 @@ const BEGINNING: &[u8] = b"\x81\xa9LastIndex";
 /// The chunk size of a converted state in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The number of items of each kind that Lictor does not import from a Consul archive.
+/// Counts of the items that were skipped while importing a Consul archive, keyed by the kind of item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut(BTreeMap<String, u64>);
 

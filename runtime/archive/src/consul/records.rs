@@ -26,7 +26,7 @@ pub(super) const BINDING_RULE: u8 = 25;
 pub(super) const AUTH_METHOD: u8 = 27;
 pub(super) const CHUNKS: u8 = 29;
 
-/// The key of a [`TableIndex`] record. That record holds the index at which ACLs were bootstrapped.
+/// The key of the [`TableIndex`] record that holds the index of the ACL bootstrap.
 pub(super) const BOOTSTRAP: &str = "acl-token-bootstrap";
 
 /// Returns a readable name for a record type that Lictor does not support.

@@ -91,9 +91,8 @@ impl Tokens {
     }
 }
 
-/// Converts a legacy token, which stores its rules directly. The token normally uses Lictor's rule syntax, because
-/// Consul's syntax requires a newer protocol version. Consul's syntax is selected only if the rules would otherwise
-/// change their meaning.
+/// Converts a legacy token, which contains its own rules. The rules are marked as Lictor's syntax unless that would
+/// change their meaning. Consul's syntax is only the fallback, because it requires a newer protocol version.
 fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
     let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
     let syntax = if is_by_lictor || mean_the_same(&rules) { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };

@@ -22,7 +22,7 @@ pub(in crate::check_runner) struct Tls {
 }
 
 impl Tls {
-    /// Returns configurations that trust this certificate instead of the system's.
+    /// Returns TLS client configurations that trust only `certificate`, instead of the system's root certificates.
     #[cfg(test)]
     pub(super) fn trusting(certificate: rustls::pki_types::CertificateDer<'static>) -> Self {
         Self::trusting_all(vec![certificate])

@@ -108,8 +108,8 @@ async fn environment_values_are_not_interpreted_by_the_shell() {
     assert_eq!(run(line("echo \"$LICTOR_PARAM_V\"")).await, ("$(echo injected); `id`\n".to_owned(), exited(0)));
 }
 
-/// The command starts a background process that ignores SIGTERM. That process does not keep the output pipe open, so
-/// the command exits while the process is still running.
+/// Checks that terminating a command also kills its background process, even though that process ignores SIGTERM. The
+/// background process does not hold the output pipe open, so the command can end while the process is still running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn terminating_a_command_kills_the_rest_of_its_group() {
     let folder = tempfile::tempdir().unwrap();
@@ -217,8 +217,8 @@ async fn kill_ends_group_that_ignores_terminate() {
     fixture.close().await;
 }
 
-/// A process leaves the command's group and keeps the output pipe open. The killed command must still be reported as
-/// finished.
+/// Checks that a killed command is reported as finished, even if a child has escaped from the process group and still
+/// holds the output pipe open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn kill_ends_command_despite_escaped_process() {
     let directory = tempfile::tempdir().unwrap();

@@ -65,7 +65,7 @@ pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
     needs
 }
 
-/// Two states of the store, and the required permissions collected so far.
+/// The store's contents before and after a change. `needs` collects the permissions that the change requires.
 struct Change<'a> {
     old: &'a Contents,
     new: &'a Contents,
@@ -73,7 +73,7 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Adds the permissions required for node changes, and returns the names of the removed nodes.
+    /// Records that each changed node requires write permission. Returns the names of the removed nodes.
     fn nodes(&mut self) -> BTreeSet<String> {
         let mut removed = BTreeSet::new();
         let key = |node: &Node| (node.name.to_lowercase(), node.create_index);
@@ -85,7 +85,8 @@ impl Change<'_> {
         removed
     }
 
-    /// Adds the permissions required for service changes, and returns the paths of the removed services.
+    /// Records the permissions that were needed to write or delete each changed service. Returns the deleted services
+    /// as `(node, service ID)` pairs.
     fn services(&mut self) -> BTreeSet<(String, String)> {
         let mut removed = BTreeSet::new();
         for (was, is) in
@@ -101,7 +102,8 @@ impl Change<'_> {
         removed
     }
 
-    /// Adds the permissions required for check changes, and returns the paths of the changed checks.
+    /// Finds the health checks that differ between the old and new state, and records the permissions needed for those
+    /// changes. Returns the node and ID of each replaced or deleted check.
     fn checks(&mut self, removed_services: &BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
         let mut changed = BTreeSet::new();
         // A check lists its service's tags, but they are not part of the check's stored row.

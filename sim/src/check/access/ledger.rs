@@ -17,7 +17,7 @@ const MARK: &str = "attempt-";
 /// Number of digits in a marker.
 const MARK_DIGITS: usize = 7;
 
-/// The tolerance for clock drift between two observations.
+/// How long after its expiration time a token may still be accepted. The margin allows for clock drift.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
 /// A call from a hostile client.
@@ -26,7 +26,8 @@ pub(crate) struct Attempt {
     /// The token's secret, or empty if the call has no token.
     pub(crate) token: String,
     pub(crate) invoked: Instant,
-    /// The index of the log entry that this call produced, if any. The entry is recognized by the call's marker string.
+    /// The index of this call's log entry, if it has one. The checker finds the entry by a marker string embedded in
+    /// the request.
     pub(super) entered: Option<Index>,
     pub(super) was_refused: bool,
 }
@@ -51,10 +52,10 @@ pub(crate) struct Ledger {
     names: BTreeSet<String>,
     /// The commit time and index of each entry that changed tokens.
     changes: Vec<(Instant, Index)>,
-    /// The progress of the slowest running server in the primary datacenter. A time and an index are added whenever the
-    /// lowest applied index changes.
+    /// The history of the lowest applied index among the primary datacenter's running servers. Each element records
+    /// when that index changed, and its new value.
     lowest_applied: Vec<(Instant, Index)>,
-    /// The time by which all agent pauses and stalls so far will have ended.
+    /// The latest end time of any agent pause or stall that has started so far.
     frozen_until: Instant,
     /// The wall-clock time at the start of the run, according to the slowest agent clock.
     slowest_clock: Option<Duration>,
@@ -117,8 +118,7 @@ impl Ledger {
         self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
     }
 
-    /// Returns the wall-clock time of the slowest agent clock at the simulated time `at`. No agent can have seen an
-    /// earlier time.
+    /// Returns the earliest wall-clock time that any agent's clock can show at the simulated time `at`.
     pub(crate) fn earliest_time_of_day(&self, at: Instant) -> Duration {
         self.slowest_clock.unwrap_or_default() + at.since(Instant::ZERO)
     }
@@ -128,8 +128,7 @@ impl Ledger {
         self.changes.iter().rev().find(|(at, _)| *at < time).map_or(Index(0), |(_, index)| *index)
     }
 
-    /// Returns how far behind the primary datacenter's servers have been since `time`. The result is the lowest applied
-    /// index in that period.
+    /// Returns the lowest applied index that any server of the primary datacenter has had since `time`.
     pub(super) fn oldest_applied_since(&self, time: Instant) -> Index {
         let first = self.lowest_applied.partition_point(|(at, _)| *at < time).saturating_sub(1);
         self.lowest_applied[first..].iter().map(|(_, index)| *index).min().unwrap_or_default()

@@ -55,10 +55,11 @@ const RESOLVE_SLACK: Duration = Duration::from_secs(8);
 enum Source {
     /// The store of the primary datacenter's leader.
     Leader,
-    /// The store of any server in the primary datacenter.
+    /// The token's permissions may come from any server in the primary datacenter.
     AnyServer,
-    /// The store of any server in the primary datacenter, for a request forwarded from a secondary datacenter. Local
-    /// tokens and policies are evaluated as if the request had been made in the primary datacenter.
+    /// The request was forwarded from a secondary datacenter, so its token may be resolved from the store of any server
+    /// in the primary datacenter. Local tokens and policies are evaluated as if the request had originated in the
+    /// primary.
     Forwarded,
     /// A cache or a replica.
     CacheOrReplica,
@@ -68,7 +69,8 @@ enum Source {
 #[derive(Debug)]
 struct State {
     committed: Instant,
-    /// The entry's command, if it is a deletion. Deletions carry no marker, so they are recognized by their command.
+    /// The log entry's command, if it is a deletion. Other requests carry a marker that identifies their log entry. A
+    /// deletion cannot carry a marker, so the checker identifies it by its command.
     deletion: Option<Command>,
     store: Store,
 }
@@ -77,7 +79,8 @@ struct State {
 #[derive(Debug)]
 struct Deletion {
     command: Command,
-    /// The time of the reply. If there has been no reply, the deletion may still take effect at any time.
+    /// The time at which the deletion request was answered. While this is `None`, the deletion may still take effect at
+    /// any time.
     settled: Option<Instant>,
 }
 
@@ -119,14 +122,14 @@ pub(crate) struct AccessControl {
     deletions: BTreeMap<CallId, Deletion>,
     /// The tokens stored in prepared queries, by query name and ID.
     query_tokens: BTreeMap<String, String>,
-    /// The registered services and checks of each watched agent. An agent is watched while a hostile client has a write
-    /// in progress on it.
+    /// The services and checks registered on each watched agent. The checker watches an agent for as long as the agent
+    /// is handling a hostile client's write.
     watched: BTreeMap<usize, Vec<LocalRow>>,
-    /// The registration changes of the current step. They are checked only once the step's outputs are known, because
-    /// the outputs show which services the agent deregistered automatically.
+    /// The changes to local registrations in the current simulation step. Checking them must wait for the agent's
+    /// outputs, which show the services that the agent deregistered automatically.
     local_changes: Vec<LocalChange>,
-    /// The agents that may still apply a write at any time, because a client abandoned the write. Maps each agent's
-    /// host to its process generation (start count).
+    /// The agents on which a client has abandoned a write. Such a write may still take effect at any time. The key is
+    /// the agent's host, and the value is its process generation (start count).
     abandoned: BTreeMap<usize, u64>,
 }
 
@@ -166,7 +169,8 @@ impl AccessControl {
         rights
     }
 
-    /// Applies the newly committed log entries, and checks each entry that carries an attempt's marker.
+    /// Applies the newly committed log entries to the checker's copy of the store. Also checks each entry that came
+    /// from a hostile client's call. Such entries are recognized by a unique marker string.
     fn follow_log(&mut self, world: &mut World) -> CheckOutcome {
         for (index, bytes) in world.record.take_commands() {
             let command = Command::decode(&bytes, Protocol::NEWEST).map_err(|why| {
@@ -245,8 +249,8 @@ impl AccessControl {
         })
     }
 
-    /// Checks the log entries of a deletion that a hostile client requested. Runs once the reply has arrived. The check
-    /// is skipped if the entries could belong to another call.
+    /// Checks that a hostile client's delete request wrote only authorized log entries. Runs after the reply has
+    /// arrived. Skips the check if another call could have written the entries.
     fn check_deletion(&self, world: &World, id: CallId, attempt: &Attempt) -> CheckOutcome {
         let Some(Deletion { command, .. }) = self.deletions.get(&id) else { return Ok(()) };
         let overlaps =
@@ -313,7 +317,8 @@ impl AccessControl {
         any_allows(&rights, &shown.needs)
     }
 
-    /// Records a change to an agent's registrations, if a hostile client's write is the only possible cause.
+    /// Detects changes to the services and checks of the agent on `host`. Records a change only if it must have come
+    /// from a hostile client's write.
     fn follow_agent(&mut self, world: &World, host: usize) {
         let (Some(before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return };
         let after = effects::local_rows(agent.local());
@@ -460,7 +465,8 @@ fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> Che
     any_allows(candidates, &[need])
 }
 
-/// Returns the source of the permissions for a request, as documented in the guide.
+/// Returns where a request's token is expected to be resolved, for example on the leader or from a cache. This follows
+/// the rules in the user guide.
 fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
     let is_stale = request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
     match request {
@@ -506,8 +512,8 @@ fn is_local_write(call: &OpenCall) -> bool {
     matches!(&call.call.request, Request::Agent(request) if !request.is_read())
 }
 
-/// Returns the attempt number of the hostile call that produced a command. Ignores the archive chunks of a restore,
-/// because they contain the markers of earlier calls.
+/// Returns the attempt number of the hostile call that produced a command, by looking for the call's marker string.
+/// Skips the snapshot chunks of a restore, because a snapshot contains the markers of earlier calls.
 fn attempt_of(command: &Command, bytes: &Bytes) -> Option<usize> {
     match command {
         Command::Restore { step: Step::Piece { bytes, .. }, .. } if bytes.len() > 16 => None,
@@ -525,8 +531,9 @@ fn is_deletion(command: &Command) -> bool {
     )
 }
 
-/// Returns the log command for a deletion request, or `None` for any other request. Deletions cannot carry a marker, so
-/// they are recognized by this command.
+/// Returns the log command for a deletion request, or `None` for any other request. The checker normally finds a
+/// request's log entry by a marker embedded in the request. A deletion has no room for a marker, so the checker
+/// compares commands instead.
 fn deletion_of(request: &Request) -> Option<Command> {
     Some(match request {
         Request::Kv(kv::Request::Delete { key, cas }) => {

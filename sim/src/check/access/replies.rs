@@ -23,12 +23,12 @@ const REDACTED: &str = "<hidden>";
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     pub(super) needs: Vec<Need>,
-    /// The highest modify index of any row in the reply. A read that shows this row must have been authorized after the
-    /// row was committed.
+    /// The highest modify index among the rows in the reply. The read must have been authorized after this index was
+    /// committed.
     pub(super) newest: Index,
 }
 
-/// Information about a call, other than its reply.
+/// The details of a call that the checker needs in order to judge the reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context<'a> {
     pub(super) request: &'a Request,
@@ -171,8 +171,8 @@ impl Shown {
         self.row("key", &String::from_utf8_lossy(&entry.key), entry.modify_index);
     }
 
-    /// Adds the permissions required for a key history result. They cover the keys and the token accessor IDs in the
-    /// result.
+    /// Records the permissions that a caller needs to receive this key history result. The caller needs access to each
+    /// key in the result, and ACL read access if the result shows a token's accessor ID.
     fn history(&mut self, answer: &Answer) {
         let mut key = |key: &[u8]| self.read("key", &String::from_utf8_lossy(key));
         match answer {
@@ -192,7 +192,8 @@ impl Shown {
         }
     }
 
-    /// Adds the permission for a name in a key listing. A folder is visible if any key in it is readable.
+    /// Records the permission that the caller needs to see `key` in a key listing. If `key` is a folder, read access to
+    /// any key inside the folder is enough.
     fn listed_key(&mut self, key: &[u8], context: Context<'_>) {
         let name = String::from_utf8_lossy(key);
         let separator = match context.request {
@@ -243,7 +244,8 @@ impl Shown {
         self.row("session", &session.node, session.create_index);
     }
 
-    /// Adds the permissions for a prepared query. An unnamed query is protected only by the secrecy of its ID.
+    /// Records the permissions that a caller needs to see this prepared query. An unnamed query needs no `query`
+    /// permission, because knowing its ID is enough.
     fn query(&mut self, query: &Query) {
         if !query.name.is_empty() {
             self.row("query", &query.name, query.modify_index);
@@ -253,7 +255,8 @@ impl Shown {
         }
     }
 
-    /// Adds the permission for a token. Every caller may read its own token.
+    /// Records the permission that the caller needs in order to see `token` in a reply. A caller needs no permission to
+    /// see its own token.
     fn token(&mut self, token: &acl::Token, context: Context<'_>) {
         let own = if context.token.is_empty() { acl::ANONYMOUS } else { context.token };
         match token.id.as_str() {
@@ -264,8 +267,8 @@ impl Shown {
     }
 }
 
-/// Returns the permission required for a successful request's action, such as joining a gossip pool. Changes to rows in
-/// the store or on the agent are checked separately.
+/// Returns the permission that a successful request must have had for its side effect, such as joining a gossip pool.
+/// This excludes changes to the store and to the agent's registrations, which are checked separately.
 fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
     let what = "the request succeeded";
     let write = |resource, name: &str| Some(Need::write(what, resource, name));

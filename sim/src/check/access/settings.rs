@@ -36,7 +36,8 @@ pub enum DownPolicy {
     Allow,
     /// Denies all requests.
     Deny,
-    /// Uses the replicated token if there is one, or otherwise the last cached result.
+    /// Uses the local replica's copy of the token. If there is no such copy, uses the cached result of the token's last
+    /// lookup.
     ExtendCache,
 }
 

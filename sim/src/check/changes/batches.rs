@@ -11,18 +11,19 @@ use crate::check::CheckOutcome;
 use crate::kernel::{OpenCall, World};
 use crate::require;
 
-/// The number of events to check individually at the start of each batch. After each of these events, the client's
-/// state is compared with the store. The state at the end of the batch is always compared.
+/// The number of events per batch that are checked individually. The client's state is compared with the store after
+/// each of the first `COMPARED_EVENTS` events, and always at the end of the batch.
 const COMPARED_EVENTS: usize = 4;
 
 /// How a client chose the position from which it resumes the change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resumed {
-    /// The client passes the position of the last batch.
+    /// The client resumes where its last batch ended, with the same selectors.
     Unchanged,
-    /// The client passes the position of the last batch, but has changed its selectors.
+    /// The client resumes from the last batch's position, but now selects different keys or services.
     WithOtherSelectors,
-    /// The client constructs a position for an arbitrary index. It is assumed to hold the store's state at that index.
+    /// The client resumes from an arbitrary index. The checker assumes that the client already has the store's state at
+    /// that index.
     Elsewhere,
 }
 
@@ -30,12 +31,14 @@ pub(crate) enum Resumed {
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
     held: State,
-    /// The base index of an unfinished multi-part update, or `None` if there is no such update. The base index is the
-    /// client's index before the first part, or 0 if the update replaces the whole state.
+    /// The index that the client had before the current multi-part update began. This is 0 if the update replaces the
+    /// whole state, and `None` if no multi-part update is in progress.
     partial: Option<Index>,
-    /// The host and start time of the last read. That host is known to record all later changes in its journal.
+    /// The host that served the last read, and the read's start time. The host's change journal is guaranteed to record
+    /// all changes after that read.
     ///
-    /// This is `None` if the host may have forwarded the read, or if the read did not bring the client up to date.
+    /// This field is `None` if there is no such guarantee: either the host may have forwarded the read, or the client
+    /// was still behind after the read.
     journal: Option<(usize, Instant)>,
 }
 
@@ -72,8 +75,8 @@ fn digests(position: &Position) -> Option<[u64; 3]> {
     digests.try_into().ok()
 }
 
-/// Returns the reason for which a server must reset a stream, if there is one. `next` is the position that the server
-/// returned.
+/// Returns why the server should have reset a change stream, or `None` if no reset is required. `sent` is the position
+/// that the client sent, and `next` is the position that the server returned.
 fn required_reset(versions: &Versions, sent: &Position, next: &Position) -> Option<&'static str> {
     let pair = digests(sent).zip(digests(next));
     let differs = |part: usize| pair.is_some_and(|(old, new)| old[part] != new[part]);

@@ -20,7 +20,7 @@ pub(crate) struct Deadline {
     expires: Instant,
     /// The next signal, and when it is due.
     next: Option<(Signal, Instant)>,
-    /// The agent's step count when the next signal was first seen to be due.
+    /// The agent's step count when the checker first noticed that the next signal is due.
     due_at_step: Option<u64>,
 }
 
@@ -29,7 +29,8 @@ impl Deadline {
         Self { run, expires, next: Some((Signal::Terminate, expires)), due_at_step: None }
     }
 
-    /// Records a signal. Returns `true` if the signal is the first SIGTERM and the command's timeout has expired.
+    /// Records a signal that the agent sent to the command. Returns whether the command timed out, meaning that this is
+    /// the first SIGTERM and the deadline has passed.
     pub(crate) fn handle_signal(&mut self, now: Instant, signal: Signal) -> bool {
         let is_first = signal == Signal::Terminate && matches!(self.next, Some((Signal::Terminate, _)));
         if is_first {

@@ -58,7 +58,8 @@ impl Intent {
         !is_known || self.has_invalid_params || self.is_forbidden
     }
 
-    /// Checks that an agent is allowed to start a command for this job. `order` is the command that the agent starts.
+    /// Checks that an agent was allowed to run this job, and that it started the right command. `order` is the command
+    /// that the agent started.
     pub(crate) fn check_start(&self, run: &Run, order: &CommandSpec, accepted: Accepted) -> CheckOutcome {
         let Run { job, node } = run;
         require!(

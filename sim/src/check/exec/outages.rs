@@ -9,13 +9,14 @@ use super::Run;
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// The outages caused by commands, each with its host and end time.
+/// The service outages that a rollout's commands have caused. Each command run maps to the affected host and the time
+/// at which the service recovers.
 #[derive(Debug, Default)]
 pub(crate) struct Outages(BTreeMap<Run, (usize, Instant)>);
 
 impl Outages {
-    /// Records that a command takes down the instance on `host`. Checks that the job has at most `allowed` concurrent
-    /// outages.
+    /// Records that a command has taken down the service instance on `host`. Fails if the command's job now has more
+    /// than `allowed` instances down at once.
     pub(crate) fn begin(&mut self, now: Instant, run: &Run, host: usize, allowed: usize) -> CheckOutcome {
         self.0.retain(|_, (_, until)| *until > now);
         self.0.insert(run.clone(), (host, Instant::NEVER));
@@ -31,7 +32,8 @@ impl Outages {
         Ok(())
     }
 
-    /// Sets the instance's recovery time. Called once the command has ended.
+    /// Sets the time at which a service instance becomes healthy again. Called once the command that restarts the
+    /// instance has ended.
     pub(crate) fn end_at(&mut self, run: &Run, at: Instant) {
         if let Some((_, until)) = self.0.get_mut(run) {
             *until = at;

@@ -32,12 +32,12 @@ use model::{History, Query, Serials};
 /// The node metadata key that holds the serial number of the node's last write.
 pub(crate) const SERIAL: &str = "serial";
 
-/// The time limit for waking a blocking query after its result changes. It applies if the query is cached or needs
-/// token resolution. Time during which the server is paused does not count.
+/// The maximum delay before a blocking query wakes after its result changes. Only cached queries and queries that need
+/// token resolution are allowed this delay. Server pauses do not count toward it.
 const WAKE_WITHIN: Duration = Duration::from_secs(3);
 
-/// The most that one gap between a host's steps can count toward `WAKE_WITHIN`. Longer gaps are capped because the host
-/// may have been paused.
+/// The cap on the time between two steps of a host, when that time is counted toward `WAKE_WITHIN`. A longer gap may
+/// mean that the host was paused.
 const LONGEST_GAP: Duration = Duration::from_millis(200);
 
 /// The parameters of a client's read.
@@ -67,19 +67,19 @@ struct Open {
     line: String,
     /// Index of the last write that was acknowledged before the read began.
     floor: Index,
-    /// The state of the query while it is blocked. Set only if the query is blocked on a server that answers from its
-    /// own store.
+    /// The state of the blocked query. `None` if the query is not blocked, or if its agent does not answer it from a
+    /// local store.
     blocked: Option<Blocked>,
 }
 
 #[derive(Debug)]
 struct Blocked {
     host: usize,
-    /// Whether the query's data was still unchanged since the requested index when the query blocked. This is `None`
-    /// until the server has processed the query.
+    /// Whether the client was up to date when the query blocked, meaning that the data had not changed since the
+    /// requested index. `None` until the server has processed the query.
     was_current: Option<bool>,
-    /// The timer for a pending wake-up, as `(last_step, elapsed)`. `last_step` is the time of the server's last step.
-    /// `elapsed` is how long the server has run since the query's result changed.
+    /// A stopwatch that measures how late the query's wake-up is, as `(last_step, elapsed)`. `last_step` is the time of
+    /// the server's last step. `elapsed` is how long the server has run since the query's result changed.
     overdue: Option<(Instant, Duration)>,
 }
 
@@ -133,7 +133,8 @@ impl Ledger {
         self.open.insert(id, Open { read, line, floor: self.acknowledged, blocked: None });
     }
 
-    /// Returns whether `serials` is the current result of `query`, according to the committed writes.
+    /// Returns whether a result of `query` reflects all committed writes. `serials` holds the serial numbers of the
+    /// writes in that result.
     pub(crate) fn is_latest(&self, query: &Query, serials: &Serials) -> bool {
         self.is_restored || self.history.result(query, Index(u64::MAX)) == *serials
     }

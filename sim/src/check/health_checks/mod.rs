@@ -32,10 +32,12 @@ use model::Model;
 pub(crate) use model::REPORT;
 use spec::{Source, Spec};
 
-/// The grace period within which an agent must abandon a check run that has timed out.
+/// The extra time after a health check's timeout. When this time has passed, the agent must have stopped waiting for
+/// the result.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
 
-/// The checker for health checks. It tracks only generated checks, whose notes identify a [`Spec`].
+/// A checker that verifies how agents run health checks. It tracks only the checks that the simulator generated, and
+/// finds each check's [`Spec`] from its notes field.
 #[derive(Debug, Default)]
 pub(crate) struct HealthChecks {
     hosts: BTreeMap<usize, Host>,
@@ -136,7 +138,8 @@ impl Host {
         Ok(())
     }
 
-    /// Returns the target service of a check, if the check is an alias for a service on the agent's own node.
+    /// Returns the service that the alias check `id` mirrors. Returns `None` if the check is not an alias, or if the
+    /// service is on another node.
     fn local_target(&self, id: &str, config: &Config) -> Option<&str> {
         let Source::Alias { service, node } = &self.checks.get(id)?.spec.source else { return None };
         node.is_none_or(|node| config.name == format!("n{node}")).then_some(service)
@@ -176,7 +179,8 @@ fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step
     Ok(())
 }
 
-/// Checks that no run or expiry is overdue, and that the agent's next wake-up is early enough.
+/// Verifies that a health check's next run or TTL expiry is not overdue. Also verifies that the agent will wake up in
+/// time for that deadline.
 fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instant) -> CheckOutcome {
     let waits = matches!(model.spec.source, Source::Run { .. }) && (model.run.is_some() || !has_free_slot);
     let due = model.due.1;
@@ -234,10 +238,11 @@ impl Checker for HealthChecks {
             .map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
     }
 
-    /// Records calls that update a TTL check, because a repeated identical update is not visible in the check's state.
+    /// Records each call that updates a TTL check. The checker cannot infer these calls from the check's state, because
+    /// an update may repeat the current state.
     ///
-    /// Nothing is recorded if access control is enabled, because token resolution can delay an update. The workload
-    /// sends no identical updates in such runs.
+    /// With access control, token resolution can delay an update, so no calls are recorded. In such runs, the workload
+    /// never repeats an identical update.
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
         if let Request::Agent(agent::Request::UpdateCheck { id, status, .. }) = &open.call.request
             && !status.is_empty()

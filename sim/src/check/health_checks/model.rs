@@ -15,7 +15,8 @@ use crate::require;
 /// for each update.
 pub(crate) const REPORT: &str = "reported ";
 
-/// The documented size limit of a check's output. `ADDED_BYTES` allows for the text that the agent adds.
+/// The documented size limit of a check's output. The agent's own text may add up to `ADDED_BYTES` on top of this
+/// limit.
 const OUTPUT_BYTES: u64 = 4096;
 const ADDED_BYTES: u64 = 160;
 
@@ -31,7 +32,7 @@ pub(super) struct Model {
     /// The earliest and the latest allowed time for the next run. For a TTL check, these are the bounds of the expiry
     /// time.
     pub(super) due: (Instant, Instant),
-    /// Whether each result so far was a failure, oldest first.
+    /// The check's results so far, oldest first. `true` means a failure.
     failures: Vec<bool>,
 }
 

@@ -20,7 +20,7 @@ const NOTES: &str = "definition ";
 /// IDs of the services that clients register.
 pub(crate) const SERVICES: [&str; 3] = ["orders", "mailer", "search"];
 
-/// The documented default timeouts for network checks and for command checks.
+/// The documented default timeout for network checks. `COMMAND_TIMEOUT` is the equivalent for command checks.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -45,8 +45,8 @@ pub(crate) enum Source {
         interval: Duration,
         timeout: Duration,
     },
-    /// The health of a service, or of a node if `service` is empty. `node` is `Some(3)` for `n3`, and `None` for the
-    /// agent's own node.
+    /// An alias check, which mirrors the health of `service` on `node`. If `service` is empty, the check mirrors the
+    /// node itself. `node` is a node number, such as 3 for `n3`, or `None` for the agent's own node.
     Alias {
         service: String,
         node: Option<u64>,
@@ -59,7 +59,7 @@ impl Spec {
         notes.strip_prefix(NOTES)?.parse().ok()
     }
 
-    /// Generates the definition with this number. Each optional field is chosen independently.
+    /// Generates a random check definition, using `number` as the seed. Each optional field is chosen independently.
     pub(crate) fn of(number: u64) -> Self {
         let rng = &mut Rng::seeded(number);
         let mut definition = CheckDefinition {

@@ -53,7 +53,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct KeyHistory {
     states: Vec<State>,
-    /// For each restore, the log index at which its archive was saved.
+    /// A map from each restore's ID to the log index at which the restored snapshot was taken.
     restores: BTreeMap<Uuid, Index>,
     /// The secret of every token that has existed, by accessor.
     secrets: BTreeMap<Uuid, String>,
@@ -118,8 +118,8 @@ impl KeyHistory {
         Ok(())
     }
 
-    /// Returns a command's timestamp and its author's token accessor ID. For a put, the written value identifies the
-    /// token, so the checker need not trust the accessor ID that the leader recorded.
+    /// Returns a command's timestamp, and the accessor ID of the token that sent the command. For a put, the checker
+    /// infers the token from the written value instead of trusting the accessor ID in the log.
     fn author_of(&mut self, command: &Command, store: &Store, management_token: Option<&str>) -> Author {
         let (command, (time, accessor)) = match command {
             Command::Stamped(stamped) => (&stamped.command, (stamped.stamp.time, stamped.stamp.accessor)),

@@ -13,8 +13,8 @@ use uuid::Uuid;
 
 use super::PREFIX;
 
-/// The fixed overhead used to compute the history's size, in bytes. It is added to the key and value lengths once per
-/// change, and once more for each key that has events.
+/// The fixed overhead in the history's size, in bytes. The size is the sum of the key and value lengths, plus this
+/// overhead for each change and for each key with history.
 const OVERHEAD_BYTES: usize = 256;
 
 /// The entries under [`PREFIX`].
@@ -43,8 +43,8 @@ struct Event {
 enum Kind {
     Change,
     Purge,
-    /// A change that exceeds the age limit, but is still the latest change to an existing key. Only the change's author
-    /// is retained.
+    /// The latest change to an existing key, after the change has exceeded the history's age limit. Only its author is
+    /// retained.
     Expired,
 }
 
@@ -56,8 +56,8 @@ pub(super) struct Retained {
     /// The events, ordered by index and key. A purge or an expired change stays in this list until its key changes
     /// again.
     events: Vec<Event>,
-    /// The starting point of each key's history, which is its last purge or its last discarded change. Only keys that
-    /// still have events are included.
+    /// The event at which each key's retained history starts. This is the key's last purge or its last discarded
+    /// change. Keys without retained events are omitted.
     starts: BTreeMap<Key, Event>,
 }
 
@@ -153,7 +153,7 @@ impl Model {
         }
     }
 
-    /// Records the entries after the command at `index`.
+    /// Records `rows` as the state of the keys after the command at `index`.
     pub(super) fn write(&mut self, index: Index, author: Author, rows: Rows) {
         let before = self.rows();
         let keys = before.keys().chain(rows.keys());
@@ -297,7 +297,7 @@ impl Selection<'_> {
         versions
     }
 
-    /// Returns the index after which every change to the selected keys is retained.
+    /// Returns the index after which the history of the selected keys is complete.
     fn floor(self) -> Index {
         let starts = self.retained.starts.values().filter(|start| self.contains(&start.key));
         starts.map(|start| start.index).fold(self.retained.since, Index::max)

@@ -24,7 +24,8 @@ type Paged<T> = (Vec<T>, Option<Cursor>);
 enum Shown {
     /// A list of prefixes. Each has its settings, its `since` index, and its number of keys and bytes.
     Prefixes(Vec<(Key, Settings, Index, (usize, u64))>),
-    /// The prefix that has history, the oldest readable index, and the versions.
+    /// A listing of key versions. The fields are the prefix for which history is enabled, the oldest readable index,
+    /// and one page of versions.
     Versions(Key, Index, Paged<Version>),
     Entries(Paged<Arc<Entry>>),
     /// A diff: the two indexes that were compared, and the keys that differ between them.

@@ -198,8 +198,8 @@ fn violation_lists_only_the_contradicting_operations() {
     assert_eq!(what.lines().count(), 3, "{what}");
 }
 
-/// Checks that no subset of a linearizable history is reported as contradictory. This matters because the checker
-/// presents a contradictory subset as proof of a violation.
+/// Checks that the linearizability checker finds no contradiction in any subset of a valid history. The checker reports
+/// a contradictory subset as proof of a violation, so that proof must be sound.
 #[test]
 fn every_subset_of_a_linearizable_history_can_be_ordered() {
     for history in (0..500).map(random_history).filter(History::is_good) {
@@ -251,7 +251,8 @@ fn random_history(seed: u64) -> History {
     history
 }
 
-/// Tries all orders, with the same rules as the search and none of its optimizations.
+/// Returns whether `history` is linearizable, by trying every order of its operations. Uses the same rules as the real
+/// checker, but none of its optimizations.
 fn some_order_fits(history: &[Op]) -> bool {
     let observed = indexes(history, &KEY).expect("random histories read what was written");
     let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY)).collect();

@@ -19,7 +19,8 @@ use crate::kernel::history::{Op, OpId, describe, describe_outcome};
 /// Create and modify index of each value that was read.
 type Observed = BTreeMap<OpId, (Index, Index)>;
 
-/// Builds the witness for a history in which the operation `stuck` cannot be linearized.
+/// Builds the evidence for a linearizability violation: a small set of operations on `key` that have no valid order.
+/// `stuck` is the operation that the search could not linearize.
 pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &[Step], stuck: OpId) -> Witness {
     // The search never considered operations that started after `stuck` ended.
     let at = steps.iter().find(|step| step.op == stuck).map_or(Instant::NEVER, |step| step.end);
@@ -68,7 +69,8 @@ fn smallest_part(observed: &Observed, steps: &[Step]) -> BTreeSet<OpId> {
     part.into_iter().collect()
 }
 
-/// Returns whether the operations in `part` have no valid order, regardless of the other operations.
+/// Returns whether the operations in `part` are enough to prove that the history is not linearizable, whatever the
+/// other operations did.
 pub(super) fn contradicts(observed: &Observed, steps: &[Step], part: &BTreeSet<OpId>) -> bool {
     let left_out: BTreeSet<OpId> = steps.iter().map(|step| step.op).filter(|op| !part.contains(op)).collect();
     let (unknown, known): (Observed, Observed) = observed.iter().partition(|(op, _)| left_out.contains(op));

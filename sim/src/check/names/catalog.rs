@@ -40,7 +40,8 @@ pub(super) fn translate(instance: &mut health::Instance) {
     (instance.node, instance.service) = (wan_node(&instance.node), wan_service(&instance.service));
 }
 
-/// Translates a response as the HTTP server does, and compares the result with the model.
+/// Checks WAN address translation. Rewrites the addresses in `response` as the HTTP server would, and compares the
+/// result with the model's.
 pub(crate) fn check_translation(response: &Response, asked: Option<&str>, own: &str) -> CheckOutcome {
     let mut actual = response.clone();
     if actual.is_from_other_datacenter(asked, own) {

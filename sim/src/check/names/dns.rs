@@ -50,8 +50,9 @@ impl Subject {
         }
     }
 
-    /// Returns the response code for a name without records. `_tcp.service.consul` always exists, because it is the
-    /// parent of RFC 2782 names.
+    /// Returns the expected response code if this name has no records. The code is NXDOMAIN, except for a name like
+    /// `_tcp.service.consul`. That name always exists, because RFC 2782 names such as `_web._tcp.service.consul` are
+    /// its subdomains.
     fn code_without_records(&self) -> Code {
         exists(matches!(self, Self::Service(name, None) | Self::Query(name) if name == "_tcp"))
     }
@@ -162,8 +163,8 @@ impl Judge<'_> {
             && *authority == Vec::from_iter(has_soa.then(|| self.soa()))
     }
 
-    /// Returns the expected answer based on the DNS lookup's first read of the store. Returns `None` if the lookup
-    /// needs a second read to determine the answer.
+    /// Returns the expected DNS answer if the lookup's first read of the store sees `state`. Returns `None` if the
+    /// answer depends on a second read.
     fn first_read(&self, state: &State, last: Option<&Reply>) -> Option<Expected> {
         let Asked { question: Question { name, kind, .. }, subject, datacenter, .. } = self.asked;
         Some(match subject {

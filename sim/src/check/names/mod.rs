@@ -27,14 +27,14 @@ pub(crate) struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// Returns whether rows may be hidden because of `acl.down_policy`. This can happen if a server must resolve the
-    /// token in another datacenter.
+    /// Returns whether `acl.down_policy` may hide rows from a query's result. This is possible when a server has to ask
+    /// another datacenter to resolve the token.
     pub(crate) fn may_hide(&self, datacenter: &str) -> bool {
         let plan = &self.world.plan;
         plan.has_access_control() && (plan.is_secondary() || datacenter != datacenter_name(0))
     }
 
-    /// Returns the possible states of a datacenter, newest first.
+    /// Returns every state of a datacenter that the reply being checked could reflect, newest first.
     pub(crate) fn states(&self, datacenter: &str) -> Vec<State> {
         let versions = StoreHistory::versions(self.world, datacenter, self.since, self.is_stale);
         let variants: &[bool] = if self.may_hide(datacenter) { &[false, true] } else { &[false] };

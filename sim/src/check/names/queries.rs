@@ -16,8 +16,8 @@ use crate::require;
 /// The regular expression for query templates. The model can compute capture groups only for this expression.
 pub(crate) const REGEXP: &str = "^geo-([a-z]+)(-([a-z]+))?$";
 
-/// The number of instances to search for one on the `near` node, counted from the start of a query's result. A match is
-/// moved to the front of the result.
+/// How far into a query's result to search for an instance on the `near` node. If one of the first `SEARCH_DEPTH`
+/// instances is on that node, it is moved to the front.
 const SEARCH_DEPTH: usize = 10;
 
 /// The result of resolving a name.

@@ -71,7 +71,8 @@ pub struct TrialConfig {
     pub disk_us: (u64, u64),
     /// Maximum delay before a server notices a timeout, in microseconds.
     pub late_us: u64,
-    /// Whether all servers have the same log. Otherwise only two of the four survivors can win.
+    /// Whether all servers have the same log when the leader fails. If false, only two of the four remaining servers
+    /// are up to date enough to win the election.
     pub equal_logs: bool,
     /// The timeout for one election trial.
     pub timeout: Duration,
@@ -94,7 +95,8 @@ pub struct Point {
     pub more_attempts_permille: u64,
 }
 
-/// Timeout ranges in the paper's upper graph, in milliseconds. They have the same minimum and increasing randomness.
+/// The election timeout ranges from the upper graph of the Raft paper's experiment, in milliseconds. All ranges start
+/// at 150 ms, and each is wider than the last.
 const WIDTHS: [(u64, u64); 6] = [(150, 150), (150, 151), (150, 155), (150, 175), (150, 200), (150, 300)];
 /// Timeout ranges in the paper's lower graph, in milliseconds. Each maximum is twice the minimum.
 const SCALES: [(u64, u64); 5] = [(12, 24), (25, 50), (50, 100), (100, 200), (150, 300)];
@@ -233,7 +235,8 @@ mod tests {
         }
     }
 
-    /// Without pre-votes, even servers whose logs are too short to win start new terms.
+    /// Checks that pre-votes reduce the number of terms per election. Without pre-votes, a server starts a new term
+    /// even if its log is too short for it to win.
     #[test]
     fn pre_votes_avoid_futile_terms() {
         let (with, without) = (point(150, 300, true, 6), point(150, 300, false, 6));

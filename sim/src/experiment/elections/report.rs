@@ -70,7 +70,8 @@ fn name(point: &Point) -> String {
     format!("{low}–{} ms", low + point.election.spread.as_millis())
 }
 
-/// Returns both graphs as cumulative distributions, with the paper's axes.
+/// Returns a figure with the two election graphs from the Raft paper, using the same axes. Each graph shows the
+/// cumulative distribution of the time without a leader.
 pub(super) fn figure(widths: &[Point], scales: &[Point], pre_vote: bool) -> Figure {
     let title = if pre_vote { "with pre-votes" } else { "without pre-votes" };
     Figure {

@@ -24,7 +24,7 @@ const SERVERS: usize = 5;
 /// The server that crashes. The others are 1 to 4.
 const OLD_LEADER: usize = 0;
 const OLD_TERM: Term = Term(2);
-/// The length of the shortest log among the servers. The other logs increase in steps of `LONGER_BY` entries.
+/// The number of entries in the shortest server log. The other servers' logs are longer by multiples of `LONGER_BY`.
 const SHORTEST_LOG: u64 = 4;
 const LONGER_BY: u64 = 3;
 /// Time at which the old leader sends its last heartbeat.
@@ -231,7 +231,8 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Ends the server's batch by submitting its write to the disk and recording its events.
+    /// Ends the server's current batch of inputs. Submits raft's pending write to the disk, and records any election
+    /// events.
     fn write_and_note(&mut self, server: usize) {
         let (now, disk_us) = (self.now, self.environment.disk_us);
         let this = self.server(server);

@@ -19,10 +19,11 @@ pub const MEMBERS: usize = 128;
 /// Duration of a test, as in the paper.
 const TEST: Duration = Duration::from_secs(120);
 const WARM_UP: Duration = Duration::from_secs(3);
-/// The time range in which each test kills one healthy member, measured from the start of the test.
+/// The earliest and the latest time at which a test kills a healthy member. Both times are measured from the start of
+/// the test.
 const DEATH_AFTER: (Duration, Duration) = (Duration::from_secs(40), Duration::from_secs(60));
-/// The maximum time to wait for a failure to be detected. With slow members, the wait starts at the end of the test.
-/// Without them, it starts at the failure.
+/// The maximum time to wait for a failure to be detected. In a test with slow members, this time counts from the end of
+/// the test. In other tests, it counts from the failure.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pattern in which slow members alternately stall and run.
@@ -39,7 +40,7 @@ pub struct Rhythm {
 pub struct Outcome {
     /// Number of times that any member declared a healthy member dead.
     pub false_positives: u64,
-    /// Number of false positives that healthy members raised.
+    /// The number of times that a healthy member wrongly declared another member dead.
     pub by_healthy: u64,
     /// Time until the real failure was first detected. Only detections by healthy members count.
     pub first: Option<Duration>,

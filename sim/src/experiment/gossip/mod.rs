@@ -44,8 +44,8 @@ pub struct Args {
 
 /// Size of the smallest pool.
 const SMALLEST: usize = 8;
-/// The target sample size for each pool size, in members. The experiment simulates more pools at smaller sizes to
-/// approach this total.
+/// The approximate total number of members to simulate for each pool size. The smaller the pools, the more of them are
+/// simulated.
 const MEMBERS_PER_SIZE: usize = 8_192;
 /// Maximum number of pools of one size.
 const MAX_POOLS: usize = 40;
@@ -75,10 +75,10 @@ pub struct Row {
     pub setting: Setting,
     /// Results by the number of slow members.
     pub by_slow: Vec<(usize, Total)>,
-    /// The results for all numbers of slow members combined.
+    /// The results summed over all trials, regardless of how many members were slow.
     pub total: Total,
-    /// The failure detection times in pools without slow members. The first sample measures how long the first member
-    /// took to detect a failure. The second sample measures how long all members took.
+    /// The failure detection times in pools without slow members, as
+    /// `(time until one member knows, time until all members know)`.
     pub quiet: (Sample, Sample),
 }
 

@@ -117,8 +117,8 @@ fn detection(size: usize) -> f64 {
     1.0 / (1.0 - (-1.0_f64).exp()) - 0.5 + 1.0 + 4.0 * (size as f64).log10().max(1.0)
 }
 
-/// Returns a figure of times against pool size. The size axis is logarithmic, so logarithmic growth appears as a
-/// straight line.
+/// Plots broadcast latency and failure detection time against pool size. The size axis is logarithmic, so logarithmic
+/// growth appears as a straight line.
 pub(super) fn size_figure(points: &[Point]) -> Figure {
     let line = |name: &str, y: &dyn Fn(&Point) -> Option<f64>| Line {
         name: name.to_owned(),
@@ -245,7 +245,7 @@ pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     text
 }
 
-/// Returns a figure of false positives against the number of slow members.
+/// Plots the number of false positives (healthy members declared dead) as a function of the number of slow members.
 pub(super) fn lifeguard_figure(rows: &[Row]) -> Figure {
     let lines = |count: fn(&super::Total) -> u64| -> Vec<Line> {
         let line = |row: &Row| Line {

@@ -19,8 +19,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 const BROADCASTS_END: Duration = Duration::from_secs(3);
 /// Maximum wait for all members to detect a failure.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(300);
-/// The number of pool members per simulated failure. Each round kills one member for every `MEMBERS_PER_DEATH` members,
-/// but at least one and at most `MAX_DEATHS`.
+/// The ratio of pool size to failures per round. Each round kills `members / MEMBERS_PER_DEATH` members, but at least
+/// one and at most `MAX_DEATHS`.
 const MEMBERS_PER_DEATH: usize = 64;
 const MAX_DEATHS: usize = 8;
 /// Number of rounds of failures in each pool.
@@ -108,8 +108,8 @@ fn spread_one(network: &mut Network, rng: &mut Rng) -> Spread {
     [50, 99, 100].map(|percent| arrivals.get((size * percent).div_ceil(100) - 1).copied())
 }
 
-/// Counts the observed user events. Before the first failure, all observations are user events, so the count is the
-/// length of the list.
+/// Returns the number of user events in `seen`. Call this only before the first member fails, while `seen` contains
+/// nothing but user events.
 fn count_events(seen: &[Observation]) -> usize {
     debug_assert!(seen.iter().all(|seen| seen.what == ObservationKind::Event));
     seen.len()

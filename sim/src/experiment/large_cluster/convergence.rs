@@ -24,7 +24,7 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// Returns the state in which all hosts are connected.
+    /// Creates the initial state, in which no host is affected by a fault or separated from the others.
     pub(super) fn new(world: &World) -> Self {
         Self { is_affected: vec![false; world.host_count()], is_separated: false, servers: world.plan.servers() }
     }
@@ -80,12 +80,12 @@ pub(super) struct Distance {
 #[derive(Debug)]
 pub(super) struct Observer<'a> {
     expected: &'a Expected,
-    /// A cache of the number of wrong nodes in a catalog. The key is the index of the catalog's last change, because
-    /// servers with the same index have the same catalog.
+    /// The cached number of catalog nodes that are missing or have the wrong health status. The cache key is the index
+    /// at which the catalog last changed, because servers with the same index have the same catalog.
     wrong_nodes: BTreeMap<Index, usize>,
-    /// The index up to which the leader's catalog has been searched for false failures.
+    /// The index of the leader's catalog when it was last searched for hosts wrongly marked as failed.
     searched: Index,
-    /// The hosts that the leader's catalog has wrongly shown as failed. No crash or partition affected these hosts.
+    /// The hosts that the leader's catalog has marked as failed even though they were neither crashed nor partitioned.
     false_failures: BTreeSet<usize>,
 }
 
@@ -130,8 +130,7 @@ impl<'a> Observer<'a> {
         })
     }
 
-    /// Returns the number of false failures in this phase. A false failure is an unaffected agent that the leader's
-    /// catalog has shown as failed.
+    /// Returns how many healthy agents the leader's catalog has wrongly marked as failed in this phase.
     pub(super) fn false_failures(&self) -> usize {
         self.false_failures.len()
     }

@@ -133,8 +133,8 @@ fn start_soon(world: &mut World, hosts: impl Iterator<Item = usize>, rng: &mut R
     }
 }
 
-/// Selects a third of the hosts. The selection includes the largest possible minority of the servers, with the leader
-/// among them. The other selected hosts are random client agents.
+/// Selects a third of the hosts. First takes as many servers as possible while leaving a quorum, starting with the
+/// leader. Then adds random client agents.
 fn draw_third(world: &World, rng: &mut Rng) -> Vec<usize> {
     let (servers, hosts) = (world.plan.servers(), world.host_count());
     let leader = world.leader().unwrap_or_default();

@@ -9,8 +9,8 @@ use crate::kernel::{CheckOutcome, World};
 /// Number of observations in a second of simulated time.
 const POLLS_PER_SECOND: u32 = 10;
 
-/// The results of a phase. Each duration runs from the start of the phase until a condition became true for good. The
-/// duration is `None` if the condition was false when the phase ended.
+/// The results of one phase of the experiment. Each duration is the time from the start of the phase until its
+/// condition became true and stayed true. A duration is `None` if its condition was false when the phase ended.
 #[derive(Debug, Default)]
 pub(super) struct Measurement {
     /// Time until all member lists were correct.
@@ -19,8 +19,8 @@ pub(super) struct Measurement {
     pub(super) catalog: Option<Duration>,
     /// Time until no agent had a broadcast left to send.
     pub(super) quiet: Option<Duration>,
-    /// Whether the phase waits for all gossip broadcasts to end. During a partition, the broadcasts never end: agents
-    /// without a leader keep joining their `retry_join` addresses, and broadcast each join.
+    /// Whether the phase waits for all gossip broadcasts to end. They never end during a partition, because leaderless
+    /// agents keep rejoining through `retry_join`, and each join causes a broadcast.
     awaits_quiet: bool,
     /// Number of agents that the catalog has wrongly shown as failed. No crash or partition affected these agents.
     pub(super) false_failures: usize,

@@ -8,7 +8,7 @@ use lictor_core::rng::Rng;
 /// The size of a sector, the unit that a disk writes atomically.
 pub(super) const SECTOR: u64 = 512;
 
-/// A change to a file that may not be durable yet.
+/// A file modification that has not been synced, so a power loss may undo it.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Write { offset: u64, bytes: Bytes },
@@ -23,7 +23,8 @@ pub(crate) enum Survival {
     Nothing,
     /// Everything survives.
     Everything,
-    /// The first changes survive, the next one is torn, and the rest is lost.
+    /// The changes survive up to some point. The change at that point is only partly written, and all later changes are
+    /// lost.
     Prefix,
     /// Each sector survives independently.
     Sectors,
@@ -127,7 +128,7 @@ impl File {
         bytes
     }
 
-    /// Makes all changes durable. Returns false if the file is removed.
+    /// Makes all pending changes durable. Returns `false` if the file no longer exists afterwards.
     pub(super) fn sync(&mut self) -> bool {
         for change in self.pending.drain(..) {
             self.durable.apply(&change);
@@ -135,7 +136,8 @@ impl File {
         self.sync_entry()
     }
 
-    /// Makes the directory entry durable, but not the content. Returns false if the file is removed.
+    /// Makes the file's directory entry durable, without syncing the file's content. Returns `false` if the file has
+    /// been removed.
     pub(super) fn sync_entry(&mut self) -> bool {
         self.linked = true;
         !self.removed
@@ -235,8 +237,8 @@ impl File {
     }
 }
 
-/// Returns the offset of each changed sector and its content after a power loss. `seen` maps each sector to the number
-/// of `pending` changes that reached the disk.
+/// Computes the contents of the changed sectors after a power loss, and returns them as `(offset, bytes)` pairs. For
+/// each sector, `seen` says how many of the `pending` changes reached the disk.
 fn surviving_sectors(durable: &Content, pending: &[Change], seen: &BTreeMap<u64, usize>) -> Vec<(u64, Vec<u8>)> {
     let one = |(sector, seen): (&u64, &usize)| {
         let start = sector * SECTOR;

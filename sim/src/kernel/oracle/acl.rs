@@ -80,8 +80,8 @@ pub(crate) fn written_for_policy(rules: &[Rule], number: u64) -> String {
     written(rules, number).replace("\nkey ", "\nkey_prefix ").replace("\nevent ", "\nevent_prefix ")
 }
 
-/// The maximum nesting depth of ACL rules. Each bracket adds one level, and so does each additional name before a
-/// block.
+/// The maximum nesting depth of ACL rules. Each opening bracket adds one level. So does each block label, such as `"a"`
+/// in `key "a" {}`.
 pub(crate) const MOST_LEVELS: usize = 16;
 
 /// The maximum length of the text of ACL rules, in bytes.
@@ -92,7 +92,7 @@ pub(crate) const MOST_BYTES: usize = 64 << 10;
 pub(crate) enum Extent {
     /// The text is below both limits.
     Within,
-    /// The text reaches a limit but exceeds none.
+    /// The rule text is exactly at the limit for nesting depth or length, and exceeds neither limit.
     Limit,
     /// The text exceeds a limit.
     Beyond,
@@ -101,7 +101,8 @@ pub(crate) enum Extent {
 }
 
 impl Extent {
-    /// Classifies the text of ACL rules. Every word and bracket in the text must be surrounded by whitespace.
+    /// Measures the text of ACL rules against the limits on nesting depth and length. The text must have whitespace
+    /// around every word and bracket.
     pub(crate) fn of(rules: &str) -> Self {
         let (mut open, mut names, mut levels) = (Vec::new(), 0, 0);
         let words = rules.lines().filter_map(|line| line.split('#').next()).flat_map(str::split_whitespace);

@@ -30,7 +30,7 @@ impl Token {
         Self { created: entry.create_index, locked: entry.lock_index }
     }
 
-    /// Returns a token with this create index and lock index.
+    /// Creates a fencing token from a key's create index and lock index.
     pub(crate) fn new(created: Index, locked: u64) -> Self {
         Self { created, locked }
     }
@@ -46,9 +46,9 @@ impl fmt::Display for Token {
 #[derive(Debug, Default)]
 struct Key {
     holders: BTreeMap<Token, SessionId>,
-    /// The highest token that any client has received.
+    /// The highest fencing token that any client has received for this key.
     known: Token,
-    /// The highest token that the protected resource has seen.
+    /// The highest fencing token that has been presented to the protected resource.
     seen: Token,
 }
 

@@ -68,7 +68,7 @@ impl Row {
 pub(crate) struct Delayed {
     pub(crate) since: Index,
     pub(crate) length: Duration,
-    /// The index at which the delay was removed.
+    /// The log index at which the lock delay ended, or `None` if it is still active.
     until: Option<Index>,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Delayed {
 pub(crate) enum SessionEvent {
     /// A session was created.
     Created(SessionId),
-    /// A session ended. The `Index` field is where the raft term of this event begins in the log.
+    /// A session ended. The last field is the first log index of the raft term in which the session ended.
     Ended(SessionId, End, Index),
     /// A free key was locked. The second field is the key's most recent lock delay, if it ever had one.
     Locked(Bytes, Option<Delayed>),
@@ -225,8 +225,7 @@ impl Model {
         self.end_invalidated();
     }
 
-    /// Returns a lower bound on the protocol version that is needed to read a snapshot. `index` is the snapshot's last
-    /// index.
+    /// Returns a lower bound on the protocol version needed to read a snapshot taken at `index`.
     pub(crate) fn needed_at(&self, index: Index) -> Protocol {
         if index >= self.in_force_since { self.in_force } else { Protocol::default() }
     }
@@ -301,8 +300,8 @@ impl Model {
         known.checked_sub(1).map_or_else(Autopilot::default, |last| self.autopilot[last].clone())
     }
 
-    /// Returns the index of the last change to the selected keys, or 0 if there is no change. The predicate `concerns`
-    /// selects the keys. Ignores changes after the index `until`.
+    /// Returns the index of the last change to any key for which `concerns` is true, or 0 if there is none. Ignores
+    /// changes after the index `until`.
     pub(crate) fn last_change(&self, concerns: impl Fn(&[u8]) -> bool, until: Index) -> Index {
         let last = |versions: &Vec<Version>| {
             let known = versions.partition_point(|version| version.index <= until);
@@ -409,7 +408,7 @@ impl Model {
         self.latest(key).and_then(|version| Some((version.index, version.row.as_ref()?)))
     }
 
-    /// Returns whether no session other than `session` has held the key since index `since`.
+    /// Returns whether the key has been either unlocked or held by `session` at all times since index `since`.
     pub(crate) fn is_free_for(&self, key: &Bytes, session: SessionId, since: Index) -> bool {
         let versions = self.keys.get(key).map(Vec::as_slice).unwrap_or_default();
         let before = versions.partition_point(|version| version.index <= since).saturating_sub(1);
@@ -452,8 +451,8 @@ impl Model {
         versions.iter().rev().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
     }
 
-    /// Returns the index at which a key first got this value. The search starts with the version that was current at
-    /// index `since`.
+    /// Returns the index of the first write that set `key` to `value`. Ignores versions that had already been replaced
+    /// by index `since`.
     pub(crate) fn first_index_of(&self, key: &Bytes, value: &Bytes, since: Index) -> Option<Index> {
         let versions = self.keys.get(key)?;
         let current = versions.partition_point(|version| version.index <= since).saturating_sub(1);
@@ -470,7 +469,8 @@ impl Model {
         self.keys.iter().filter(|(key, _)| concerns(key)).filter_map(|(_, versions)| in_range(versions)).min()
     }
 
-    /// Returns all indexes in `(low, high]` at which a selected key changed. The predicate `concerns` selects the keys.
+    /// Returns the log indexes of all changes in `(low, high]`. Considers only the keys for which `concerns` returns
+    /// true.
     pub(crate) fn changes(
         &self,
         concerns: impl Fn(&[u8]) -> bool,

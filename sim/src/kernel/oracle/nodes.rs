@@ -42,8 +42,8 @@ impl Nodes {
         self.0.entry(node.to_lowercase()).or_default().id = id.to_lowercase();
     }
 
-    /// Returns the current name of the node that is renamed if `new` is registered. That node has the same ID as `new`.
-    /// A node that belongs to an agent is never renamed.
+    /// Predicts whether registering `new` renames an existing node with the same ID. If so, returns that node's old
+    /// name. An agent's own node is never renamed.
     pub(crate) fn renamed_by(&self, new: &ApiNode) -> Option<String> {
         let is_former = |node: &Node| {
             node.id.eq_ignore_ascii_case(&new.id) && !node.checks.contains_key(&SERF_CHECK_ID.to_lowercase())
@@ -52,7 +52,8 @@ impl Nodes {
         self.0.iter().find(|(_, node)| may_rename && is_former(node)).map(|(name, _)| name.clone())
     }
 
-    /// Returns the name of a record's node. A node without a name is looked up by its ID.
+    /// Returns the name of the node that `record` refers to. If the record gives only the node's ID, looks up the name
+    /// by that ID.
     fn node_of(&self, record: &Record) -> String {
         match record {
             Record::Node(wanted) if wanted.name.is_empty() => {

@@ -95,9 +95,9 @@ impl Sessions {
         self.records.values().filter(is_alive).map(|record| &record.session)
     }
 
-    /// Returns the first index in `(after, until]` that may wake a blocking query. The query watches the session `of`,
-    /// or all sessions if `of` is `None`. If the watched session did not exist at `after`, a change to any session may
-    /// wake the query.
+    /// Returns the first index in `(after, until]` at which a blocking session query is allowed to wake. The argument
+    /// `of` is the watched session, or `None` if the query watches all sessions. If the watched session did not exist
+    /// at index `after`, a change to any session may wake the query.
     pub(crate) fn may_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
         match of.and_then(|id| self.live_record_at(id, after)) {
             Some(record) => record.ended.map(|(ended, _)| ended).filter(|at| *at > after && *at <= until),
@@ -105,8 +105,9 @@ impl Sessions {
         }
     }
 
-    /// Returns the first index in `(after, until]` that must wake a blocking query. The query watches the session `of`,
-    /// or all sessions if `of` is `None`. Returns `None` if the watched session did not exist at `after`.
+    /// Returns the index of the first change in `(after, until]` that must wake a blocking query. The `of` argument
+    /// selects the watched session, and `None` selects all sessions. Returns `None` if the watched session did not
+    /// exist at index `after`.
     pub(crate) fn must_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
         match of {
             Some(id) => self.live_record_at(id, after).and_then(|_| self.may_wake(of, after, until)),

@@ -32,7 +32,7 @@ impl Reads {
         self.highest
     }
 
-    /// Records the index in a response to a client. Key-value operations use `answered` instead.
+    /// Records that a client has received `index` in a response. For key-value operations, call `answered` instead.
     pub(crate) fn learn(&mut self, index: Index) {
         self.highest = self.highest.max(index);
     }

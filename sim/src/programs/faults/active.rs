@@ -16,14 +16,15 @@ const ERROR_TIME: Duration = Duration::from_secs(2);
 const ALTERATION_TIME: Duration = Duration::from_secs(3);
 const HOST_TIME: Duration = Duration::from_secs(6);
 
-/// The default duration of a pause or stall. It applies if the copy has no session with a TTL.
+/// The default duration of a pause or stall fault. It is used only if the targeted program has no session with a TTL.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 
 /// The time that gossip needs to declare an unreachable agent failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(12);
 
-/// How long a fault keeps the former lock holder out of action after its lock becomes available, so that another copy
-/// can take over. After a takeover, the new holder gets `SUCCESSOR_TIME` to act.
+/// The time allowed for another program copy to take over a lock, counted from when the lock becomes available.
+/// Meanwhile, the fault on the former holder stays active. After a takeover, the new holder gets `SUCCESSOR_TIME` to
+/// act.
 const TAKEOVER_TIME: Duration = Duration::from_secs(12);
 const SUCCESSOR_TIME: Duration = Duration::from_secs(4);
 
@@ -36,8 +37,8 @@ const REQUEST_WAIT: Duration = Duration::from_secs(6);
 /// The maximum time to wait for the cluster to become healthy after a fault on an agent has ended.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a query blocks before a fault answers it early. The delay keeps a correct watch from looking like a busy
-/// loop.
+/// The delay before an injected fault gives a blocking query an early response. Without this delay, a correct watch
+/// would resend its query so fast that it would look like a busy loop.
 pub(super) const EARLY_WAKE: Duration = Duration::from_millis(400);
 
 /// The facts about the cluster that faults depend on.
@@ -51,7 +52,8 @@ pub(in crate::programs) struct ClusterState {
 /// An action that the event loop must perform for a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Command {
-    /// Records the start of a fault. `copies` is empty if the fault targets a server.
+    /// Records the start of a fault. `copies` lists the affected copies of the program, and is empty if the fault
+    /// targets a server.
     Began {
         copies: Vec<usize>,
         label: String,
@@ -92,8 +94,8 @@ pub(in crate::programs) enum Treatment {
 pub(in crate::programs) enum Alteration {
     /// The response has an index far above the real one, so that the next real index appears to go backwards.
     RaisedIndex,
-    /// The response has the real index, after an earlier response had a raised one. The client therefore sees the index
-    /// go backwards.
+    /// The client sees the index go backwards: the fault inflated the index of an earlier response, and this response
+    /// has the real index again.
     LowerIndex,
     ZeroIndex,
     Early,
@@ -121,17 +123,20 @@ pub(super) struct Active {
     label: String,
     began: Duration,
     length: Duration,
-    /// The state of a fault that lasts until another copy takes over the lock: the fault's minimum duration, and the
-    /// time of the takeover once it has happened. `None` for other faults.
+    /// The timing of a fault that lasts until another copy of the program takes over the lock, or `None` for any other
+    /// fault. The first value is the fault's minimum duration. The second is the time of the takeover, once it has
+    /// happened.
     until_takeover: Option<(Duration, Option<Duration>)>,
-    /// For each copy, the time at which the fault first affected one of its requests. The fault's duration is measured
-    /// from that time.
+    /// The time at which the fault first affected a request, for each copy of the program. For each copy, the fault's
+    /// duration counts from that time.
     hits: BTreeMap<usize, Duration>,
-    /// The watches whose index was altered, as pairs of the program instance and the watched resource.
+    /// The watches whose index this fault has altered. Each watch is identified by the copy of the program and the
+    /// watched resource.
     altered: BTreeSet<(usize, u64)>,
-    /// The copies that have sent a write, and must therefore not get stale reads.
+    /// The copies of the program that have sent a write. This fault must not serve stale reads to them.
     writers: BTreeSet<usize>,
-    /// The time at which the fault ended. The fault stays active until the cluster has recovered.
+    /// The time at which the injected fault was lifted. The fault still counts as active after this time, until the
+    /// cluster has recovered.
     healed_at: Option<Duration>,
 }
 
@@ -329,14 +334,14 @@ impl Active {
     }
 }
 
-/// Returns whether a fault prevents the affected copies from reaching the servers. A fault that targets a client agent
-/// affects the copy that uses this agent.
+/// Returns whether this kind of fault prevents a copy of the program from reaching the servers. This includes faults
+/// that hit the copy's client agent.
 const fn cuts_off(action: Action) -> bool {
     matches!(action, Action::CutOff | Action::Stall | Action::Crash | Action::Isolate)
 }
 
-/// Returns the default duration of a fault. Some faults end early once another copy takes over the lock. For those
-/// faults, also returns the minimum duration.
+/// Returns a fault's default duration, and optionally its minimum duration. Only faults that can end early have a
+/// minimum. Such a fault ends when another copy of the program takes over the lock.
 fn default_length(action: Action, copy: Option<usize>, facts: &Facts) -> (Duration, Option<Duration>) {
     let length = match action {
         Action::Invalidate | Action::DropReply => Duration::ZERO,

@@ -8,8 +8,8 @@ use super::parse::Size;
 use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::Kind;
 
-/// The table of all faults that can be generated. Each seed starts one row later than the previous seed, so any 20
-/// consecutive seeds cover every row. The first rows find the most common bugs.
+/// The table of all faults that can be generated. The seed selects the starting row, so any 20 consecutive seeds cover
+/// every row. The faults that expose the most common bugs come first.
 const FAULTS: [(Action, Target, Option<Kind>); 20] = [
     (Action::Pause, Target::Holder, Some(Kind::Write)),
     (Action::ElectionErrors, Target::All, None),

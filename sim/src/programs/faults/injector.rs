@@ -1,9 +1,11 @@
 //! Decides when each fault of a plan fires.
 //!
-//! Faults fire in the order of the plan. A fault normally waits until the program has recovered from the previous one,
-//! so that each violation has a clear cause. There are two exceptions. A fault with `at` waits only for its start time.
-//! A fault that is triggered by a lock acquisition does not wait, because locks change hands at startup and during
-//! other faults.
+//! Faults fire in the order of the plan. A fault normally waits until the program has recovered from the previous
+//! fault, so that each violation has a clear cause. Two kinds of faults do not wait for recovery:
+//!
+//! - A fault with an `at` time fires at that time.
+//! - A fault triggered by a lock acquisition fires on the acquisition. Waiting could miss the trigger, because locks
+//!   change hands at startup and during other faults.
 
 use std::time::Duration;
 
@@ -19,16 +21,16 @@ use crate::programs::judge::{Ending, Facts};
 const DRAWN_WAIT: Duration = Duration::from_secs(3);
 const GIVEN_WAIT: Duration = Duration::from_secs(20);
 
-/// The extra time beyond the TTL before the injector expires the session of a stopped or unreachable copy. Consul
-/// guarantees only the TTL, although it usually waits for twice the TTL.
+/// The grace period after a session's TTL. If a program copy is stopped or unreachable, the injector expires its
+/// session after the TTL plus this period. Consul usually waits for twice the TTL, but guarantees only the TTL.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(in crate::programs) struct Injector {
     plan: Plan,
     rng: Rng,
-    /// The index of the next fault in the plan. `armed_at` is when this fault became ready to fire. `awaited_since` is
-    /// when the run began to wait only for this fault.
+    /// The index of the next fault in the plan. `armed_at` is the time from which this fault may fire. `awaited_since`
+    /// is the time at which its turn came, so that the run had nothing else to wait for.
     next: usize,
     armed_at: Option<Duration>,
     awaited_since: Option<Duration>,
@@ -74,8 +76,9 @@ impl Injector {
         self.next == self.plan.faults.len() && self.active.is_empty() && now >= self.plan.duration
     }
 
-    /// Ends the faults that are due. Then arms, fires or skips the next fault. `is_settled` says whether the program
-    /// has recovered from all faults so far.
+    /// Advances the active faults and ends those that are finished. Then handles the plan's next fault: enables its
+    /// trigger, injects it or skips it. `is_settled` says whether the tested program has recovered from all earlier
+    /// faults.
     pub(in crate::programs) fn advance(&mut self, facts: &Facts, cluster: ClusterState, is_settled: bool) {
         self.active.retain_mut(|active| active.advance(facts, cluster, &mut self.commands));
         self.expire_sessions(facts);
@@ -125,8 +128,8 @@ impl Injector {
         self.armed_at.is_some_and(|armed| now >= armed + fault.after)
     }
 
-    /// Expires the sessions of any copy that cannot renew them. The sessions expire as early as Consul allows, which
-    /// halves the length of a run.
+    /// Expires a session if the program copy that owns it cannot renew it. Expiry happens after one TTL, the earliest
+    /// time that Consul allows. This halves the length of a run.
     fn expire_sessions(&mut self, facts: &Facts) {
         for (id, session) in facts.sessions.iter().filter(|(_, session)| session.ending.is_none()) {
             let process = &facts.copies[session.copy];
@@ -137,8 +140,10 @@ impl Injector {
         }
     }
 
-    /// Fires a fault, or returns false if the fault has no target. `trigger` holds the request that triggered the
-    /// fault, and the words that the report prints before that request to say when the fault fired.
+    /// Fires a fault. Returns `false` if the fault has no target.
+    ///
+    /// `trigger` is set if a request triggered the fault. It holds the request and a phrase that says when the fault
+    /// fired. The report prints the phrase, followed by the request.
     fn fire(&mut self, fault: &Fault, facts: &Facts, cluster: ClusterState, trigger: Option<(&Request, &str)>) -> bool {
         let Some(targets) = self.targets(fault, facts, cluster, trigger.map(|(request, _)| request.copy)) else {
             return false;
@@ -151,8 +156,8 @@ impl Injector {
         true
     }
 
-    /// Returns the copies and hosts that a fault affects. If a request triggered the fault, the fault affects the
-    /// request's `sender`.
+    /// Selects the targets of a fault, and returns them as a list of program copies and a list of hosts. If a request
+    /// triggered the fault, the target is `sender`, the copy that sent the request.
     fn targets(
         &mut self,
         fault: &Fault,
@@ -217,7 +222,8 @@ impl Injector {
         self.active.iter_mut().for_each(|active| active.observe(request));
     }
 
-    /// Handles the agent's reply before it is delivered to the copy. Returns whether the reply must be dropped.
+    /// Inspects the agent's reply before the tested program receives it, and injects any fault that the reply triggers.
+    /// Returns whether the reply must be dropped.
     pub(in crate::programs) fn handle_reply(
         &mut self,
         facts: &Facts,
@@ -262,13 +268,14 @@ impl Injector {
     }
 }
 
-/// Returns whether a fault fires before its triggering request reaches the agent. This is true if a write triggers the
-/// fault, except for `DropReply`. A delayed write is the request most likely to expose a bug.
+/// Returns whether a fault is injected before the triggering request reaches the agent. All write-triggered faults
+/// except `DropReply` are injected that early, because delaying a write is the most likely way to expose a bug.
 fn fires_before_request(fault: &Fault) -> bool {
     fault.on == Some(Kind::Write) && fault.action != Action::DropReply
 }
 
-/// Returns whether the program has made the kinds of request that a fault needs.
+/// Returns whether a fault can apply to the program, judging by the requests that the program has sent. For example, a
+/// spurious wake-up requires a program that sends blocking queries.
 fn is_possible(fault: &Fault, facts: &Facts) -> bool {
     let needed = match fault.action {
         Action::Invalidate => Some(Kind::Session),

@@ -50,7 +50,7 @@ pub(in crate::programs) enum Action {
 }
 
 impl Action {
-    /// Returns whether the target is an agent rather than a copy.
+    /// Returns whether this action targets an agent rather than a copy of the program under test.
     pub(super) const fn is_for_host(self) -> bool {
         matches!(self, Self::Crash | Self::Isolate)
     }
@@ -64,7 +64,7 @@ pub(in crate::programs) fn name_of(value: &impl ValueEnum) -> String {
 /// The target of a fault. Targets other than `Copy` and `Host` are resolved when the fault fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Target {
-    /// A copy that holds a lock. If the program uses no locks, any copy qualifies.
+    /// A copy of the program that currently holds a lock. If the program uses no locks, any copy can be chosen.
     Holder,
     /// A copy that holds no lock.
     Waiter,
@@ -145,8 +145,8 @@ pub(in crate::programs) struct Plan {
     /// The minimum duration of the run.
     pub(in crate::programs) duration: Duration,
     pub(in crate::programs) faults: Vec<Fault>,
-    /// The cutoff time for starting faults, set only in generated plans. A generated plan has more faults than fit into
-    /// this time.
+    /// The time after which no more faults start. Only generated plans have this limit, and they list more faults than
+    /// can start before it.
     pub(in crate::programs) fault_limit: Option<Duration>,
 }
 

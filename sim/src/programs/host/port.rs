@@ -20,8 +20,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 /// The maximum number of open connections. This matches Consul's default limit per client.
 const MAX_CONNECTIONS: usize = 200;
 
-/// The rate limit, as the minimum average interval between requests. A burst of requests may get ahead of this schedule
-/// by up to `BURST`.
+/// The rate limit: on average, one request is allowed per interval. A burst may use up to `BURST` worth of intervals in
+/// advance.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
 const BURST: Duration = Duration::from_millis(200);
 
@@ -98,7 +98,8 @@ struct Port<T> {
     sender: mpsc::Sender<T>,
     request_memory: Semaphore,
     unread: Arc<AtomicUsize>,
-    /// The earliest time at which the rate limit permits the next request. The burst allowance is not included.
+    /// The time at which the next request is due under the steady rate limit. The burst allowance may let the request
+    /// through earlier.
     next_request: Mutex<Instant>,
 }
 

@@ -1,7 +1,8 @@
-//! The rule `abandoned-lock`: after the faults have ended, a copy must hold the lock and act.
+//! The rule `abandoned-lock`: after the faults have ended, some copy of the program must hold the lock and do its work.
+//! A copy shows that it is working by printing its `--acts` line.
 //!
-//! A program may print its `--acts` line periodically, or once each time it acquires the lock. The rule infers the
-//! pattern from the output.
+//! A program may print that line periodically, or only once after it acquires the lock. The rule tells the two styles
+//! apart from the output.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,19 +11,21 @@ use super::facts::{Facts, Lock};
 use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
 use crate::programs::text::{copy_name, quote, seconds, session_name};
 
-/// The number of `--acts` lines after a single lock acquisition that shows that a program prints periodically. Only
-/// lines that are at least `LINE_SPACING` apart count.
+/// The threshold for deciding that a program prints its `--acts` line periodically. The program must print this many
+/// such lines after acquiring the lock once. Lines count only if they are at least `LINE_SPACING` apart.
 const REGULAR_LINES: u32 = 3;
 const LINE_SPACING: Duration = Duration::from_millis(200);
 
-/// The time that a copy may need to react to a fault. An `--acts` line within this time after the last fault does not
-/// prove recovery.
+/// The time that the program may need to notice a fault. During this time after the last fault, an output line that
+/// matches `--acts` does not prove that the program has recovered.
 const REACTION_TIME: Duration = Duration::from_secs(2);
 
-/// How long after a fault or an error a lock release still counts as involuntary.
+/// The window in which a lock release is blamed on an earlier fault or error. A release after this window counts as the
+/// program's own choice.
 const TROUBLE_TIME: Duration = Duration::from_secs(10);
 
-/// The `--acts` lines that a copy has printed since it acquired a lock.
+/// A lock holder's activity since it acquired the lock: how many of its output lines matched `--acts`, and when it
+/// printed the last one.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tenure {
     lines: u32,
@@ -34,15 +37,16 @@ pub(super) struct AbandonedLock {
     patience: Duration,
     tenures: Vec<Tenure>,
     is_regular: bool,
-    /// The longest observed gap between a holder's `--acts` lines. Only gaps without an active fault count.
+    /// The longest time that a lock holder has gone between two output lines that match the `--acts` pattern. Gaps
+    /// during a fault are ignored.
     longest_gap: Duration,
-    /// The time of the last `--acts` line from a lock holder.
+    /// The last time that a lock holder printed a line matching the `--acts` pattern.
     holder_acted: Option<Duration>,
     anyone_acted: Option<Duration>,
     /// Whether the last holder released the lock voluntarily, as a periodic job does.
     is_idle_by_choice: bool,
-    /// How long the rule has waited for a copy to acquire the lock and act. Time does not count while a fault or a lock
-    /// delay is active.
+    /// The time spent waiting for any copy of the program to acquire the lock and start working. Periods with an active
+    /// fault or lock delay are excluded.
     waited: Duration,
 }
 
@@ -51,7 +55,9 @@ impl AbandonedLock {
         Self { patience, tenures: vec![Tenure::default(); copies], ..Self::default() }
     }
 
-    /// Returns whether a holder has acted since the last fault, or no copy is expected to act.
+    /// Returns whether the work that the lock guards is being done, meaning that a lock holder has printed an `--acts`
+    /// line since the last fault. Also returns true if no work is expected, for example because no copy of the program
+    /// is running.
     fn is_served(&self, facts: &Facts) -> bool {
         let has_announced = |copy: usize| self.tenures[copy].lines > 0 && facts.is_holder(copy);
         facts.last_lock.is_none()
@@ -101,7 +107,8 @@ impl AbandonedLock {
         Err(self.verdict(facts))
     }
 
-    /// Returns whether a copy is still acting without holding a lock. The `two-leaders` rule covers that case.
+    /// Returns whether a copy of the program still behaves as the lock holder although it holds no lock. That case is
+    /// left to the `two-leaders` rule.
     fn acts_without_lock(&self, facts: &Facts) -> bool {
         self.anyone_acted.is_some_and(|acted| facts.now < acted + self.limit(facts) / 2)
     }

@@ -1,7 +1,7 @@
-//! The rule `busy-loop`: if a request achieved nothing, a copy must pause before repeating it.
+//! The rule `busy-loop`: the program under test must pause before it repeats a request that achieved nothing.
 //!
-//! The rule measures the time between a response and the repeated request, rather than the request rate. A busy machine
-//! can only lengthen that time, so the rule never reports a program that sleeps.
+//! The rule does not use the request rate. It measures the gap between a response and the repeated request. Load on the
+//! machine can only lengthen that gap, so a program that sleeps is never reported by mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,31 +11,34 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::text::{copy_name, seconds};
 
-/// The minimum delay that counts as a pause between a response and the repeated request.
+/// The shortest wait that counts as a pause. The wait runs from a response until the program repeats the request.
 const PAUSE: Duration = Duration::from_millis(8);
 
-/// The delay above which a copy has clearly paused before repeating a request. Each such pause subtracts one from the
-/// count of immediate repetitions. This avoids false reports when several threads poll the same URL in quick
-/// succession.
+/// The threshold for a deliberate pause. If the tested program waits longer than this before it repeats a request, its
+/// count of immediate repetitions goes down by one. This avoids false reports when several threads poll the same URL in
+/// quick succession.
 const CLEAR_PAUSE: Duration = Duration::from_millis(25);
 
-/// The delay between a response and the repeated request above which the count of repetitions is reset.
+/// The pause that ends a suspected busy loop. If a program waits longer than this between a response and repeating its
+/// request, the repetition count is reset.
 const LONG_PAUSE: Duration = Duration::from_millis(250);
 
-/// The response time above which the count of repetitions is reset. Such a slow response already throttles the loop.
+/// The threshold for a slow response. A slow response resets the count of repeated requests, because waiting for it
+/// already throttles the program's loop.
 const SLOW_RESPONSE: Duration = Duration::from_millis(100);
 
-/// The number of times that a copy must repeat a request without a pause to violate the rule. The repetitions must also
-/// span at least `LEAST_DURATION`.
+/// The number of back-to-back repetitions of a request that counts as a busy loop. The repetitions must also span at
+/// least `LEAST_DURATION`.
 const REPETITIONS: u32 = 50;
 const LEAST_DURATION: Duration = Duration::from_secs(1);
 
-/// How long a copy may repeat a successful, non-blocking request without pausing. The limit is high, because a batch
-/// job may read the same setting before each item that it processes.
+/// How long an instance of the tested program may poll without pausing. Polling here means repeating a successful,
+/// non-blocking request. The limit is high, because a batch job may reread the same setting for each item that it
+/// processes.
 const LEAST_POLLING: Duration = Duration::from_secs(15);
 
-/// The number of additional repetitions that are allowed for each successful write. A loop that makes progress may poll
-/// while it works.
+/// The amount that each successful write subtracts from the count of immediately repeated requests. This lets a program
+/// poll as long as it also makes progress.
 const REPETITIONS_PER_WRITE: u32 = 10;
 
 /// The maximum number of distinct requests that are tracked for each copy.
@@ -45,8 +48,8 @@ const MAX_SERIES: usize = 256;
 #[derive(Clone, Debug)]
 struct Series {
     began: Duration,
-    /// The time of the last response. `digest` and `text` describe that response. `waited` is the copy's total waiting
-    /// time at that moment.
+    /// The time of the last response, which `digest` and `text` describe. `waited` records how long the process had
+    /// spent waiting for responses by then.
     answered: Duration,
     digest: u64,
     text: String,
@@ -54,17 +57,18 @@ struct Series {
     /// Whether the last request has been answered and not yet repeated.
     is_waiting: bool,
     unpaused: u32,
-    /// The minimum time that the series must last before it can count as a violation.
+    /// How long this series of repeated requests must last before it can count as a busy loop.
     limit: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
 struct State {
     series: BTreeMap<u64, Series>,
-    /// The total time that the process has waited for responses, excluding slow ones. The rule subtracts this waiting
-    /// time when it measures a pause, because waiting for a response is not a pause.
+    /// The total time that the process has waited for responses. Slow responses are not counted. The busy-loop rule
+    /// subtracts this time when it measures how long the process paused between requests.
     waited: Duration,
-    /// The number of open requests, excluding watches. `last_answer` records when one of these requests last ended.
+    /// The number of pending requests, excluding watches. `last_answer` is the time at which the most recent non-watch
+    /// request completed.
     open: usize,
     last_answer: Duration,
 }

@@ -8,15 +8,15 @@ use super::facts::Facts;
 use super::rule::{Event, Rule, Verdict};
 use crate::programs::exchange::{Kind, Meaning};
 
-/// How long a program has to restart a failed watch before the report gets a note.
+/// The time limit for a program to restart a failed watch. If the program takes longer, a note is added to the report.
 const SILENCE: Duration = Duration::from_secs(25);
 
 /// The maximum number of failed watches that are tracked.
 const MAX_WATCHES: usize = 100;
 const MAX_NOTES: usize = 5;
 
-/// The failed watches, keyed by copy and resource. Each value holds the time of the failure and the request path. The
-/// time is on the process's `awake` clock.
+/// The watches that have failed and have not been retried. The key is the program copy and the watched resource. The
+/// value is the time of the failure, on the copy's `awake` clock, and the request path.
 #[derive(Debug, Default)]
 pub(super) struct DroppedWatch(BTreeMap<(usize, u64), (Duration, String)>);
 

@@ -1,4 +1,5 @@
-//! The known state of the copies, their sessions and their locks. The rules and the fault injector read these facts.
+//! Tracks the state of each running copy of the program under test, including its sessions and locks. The correctness
+//! rules and the fault injector read this state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub(in crate::programs) struct Facts {
     pub(in crate::programs) last_lock: Option<Bytes>,
     /// The time at which the latest lock delay ends.
     pub(in crate::programs) delayed_until: Duration,
-    /// The kinds of request that any copy has sent.
+    /// The kinds of request that the program has sent so far, across all of its running copies.
     pub(in crate::programs) kinds: BTreeSet<Kind>,
     /// The number of faults that have fired.
     pub(in crate::programs) faults: usize,
@@ -34,22 +35,22 @@ pub(in crate::programs) struct Facts {
 /// The latest process of a copy.
 #[derive(Clone, Debug, Default)]
 pub(in crate::programs) struct Process {
-    /// The number of times that the copy has been started.
+    /// The number of times that this copy of the program has been started.
     pub(in crate::programs) starts: u32,
     pub(in crate::programs) is_running: bool,
     pub(in crate::programs) is_paused: bool,
     /// Whether a fault prevents the process from reaching the servers for an extended time.
     pub(in crate::programs) is_cut_off: bool,
-    /// How long the process has run, excluding pauses. Deadlines for the process to react are measured on this clock.
+    /// How long the process has run, excluding pauses. The process's reaction times are measured on this clock.
     pub(in crate::programs) awake: Duration,
-    /// The time of the process's first request, on the `awake` clock.
+    /// How long the process had been running when it sent its first request, excluding pauses.
     pub(in crate::programs) first_request: Option<Duration>,
-    /// The last time at which a fault affected the process or one of its requests failed. Measured on the `awake`
-    /// clock.
+    /// The last time that the process was affected by a fault or had a request fail. Measured on the `awake` clock,
+    /// which stops while the process is paused.
     pub(in crate::programs) troubled_at: Option<Duration>,
-    /// The last time at which the process printed a line that matches `--acts`. Measured on the `awake` clock.
+    /// The value of `awake` when the process last printed a line matching `--acts`.
     pub(in crate::programs) acted_at: Option<Duration>,
-    /// The last time at which the process was paused or cut off, on the `awake` clock.
+    /// The value of `awake` when the process was last paused or cut off from the cluster.
     pub(in crate::programs) separated_at: Option<Duration>,
 }
 
@@ -62,13 +63,14 @@ impl Process {
 
 #[derive(Clone, Debug)]
 pub(in crate::programs) struct Session {
-    /// The copy that last used the session. `process` identifies the copy's process by its start count.
+    /// The copy of the program that last used the session. A copy can be restarted, so `process` records how many times
+    /// it had been started by then.
     pub(in crate::programs) copy: usize,
     pub(in crate::programs) process: u32,
     pub(in crate::programs) ttl: Option<Duration>,
     pub(in crate::programs) lock_delay: Duration,
-    /// The time of the last renewal on the run's clock. `renewed_awake` is the same time on the process's `awake`
-    /// clock.
+    /// When the session was last renewed, measured from the start of the test run. `renewed_awake` gives the same
+    /// moment on the process's `awake` clock, which stops while the process is paused.
     pub(in crate::programs) renewed: Duration,
     pub(in crate::programs) renewed_awake: Duration,
     /// Why the session is being destroyed, if it is.
@@ -78,7 +80,7 @@ pub(in crate::programs) struct Session {
 /// The reason why a session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Ending {
-    /// The process that owned the session destroyed it.
+    /// The session was destroyed by its owning process.
     Closed,
     Expired,
     Invalidated,
@@ -104,7 +106,8 @@ impl Facts {
         self.sessions.get(&lock.session).filter(|session| self.is_in_use(session)).map(|session| session.copy)
     }
 
-    /// Returns a lock that is held by a copy's running process.
+    /// Returns a lock that the given copy of the program holds, together with the lock's key. Only the copy's current
+    /// process counts.
     pub(in crate::programs) fn lock_of(&self, copy: usize) -> Option<(&Bytes, &Lock)> {
         self.locks.iter().find(|(_, lock)| self.holder(lock) == Some(copy))
     }

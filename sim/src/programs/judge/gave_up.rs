@@ -1,4 +1,5 @@
-//! The rule `gave-up`: after a transient error, a copy must keep sending requests and must not exit with a failure.
+//! The rule `gave-up`: the program under test must survive transient errors. After such an error, the program must keep
+//! sending requests and must not exit with a failure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,18 +10,20 @@ use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::host::guard::Exit;
 use crate::programs::text::{copy_name, seconds};
 
-/// How long after an error or a fault the rule still treats it as the cause of a process's exit.
+/// The time window for explaining a process's exit. If the process exits within this time after an error or a fault,
+/// the rule blames that error or fault.
 const CAUSE_TIME: Duration = Duration::from_secs(15);
 
-/// The threshold for persistent errors. Once errors have lasted this long, a holder may assume that it has lost its
-/// lock, and may exit.
+/// How long errors must last before a lock holder is allowed to give up. The holder may then treat its lock as lost,
+/// and exit.
 const LASTING_ERRORS: Duration = Duration::from_secs(2);
 
-/// The startup period of a restarted process, measured from its first request. The process may exit during this period
-/// if the cluster is unavailable.
+/// The grace period of a restarted process, measured from its first request. During this period, exiting because the
+/// cluster is unavailable does not count as a violation.
 const STARTUP_TIME: Duration = Duration::from_secs(1);
 
-/// The state of one process. All times are on its `awake` clock.
+/// The state of one process of the program under test. All times are measured in the process's running time, which
+/// excludes pauses.
 #[derive(Clone, Debug, Default)]
 struct State {
     open_requests: usize,
@@ -32,7 +35,7 @@ struct State {
     /// The latest series of transient errors. Holds the time of the first error, the time of the last error, and a
     /// description of the last error.
     errors: Option<(Duration, Duration, String)>,
-    /// Whether the process has yet to send a request after its last transient error.
+    /// Whether the process has received a transient error and has sent no request since.
     owes_retry: bool,
     /// Whether the process has lost a lock or session. The flag is cleared when the process creates a session or
     /// acquires a lock.

@@ -1,7 +1,7 @@
-//! Checks a program's requests, output and exits against the rules.
+//! Checks the program under test for rule violations, based on its requests, its output and its exit status.
 //!
-//! The [`Judge`] keeps the [facts](Facts) and the timeline up to date, and passes each event to the rules. A false
-//! positive is worse than a missed bug, so no rule reports behavior that a correct program could also show.
+//! The [`Judge`] updates the [facts](Facts) and the timeline, and passes each event to the rules. A rule reports only
+//! behavior that is impossible for a correct program, because a false positive is worse than a missed bug.
 
 mod abandoned_lock;
 mod busy_loop;
@@ -31,11 +31,11 @@ use facts::{Lock, Process, Session};
 use rule::{Event, Rule};
 pub(super) use rule::{RuleName, Verdict, Writer};
 
-/// The minimum fault-free period. This much time must pass before the next fault starts or the run ends.
+/// The minimum fault-free time between two faults, and between the last fault and the end of the run.
 const MIN_CALM: Duration = Duration::from_secs(3);
 
-/// The maximum fault-free time that a run waits for the rules to reach a verdict. The effective limit is this value
-/// plus twice `--patience`.
+/// The base time limit for the rules to reach a verdict while no fault is active. The full limit is `MAX_CALM` plus
+/// twice `--patience`.
 const MAX_CALM: Duration = Duration::from_secs(90);
 
 /// The maximum number of lines to record from one chunk of output. The last lines are kept.
@@ -61,7 +61,7 @@ pub(super) struct Judge {
     pub(super) notes: BTreeSet<String>,
     /// The first verdict that was reached in this run.
     pub(super) verdict: Option<Verdict>,
-    /// Whether a watched key was written. A key is watched if `--fenced` or `--never-decreases` covers it.
+    /// Whether there has been a write to any key covered by `--fenced` or `--never-decreases`.
     pub(super) has_watched_write: bool,
     settings: Settings,
     rules: Vec<Box<dyn Rule>>,
@@ -239,8 +239,8 @@ impl Judge {
         self.observe(Event::Answer(request, answer, took));
     }
 
-    /// Records that the cluster has created or renewed a session for a copy. The event counts even if the copy never
-    /// receives the response.
+    /// Records that the cluster has created or renewed a session for a copy of the program. The session is recorded
+    /// even if the response never reaches the program.
     pub(super) fn handle_session(&mut self, copy: usize, id: SessionId, ttl: Option<Duration>, lock_delay: Duration) {
         let (process, renewed) = (&self.facts.copies[copy], self.facts.now);
         let ending = self.facts.sessions.get(&id).and_then(|session| session.ending);

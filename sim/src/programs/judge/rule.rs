@@ -11,14 +11,14 @@ use super::facts::Facts;
 use crate::programs::exchange::{Answer, Request};
 use crate::programs::host::guard::Exit;
 
-/// An event that rules can observe. The facts already reflect the event, except that an exiting process still counts as
-/// running.
+/// An event that is passed to the correctness rules. `Facts` is updated before the rules see the event. The exception
+/// is `Exited`, for which `Facts` still shows the process as running.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event<'a> {
     /// The given amount of time has passed.
     Tick(Duration),
     Started(usize),
-    /// A copy has exited without being killed by a fault.
+    /// A copy of the program under test has exited. This event is not sent if a fault killed the copy.
     Exited(usize, &'a Exit),
     Request(&'a Request),
     /// A request has completed, after the given duration.
@@ -35,9 +35,11 @@ pub(super) enum Event<'a> {
     },
     /// A lock has become free, whether or not its holder is still running.
     Freed,
-    /// A session of a running copy has ended, and the copy did not destroy it.
+    /// A running copy of the program under test has lost a session: the session ended although that copy did not
+    /// destroy it.
     SessionLost(usize),
-    /// A key was written or deleted. `writer` is set only if exactly one copy could have caused the change.
+    /// A key was written or deleted. `writer` is set only if the change can be attributed to exactly one instance of
+    /// the tested program.
     Changed {
         key: &'a Bytes,
         value: Option<&'a Bytes>,
@@ -66,7 +68,7 @@ pub(super) trait Rule: fmt::Debug {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Verdict {
     Violated(Violation),
-    /// The program cannot be tested. `copy` is the copy whose output may show why.
+    /// The program cannot be tested. `copy` identifies a running copy of the program whose output may show the reason.
     Untestable {
         copy: Option<usize>,
         why: String,
@@ -77,7 +79,8 @@ pub(in crate::programs) enum Verdict {
 pub(in crate::programs) struct Violation {
     pub(in crate::programs) rule: RuleName,
     pub(in crate::programs) text: String,
-    /// The copy that the failure report focuses on. The report also focuses on `key`.
+    /// The instance of the tested program that the failure report focuses on. Likewise, `key` selects the key to focus
+    /// on.
     pub(in crate::programs) copy: Option<usize>,
     pub(in crate::programs) key: Option<Bytes>,
 }

@@ -8,24 +8,26 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{INDEX_JUMP, Kind};
 use crate::programs::text::copy_name;
 
-/// The number of responses that may show a lower index before the watch must reset its own index.
+/// The number of chances that a watch gets to reset its index. Each response with an index lower than the requested one
+/// uses up a chance.
 const WARNINGS: u32 = 4;
 
-/// The maximum time that the rule waits for a watch's next query.
+/// How long the `stuck-watch` rule waits for the program to send its next blocking query.
 const QUERY_WAIT: Duration = Duration::from_secs(15);
 
-/// A watch that has received a raised index from the `index-backwards` fault.
+/// A watch that has received an artificially high index from the `index-backwards` fault.
 #[derive(Debug)]
 struct Watch {
     raised: u64,
-    /// The number of responses with a lower index since the watch received the raised index. `lower` is the index in
-    /// the last of these responses.
+    /// The number of responses whose index was below `raised`, counted since the watch received `raised`. The field
+    /// `lower` holds the index of the latest such response.
     warnings: u32,
     lower: u64,
     last_answer: Duration,
 }
 
-/// The state of the `stuck-watch` rule: the affected watches, keyed by copy and resource.
+/// The state of the `stuck-watch` rule. It tracks the watches that received an inflated index from the
+/// `index-backwards` fault. The map is keyed by the copy of the program and the watched resource.
 #[derive(Debug, Default)]
 pub(super) struct StuckWatch(BTreeMap<(usize, u64), Watch>);
 

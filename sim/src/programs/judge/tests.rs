@@ -15,7 +15,8 @@ const LOCK: Bytes = Bytes::from_static(b"lock");
 const COUNTER: Bytes = Bytes::from_static(b"counter");
 const TTL: Option<Duration> = Some(Duration::from_secs(10));
 
-/// Two copies with one session each. Copy 0 holds the lock, and a fault has fired.
+/// A test fixture with two copies of a program, each with its own session. Copy 0 holds the lock, and a fault has
+/// already been injected.
 struct Scene(Judge);
 
 fn session(copy: usize) -> SessionId {
@@ -67,7 +68,8 @@ impl Scene {
         self.acquire(1);
     }
 
-    /// Makes the given copies print an `--acts` line every second.
+    /// Advances time by `seconds`. Once per second, each of the given program copies prints a line that matches
+    /// `--acts`.
     fn act(&mut self, copies: &[usize], seconds: u64) {
         for _ in 0..seconds {
             self.pass(1_000);

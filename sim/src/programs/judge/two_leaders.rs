@@ -1,4 +1,5 @@
-//! The rule `two-leaders`: a copy must stop acting soon after it could have learned that another copy holds the lock.
+//! The rule `two-leaders`: a copy of the program must stop acting as the leader when another copy holds the lock. The
+//! copy gets a short grace period, which starts as soon as it could have noticed the loss.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,22 +12,24 @@ use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::text::{copy_name, quote, seconds};
 
-/// The grace period for a copy to stop acting. The period starts when the copy could have learned that it has lost the
-/// lock.
+/// How long an instance of the tested program may keep acting as the lock holder after losing the lock. The period
+/// starts when the instance could first have learned of the loss.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// How long a copy must keep printing `--acts` lines after the grace period to violate the rule. A single late line
-/// proves nothing, because the simulator may have read it with a delay.
+/// The minimum duration of a violation. After the grace period ends, a program instance must keep printing lines that
+/// match `--acts` for this long. A single late line proves nothing, because the simulator may have read it with a
+/// delay.
 const PERSISTENCE: Duration = Duration::from_secs(1);
 
-/// How long a copy may take to notice the loss of a session that has no TTL. The timer restarts while the copy cannot
-/// reach the servers.
+/// How long the program under test may take to notice that it has lost a session without a TTL. If the program is cut
+/// off from the servers, this period starts again when it can reach them.
 const UNTIMED_SESSION: Duration = Duration::from_secs(15);
 
-/// How long the rule keeps watching a copy that has acted without a lock.
+/// How long the rule keeps watching a process after it has acted as the leader without holding the lock.
 const SUSPECT_TIME: Duration = Duration::from_secs(4);
 
-/// The maximum tolerated delay in reading a line that a copy has printed. A longer delay adds a note to the report.
+/// The tolerated delay between a program copy printing a line and the simulator reading it. A longer delay adds a note
+/// to the report.
 const OUTPUT_DELAY: Duration = Duration::from_millis(500);
 
 /// The maximum number of keys that are tracked for each copy.
@@ -35,22 +38,27 @@ const MAX_KEYS: usize = 1_000;
 const FENCING_NOTE: &str = "A copy of the program kept acting as the lock holder for a few seconds after another copy had acquired the lock. \
      A process pause can always cause such an overlap, so protect the program's writes with ?cas= or a fencing token.";
 
-/// The state of one process. All times are on its `awake` clock.
+/// The state that this rule tracks for one process. All times are measured as the process's running time, excluding
+/// pauses.
 #[derive(Clone, Debug, Default)]
 struct State {
     /// The keys that the process has read or tried to acquire.
     keys: BTreeSet<Bytes>,
     /// The key and session of the last lock that the process held.
     former: Option<(Bytes, SessionId)>,
-    /// When the process could first have learned that it does not hold the lock. The string describes the evidence.
+    /// The earliest time at which the process could have known that it does not hold the lock. The string says how the
+    /// process could have known.
     knows: Option<(Duration, &'static str)>,
     /// Whether the `former` lock was lost rather than released.
     was_lost: bool,
-    /// Whether `knows` is only an estimate, because the lost session had no TTL.
+    /// Whether the time in `knows` is only an estimate. If the lost session had no TTL, there is no exact time by which
+    /// the process must notice the loss.
     is_untimed: bool,
-    /// The time of the first `--acts` line after the grace period.
+    /// The first time that the process acted as the lock holder after its grace period had ended. Acting means printing
+    /// a line that matches `--acts`.
     first_late: Option<Duration>,
-    /// The last time at which the process printed an `--acts` line while another copy held the lock.
+    /// The last time at which this process acted as the leader while another copy of the program held the lock. Acting
+    /// means printing a line that matches `--acts`.
     last_overlap: Option<Duration>,
 }
 
@@ -64,7 +72,8 @@ impl TwoLeaders {
 }
 
 impl State {
-    /// Finds a lock that this process wants and another running copy holds. Returns the lock and its holder.
+    /// Searches the locks that this process wants for one held by another running copy of the program. Returns the key,
+    /// the lock and the holder.
     fn rival<'f>(&self, facts: &'f Facts) -> Option<(&'f Bytes, &'f Lock, usize)> {
         let mut locks = facts.locks.iter().filter(|(key, _)| self.keys.contains(*key));
         locks.find_map(|(key, lock)| Some((key, lock, facts.holder(lock)?)))

@@ -12,8 +12,7 @@ use crate::programs::text::{copy_name, quote};
 /// The last write to a key.
 #[derive(Debug)]
 struct Write {
-    /// The copy that made the write, and the time at which that copy acquired its lock. `None` if the copy held no
-    /// lock.
+    /// The program copy that made the write, and when it acquired its lock. `None` if the writer held no lock.
     holder: Option<(usize, Duration)>,
     /// The written value as an integer. Set only if `--never-decreases` covers the key and the value is an integer.
     number: Option<i128>,
@@ -34,14 +33,16 @@ impl Writes {
         Self { fenced, never_decreases, last: BTreeMap::new(), released: vec![None; copies] }
     }
 
-    /// Returns whether either rule applies to a key.
+    /// Returns whether writes to `key` are checked. This is the case if the key has a prefix in `fenced`, or is listed
+    /// in `never_decreases`.
     pub(super) fn is_watched(fenced: &[String], never_decreases: &[String], key: &[u8]) -> bool {
         has_prefix(fenced, key) || is_listed(never_decreases, key)
     }
 
-    /// Returns the copy that made the `previous` write, if that copy took over the lock from `writer`. In that case, a
-    /// former lock holder has overwritten its successor's write. A takeover means that the copy acquired its lock after
-    /// `writer` had stopped holding one.
+    /// Detects a former lock holder (`writer`) that overwrites its successor's write (`previous`). Returns the
+    /// successor's copy number in that case, and `None` otherwise.
+    ///
+    /// A successor is another copy of the program that acquired a lock after `writer` stopped holding one.
     fn displaced(&self, facts: &Facts, writer: Writer, previous: &Write) -> Option<usize> {
         let released = self.released[writer.copy].filter(|_| !facts.is_holder(writer.copy))?;
         previous.holder.filter(|(holder, since)| *holder != writer.copy && *since >= released).map(|(holder, _)| holder)

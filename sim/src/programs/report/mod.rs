@@ -98,7 +98,9 @@ impl Failure {
                 format!("The failure occurs without any fault, and was reproduced in {times} of {REPEATS} runs.")
             }
             Some(times) => {
-                format!("The failure needs {needed} of {fired}, and was reproduced in {times} of {REPEATS} runs.")
+                format!(
+                    "The run had {fired}. The failure needs {needed}, and was reproduced in {times} of {REPEATS} runs."
+                )
             }
         }
     }

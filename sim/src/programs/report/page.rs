@@ -1,5 +1,5 @@
-//! The HTML report of a failure. The report shows a timeline with one lane for each copy and each lock. It also shows
-//! the output of all copies side by side.
+//! The HTML report of a failed run. The report's timeline has one lane for each copy of the program under test, and one
+//! for each lock. The report also shows the output of all copies side by side.
 //!
 //! The page has no scripts, and `maud` escapes all text, so a program's output cannot inject markup.
 
@@ -96,7 +96,7 @@ fn table(outcome: &Outcome) -> Markup {
 
 struct Diagram<'a> {
     outcome: &'a Outcome,
-    /// The keys of the locks that have lanes.
+    /// The keys of the locks that get their own lane in the diagram.
     locks: Vec<&'a str>,
     /// Whether the diagram has a lane for faults that target agents.
     has_agents: bool,
@@ -169,7 +169,8 @@ impl<'a> Diagram<'a> {
         }
     }
 
-    /// Draws the copies' events. Each pixel gets at most one mark for each topic.
+    /// Draws a mark on the timeline for each event of a program copy. Events of the same topic share one mark if they
+    /// fall on the same pixel.
     fn marks(&self) -> Markup {
         let mut drawn = BTreeSet::new();
         let mut marks: Vec<_> = Vec::new();

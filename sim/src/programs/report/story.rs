@@ -7,13 +7,15 @@ use crate::programs::run::Outcome;
 use crate::programs::text::copy_name;
 use crate::programs::timeline::{Entry, Topic};
 
-/// The maximum number of lines in a story, not counting faults.
+/// The maximum number of lines in the event list that explains a run's verdict. Lines about faults do not count.
 const MAX_LINES: usize = 60;
 
-/// The number of recent requests that a story always shows for the suspect copy, even if they are not relevant.
+/// The number of recent requests that a failure report always shows, whether or not they are relevant. The requests
+/// come from the program copy that is suspected of causing the failure.
 const LAST_REQUESTS: usize = 4;
 
-/// Returns the display name of a copy, or of the `--check` command.
+/// Returns the display name of program instance number `copy`. A number beyond the last instance stands for the
+/// `--check` command.
 pub(super) fn lane_name(outcome: &Outcome, copy: usize) -> String {
     if copy < outcome.plan.copies { copy_name(copy) } else { "check".to_owned() }
 }
@@ -63,10 +65,12 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
     text
 }
 
-/// Shortens each series of entries with the same copy and topic to its first and last entry. A fault, process or lock
-/// event ends every series.
+/// Condenses repetitive timeline entries. Entries form a series if they have the same program copy and topic, and no
+/// fault, process or lock event lies between them. Only the first and last entry of a series are kept, except in short
+/// series of requests.
 ///
-/// Returns each remaining entry together with the number of entries that were omitted from its series before it.
+/// Returns the kept entries. The last entry of a series is paired with the number of omitted entries, and all others
+/// with 0.
 fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
     let is_milestone = |entry: &Entry| entry.topic.is_major() || entry.topic == Topic::Lock;
     let mut kept = Vec::new();

@@ -35,7 +35,8 @@ impl Control {
         Self { addresses, plan, file }
     }
 
-    /// Returns the user's actions as a plan. In the plan, any active fault ends at the current time.
+    /// Returns a JSON plan that replays the user's actions. If a fault is still active, the plan ends that fault at the
+    /// current time.
     fn plan_json(&self, live: &Live) -> String {
         let mut plan = self.plan.clone();
         plan.faults.iter_mut().for_each(|fault| end(fault, live.now()));

@@ -27,7 +27,7 @@ const MAX_HISTORY_BYTES: usize = 256 << 20;
 /// The capacity of the event loop's request queue.
 const QUEUE_LENGTH: usize = 64;
 
-/// The number that identifies the control port. Each agent's port is identified by its host number.
+/// The internal ID of the control port. The other ports belong to agents, and use the agent's host number as their ID.
 const CONTROL: usize = 0;
 
 #[derive(Debug, clap::Args)]

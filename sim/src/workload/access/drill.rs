@@ -37,14 +37,15 @@ use crate::workload::tokens::MASTER;
 /// The interval at which the script advances.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The extra time that a deletion may need to reach all datacenters and servers. It is added to `token_ttl`.
+/// The time allowed, in addition to `token_ttl`, for a token's deletion to take effect on all servers in all
+/// datacenters.
 const SLACK: Duration = Duration::from_secs(3);
 
 /// The timeout of a non-blocking call.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time limit for one step. If a call was lost during the faults, token replication may have to wait for that call
-/// to time out.
+/// The time limit for one step of the scripted test. The limit is long because a fault may have dropped a token
+/// replication call, and replication then waits for that call to time out.
 const STEP_LIMIT: Duration = Duration::from_secs(150);
 
 /// The wait time of the drill's blocking queries.
@@ -52,7 +53,7 @@ const BLOCK: Duration = Duration::from_secs(500);
 
 const KEY: &str = "drill/key";
 
-/// A key that is written only after the revocation. `LATE_EVENT` is fired at the same time.
+/// A key that the test writes only after access has been revoked. The test fires `LATE_EVENT` at the same time.
 const LATE_KEY: &str = "drill/late";
 const LATE_EVENT: &str = "drill-late";
 
@@ -80,14 +81,15 @@ enum Step {
     /// Asks the issuer to create a token, and waits until the token exists.
     Issue(String),
     Revoke(String),
-    /// Waits until all servers of this datacenter have the token `present` and no longer have the token `absent`.
+    /// Waits for token replication. Every server in this datacenter must have received the token named by `present`,
+    /// and deleted the token named by `absent`.
     AwaitReplica {
         present: String,
         absent: String,
     },
     /// Retries the calls until each one has been allowed. The string explains why the calls must be allowed.
     Grant(Vec<Probe>, &'static str),
-    /// Sends each call once, and requires that none is allowed.
+    /// Sends each call once. The step fails if any of the calls is authorized.
     Refuse(Vec<Probe>, &'static str),
     /// Sends blocking calls, and requires that none is ever allowed.
     Block(Vec<Probe>),
@@ -105,7 +107,7 @@ enum Step {
 #[derive(Debug)]
 pub(super) struct Drill {
     plan: AccessPlan,
-    /// The remaining steps, or `None` if the drill has not started.
+    /// The remaining steps of the token revocation test, or `None` if the test has not started.
     script: Option<VecDeque<Step>>,
     /// The time at which the current step began.
     since: Instant,
@@ -126,7 +128,7 @@ fn fire(name: &str) -> Request {
     event::Request::Fire(event::Event { name: name.to_owned(), ..event::Event::default() }).into()
 }
 
-/// Returns one request for each way in which a token is checked.
+/// Returns a set of requests that together exercise every code path that authorizes a token.
 fn paths() -> Vec<Request> {
     let stale = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     vec![
@@ -139,8 +141,8 @@ fn paths() -> Vec<Request> {
     ]
 }
 
-/// Returns blocking requests that wait for the key and the event that the drill creates after revoking the token.
-/// `index` is the current index of the leader's store.
+/// Returns the blocking requests that the test leaves open while it revokes a token. They wait for a key and a user
+/// event, both of which are created only after the revocation. `index` is the current index of the leader's store.
 fn waiting(index: Index) -> Vec<Request> {
     let [node_filter, service_filter, tag_filter] = Default::default();
     let (name, wait) = (LATE_EVENT.to_owned(), Some(BLOCK));
@@ -424,8 +426,8 @@ impl Workload for Drill {
         Ok(())
     }
 
-    /// Returns a generous limit, because the drill waits for the slowest datacenter. Each step has a separate time
-    /// limit.
+    /// Returns a long time limit, because this revocation test cannot start until the slowest datacenter has recovered.
+    /// Each step of the test also has its own time limit.
     fn time_to_converge(&self, _: &World) -> Duration {
         Duration::from_secs(1_800)
     }

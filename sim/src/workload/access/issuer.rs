@@ -47,7 +47,7 @@ fn agent_name(config: &Config) -> String {
     format!("agent {}.{}", config.name, config.datacenter)
 }
 
-/// Adds the token of a host's agent to the tokens that the issuer must create.
+/// Asks the token issuer to create a token for the agent on `host`.
 fn want_agent_token(world: &World, host: usize) {
     let config = &world.hosts[host].config;
     let holder = Holder::Agent { node: config.name.clone(), datacenter: config.datacenter.clone() };

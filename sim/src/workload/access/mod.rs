@@ -35,8 +35,8 @@ use crate::plan::Plan;
 /// The key of the access control settings in a plan's workloads.
 pub const KEY: &str = crate::plan::ACCESS_KEY;
 
-/// The minimum size of a snapshot chunk and of an append message. Smaller sizes are impractical, because the tokens
-/// enlarge the store.
+/// The lowest size limit for snapshot chunks and append messages in a plan with access control. ACL tokens make the
+/// store too large to replicate in smaller messages.
 const MIN_CHUNK_BYTES: usize = 2_000;
 
 /// The anti-entropy interval in plans with several datacenters.
@@ -80,7 +80,8 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
     plan.wan.iter_mut().flat_map(|wan| &mut wan.others).for_each(switch_on);
 }
 
-/// Builds the access control workloads. The drill is last, because it starts once all other workloads have converged.
+/// Builds the access control workloads. `Drill`, a scripted test of token revocation, must come last because it starts
+/// only after all other workloads have converged.
 pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 4] {
     [
         Box::new(issuer::Issuer::new(plan.clone())),
@@ -99,11 +100,12 @@ pub(crate) struct Board {
     revoked: BTreeSet<String>,
     /// The number of short-lived tokens that the issuer has tried to create.
     short_lived: u64,
-    /// The datacenters that have converged and are waiting for their drill to start.
+    /// The datacenters that have converged and are waiting for the scripted token revocation test (`drill.rs`) to
+    /// start.
     pub(crate) converged: BTreeSet<usize>,
     /// Whether all datacenters have converged and see each other.
     pub(crate) is_calm: bool,
-    /// The datacenters that a drill has cut off from the primary.
+    /// The datacenters that a scripted test has partitioned from the primary datacenter.
     pub(crate) isolated: BTreeSet<usize>,
 }
 

@@ -12,8 +12,8 @@ use crate::require;
 
 /// The primary datacenter.
 const PRIMARY: &str = "dc1";
-/// The period in which a server must not log the same replication failure twice. Servers log each cause once per
-/// minute. This period is shorter, to allow for clock drift.
+/// The minimum time allowed between two log messages from a server about the same replication failure. Servers log each
+/// cause once per minute, but this limit is shorter to allow for clock drift.
 const REPORT_PERIOD: Duration = Duration::from_secs(40);
 
 /// A period in which replication fails because the replication token is wrong.
@@ -76,11 +76,11 @@ impl Reports {
         Ok(())
     }
 
-    /// Returns whether `status` shows the expected state of replication: repeated failures while the token is wrong,
-    /// and success otherwise.
+    /// Returns whether ACL replication has reached the expected `status`. Replication must fail repeatedly while the
+    /// replication token is wrong, and must succeed otherwise.
     ///
-    /// If `knows_cause` is false, the status may lack the error message. Before protocol 10, that message is lost when
-    /// the status is forwarded.
+    /// If `knows_cause` is false, a failure is accepted without its error message. Protocols before version 10 drop
+    /// that message when they forward the status.
     pub(super) fn is_awaited(&self, status: &Replication, knows_cause: bool) -> bool {
         let is_expected = if let Some(outage) = &self.outage {
             let has_cause = status.error.as_ref().map_or(!knows_cause, |error| error.contains(outage.cause));
@@ -92,8 +92,8 @@ impl Reports {
         is_expected && status.source.as_deref() == Some(PRIMARY)
     }
 
-    /// Checks that the leader reported a recovery after it last logged a replication failure. The caller must have seen
-    /// a successful replication status from the leader at or after `since`.
+    /// Checks that the leader followed its last logged replication failure with a report that replication has resumed.
+    /// Call this only after the leader has returned a healthy replication status at or after `since`.
     pub(super) fn check_resumed(&self, world: &World, since: Instant) -> CheckOutcome {
         let leader = world.leader().filter(|_| self.outage.is_none() && world.is_calm_since(since));
         let unresolved = leader.filter(|host| self.unresolved.get(host).is_some_and(|at| *at < since));

@@ -23,7 +23,8 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Ask, World};
 use crate::workload::Workload;
 
-/// The name of the hostile client's service. One of the tenant's service instances uses this name as its ID.
+/// A name that two clients share on purpose. The hostile client uses it as a service name, and the legitimate client
+/// (the tenant) uses it as the ID of a service instance.
 pub(super) const SHOP: &str = "shop";
 
 /// The ID of the check that belongs to the tenant's service instance `SHOP`.

@@ -122,12 +122,13 @@ pub(crate) fn service_token(service: &str) -> String {
     secret(if service.starts_with("many-") || service == "reloaded" { FILES.name } else { service })
 }
 
-/// Returns the name of a permanent token of the hostile client.
+/// Returns the name for one of the hostile client's permanent tokens, such as `narrow-1`.
 pub(super) fn narrow_name(number: usize) -> String {
     format!("narrow-{number}")
 }
 
-/// Returns the name of one of the hostile client's short-lived tokens, which are revoked or expire.
+/// Returns the name of the hostile client's short-lived token with this number. Each such token either expires or gets
+/// revoked.
 pub(super) fn short_lived_name(number: u64) -> String {
     format!("short-lived-{number}")
 }

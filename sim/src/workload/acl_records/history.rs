@@ -1,5 +1,4 @@
-//! The history of the ACL tables according to the committed log, and the checker that compares every store with that
-//! history.
+//! Derives the history of the ACL tables from the committed log, and checks each server's store against that history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +19,7 @@ use crate::{require, violation};
 pub(super) struct Version {
     index: Index,
     pub(super) tables: Tables,
-    /// The client's change in that log entry, and its outcome.
+    /// The ACL change that a client requested in the log entry at `index`, and the outcome of that change.
     pub(super) cause: Option<(Change, Outcome)>,
 }
 
@@ -64,7 +63,7 @@ impl History {
         Ok(())
     }
 
-    /// Checks a change in the log: the leader must have been allowed to propose it.
+    /// Checks that the leader was allowed to propose the ACL change in the log entry at `index`.
     fn check_logged(&self, index: Index, change: &Change, stamp: acl::Stamp) -> CheckOutcome {
         require!(
             self.sent.iter().rev().any(|sent| sent == change),

@@ -71,12 +71,14 @@ struct Settings {
     /// Whether the configuration includes a management token. Otherwise, a bootstrap creates the first management
     /// token.
     has_initial_token: bool,
-    /// Whether the agents use the settings and errors of Consul 1.10.
+    /// Whether the agents follow Consul 1.10 in their ACL settings and ACL error messages.
     refuses_openly: bool,
-    /// The settings for [`permissions`]. If they are present, that workload replaces the administrators.
+    /// The settings of the [`permissions`] workload. If this is `Some`, that workload runs instead of the simulated ACL
+    /// administrators.
     #[serde(default)]
     permissions: Option<permissions::Settings>,
-    /// The number of commands to apply to separate stores. See [`direct`].
+    /// The number of ACL commands to apply directly to standalone stores, outside the simulated cluster. See
+    /// [`direct`].
     #[serde(default)]
     direct_commands: u32,
 }
@@ -117,14 +119,20 @@ counts! {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "only a few calls are open at a time")]
 enum Expected {
-    /// A change. The reply must match the change's outcome in version `first` of the history, or in a later version.
-    /// `has_reset_file` is true if the call is the only bootstrap of its round and every server has a valid reset file.
+    /// A call that changes ACL records. The reply must match an outcome that the history of the ACL tables records for
+    /// this change, at version `first` or later.
+    ///
+    /// `has_reset_file` is true if both of these conditions hold:
+    ///
+    /// - The call is the only ACL bootstrap request of its round.
+    /// - Every server has a valid bootstrap reset file.
     Change {
         change: Change,
         first: usize,
         has_reset_file: bool,
     },
-    /// A query. The reply must match the query's result in version `first` of the history, or in a later version.
+    /// A call that reads ACL records. The reply must match some version of the ACL tables, and that version must be no
+    /// older than `first`.
     Query {
         query: Query,
         first: usize,
@@ -137,10 +145,11 @@ struct Administrators {
     settings: Settings,
     rng: Rng,
     open: BTreeMap<CallId, Expected>,
-    /// The position of the newest history version that a client has seen.
+    /// The newest version of the ACL records that any client has seen, as a position in the `History`.
     confirmed: usize,
     last_bootstrap: Instant,
-    /// The leader that accepted a reset file in the last round of bootstraps.
+    /// The host of the leader, if the last ACL bootstrap succeeded with an `acl-bootstrap-reset` file. That host must
+    /// delete the file.
     used_file: Option<usize>,
     counts: Done,
 }
@@ -221,8 +230,8 @@ impl Administrators {
         }
     }
 
-    /// Sends one or two bootstrap requests. Beforehand, the operator may write a correct or an incorrect index to the
-    /// reset files.
+    /// Sends one or two ACL bootstrap requests. Sometimes first writes a bootstrap reset file on each server,
+    /// containing either `reset_index` or a wrong index.
     fn send_bootstraps(&mut self, world: &mut World, reset_index: Index) -> CheckOutcome {
         if let Some(host) = self.used_file.take().filter(|_| world.is_calm_since(self.last_bootstrap)) {
             let is_removed = world.hosts[host].disk.contents(RESET_FILE).is_none();
@@ -251,7 +260,8 @@ impl Administrators {
         Ok(())
     }
 
-    /// Checks the reply to a change. `first` is the number of versions that the history had when the change was sent.
+    /// Checks the reply to an ACL change against the model's history. `first` is the length of `history.versions` when
+    /// the request was sent, so only later versions can explain the reply.
     fn check_change(&mut self, history: &History, change: &Change, first: usize, reply: &Reply) -> CheckOutcome {
         let flaws = validation::flaws(change);
         if let Err(Error::Invalid(why)) = reply {

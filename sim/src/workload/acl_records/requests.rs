@@ -21,7 +21,7 @@ pub(super) struct Requests<'a> {
     pub(super) rng: &'a mut Rng,
     /// The latest tables. Another client may change them before the request arrives.
     pub(super) tables: &'a Tables,
-    /// The agents' wall-clock time, unless a fault has changed their clocks.
+    /// The simulated wall-clock time. An agent's clock differs from this time only after a clock fault.
     pub(super) time_of_day: Duration,
 }
 
@@ -135,7 +135,8 @@ impl<'a> Requests<'a> {
         self.link(id, self.tables.roles.get(&id).map(|role| &role.name))
     }
 
-    /// Generates the name of a record or an identity. The set of names is small, so that they collide.
+    /// Generates a name for an ACL record or an identity. The names come from a small set, so that collisions are
+    /// frequent.
     fn name(&mut self, longest: usize) -> String {
         match self.rng.below(40) {
             0 => (*self.rng.pick(&["", "a b", "é"])).to_owned(),

@@ -84,7 +84,8 @@ impl Names<'_> {
         found.map(|(id, name)| Link { id: *id, name: (*name).clone() }).collect()
     }
 
-    /// Returns the ID under which a record will be written. Fails if the record no longer exists or its name is taken.
+    /// Returns the ID for a record that is being written: `given` for an update, or `fresh` if `given` is nil. Fails if
+    /// the record to update does not exist, or if another record already has this `name`.
     fn claim(&self, given: Uuid, fresh: Uuid, name: &str) -> Result<Uuid, &'static str> {
         let id = if given.is_nil() { fresh } else { self.find(&given.into()).ok_or("cannot find")? };
         let holder = self.find(&Link { id: Uuid::nil(), name: name.to_owned() });

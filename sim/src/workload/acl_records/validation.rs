@@ -1,5 +1,4 @@
-//! A model of the validation of changes to tokens, policies and roles. A change must pass validation before it enters
-//! the log.
+//! Models how a server validates changes to tokens, policies and roles before it appends them to the log.
 
 use lictor_core::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
 use lictor_core::time::Duration;
@@ -14,8 +13,8 @@ pub(super) const INVALID_RULES: &str = "key \"\" { policy = \"maybe\" }";
 /// The name of the only datacenter.
 pub(super) const DATACENTER: &str = "dc1";
 
-/// Returns a substring of the expected error for each defect in a change. Considers only defects that do not depend on
-/// the tables.
+/// Finds the defects in an ACL change, and returns a substring of the expected error for each. Ignores defects that
+/// depend on the stored records.
 pub(super) fn flaws(change: &Change) -> Vec<&'static str> {
     let checks = match change {
         Change::Bootstrap { secret } => of_secret(secret),

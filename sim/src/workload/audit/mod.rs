@@ -71,7 +71,7 @@ counts! {
 struct Audited {
     accessors: Accessors,
     log: Log,
-    /// The number of polls for which the disk still hangs.
+    /// The number of polls that remain until the disk stops hanging.
     hangs_for: u32,
 }
 
@@ -92,7 +92,7 @@ enum Stage {
     /// The stage before the request runs, in which the token's accessor ID is looked up.
     Before,
     Running,
-    /// The stage after the request has run, in which a failed lookup of the accessor ID may be retried.
+    /// The request has run. If the lookup of the token's accessor ID failed earlier, it may be retried now.
     After,
 }
 
@@ -108,7 +108,7 @@ struct Audit {
 }
 
 impl Exchange {
-    /// Passes the result of the request to the record. `reply` is `None` if the client gave up.
+    /// Adds the request's result to its audit record. `reply` is `None` if the client stopped waiting.
     fn finish(&mut self, reply: Option<Reply>) {
         self.stage = Stage::After;
         let outcome = match &reply {

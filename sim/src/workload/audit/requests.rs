@@ -17,8 +17,8 @@ pub(super) struct Drawn {
     pub(super) expected: Value,
 }
 
-/// Returns a URL-safe key, and the key as the audit record must show it, with secrets masked. `has_unknown_token` is
-/// true if the agent treats [`UNKNOWN_TOKEN`] as the request's secret.
+/// Generates a URL-safe key. Returns `(key, masked)`, where `masked` is the form expected in the audit record, with
+/// secrets hidden. `has_unknown_token` is true if the agent treats [`UNKNOWN_TOKEN`] as the request's secret.
 fn draw_key(rng: &mut Rng, has_unknown_token: bool) -> (String, String) {
     let same = |key: String| (key.clone(), key);
     match rng.below(8) {
@@ -36,8 +36,8 @@ fn draw_key(rng: &mut Rng, has_unknown_token: bool) -> (String, String) {
     }
 }
 
-/// Returns an unusual key for a JSON body, and the key as the audit record must show it, which may be truncated or
-/// masked.
+/// Generates an unusual KV key to send in a JSON body. Returns the key and its expected form in the audit record. That
+/// form may be truncated or have a password masked.
 fn draw_unusual_key(rng: &mut Rng) -> (String, String) {
     let long = |bytes: usize| format!("audit/{}", "k".repeat(bytes - 6));
     match rng.below(5) {

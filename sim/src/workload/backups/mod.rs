@@ -1,7 +1,8 @@
-//! Drives each server's snapshot schedule as the agent process does. A set of file names stands in for the backup
-//! directory. Attempts are slow, fail, or are interrupted by crashes.
+//! Runs each server's schedule of automatic snapshots, as the real agent process does. The backup directory is
+//! simulated by a set of file names. An attempt to save a snapshot may be slow, fail, or be interrupted by a crash.
 //!
-//! [`model`] checks each decision of a schedule. This module checks that the schedule's reports reach all agents.
+//! [`model`] checks each decision that a schedule makes. This module checks that the schedule's status reports reach
+//! all agents.
 
 mod model;
 mod time_lapse;
@@ -61,7 +62,7 @@ struct Settings {
     failure_percent: u64,
     /// Whether all servers use the same directory.
     shares_directory: bool,
-    /// The space in a server's gossip tags that is left for the datacenter ID and the report.
+    /// How many bytes of a server's gossip tags remain free for the datacenter ID and the backup status report.
     free_tag_bytes: usize,
 }
 

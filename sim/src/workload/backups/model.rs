@@ -1,4 +1,5 @@
-//! Runs a [`Schedule`] beside a model of `docs/guide/backups.md`, and compares the results of every step.
+//! Checks a [`Schedule`] against a reference model after every step. The model implements the behaviour described in
+//! `docs/guide/backups.md`.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +12,10 @@ use lictor_core::view::View;
 use crate::check::CheckOutcome;
 use crate::require;
 
-/// The name of the gossip tag that holds a server's report.
+/// The gossip tag in which a server reports the status of its scheduled snapshots.
 pub(super) const TAG: &str = "lictor_backup";
 
-/// The time after which an unfinished attempt counts as a failure.
+/// How long a backup attempt may run before it counts as failed.
 const STALL: Duration = Duration::from_mins(15);
 
 /// A reading of a server's monotonic clock and wall clock.
@@ -80,11 +81,11 @@ pub(super) struct Checked {
     own: Option<Duration>,
     /// The time of the newest successful snapshot that any server has reported.
     reported: Option<Duration>,
-    /// The cause and the wall-clock time of the failure that this server reports.
+    /// The backup failure that this server currently reports, as `(cause, wall-clock time)`.
     failure: Option<(String, Duration)>,
     /// The number of consecutive failed attempts.
     failures: u32,
-    /// The end of the startup delay or of the retry delay.
+    /// The earliest time for the next snapshot attempt. Attempts are delayed after startup and after a failure.
     not_before: Instant,
     next_refresh: Instant,
     /// The start of the attempt in progress.
@@ -93,7 +94,7 @@ pub(super) struct Checked {
 }
 
 impl Checked {
-    /// Starts a schedule on a directory that contains `files`.
+    /// Creates a snapshot schedule together with its model. `files` lists the initial contents of the backup directory.
     pub(super) fn start(
         datacenter: &str,
         interval: Duration,
@@ -182,7 +183,8 @@ impl Checked {
         Ok(())
     }
 
-    /// Starts an attempt if one is due. Like the real driver, first deletes the temporary files in `directory`.
+    /// Starts saving a scheduled snapshot if one is due. Before saving, this method deletes the temporary files in
+    /// `directory`, as the real driver does.
     pub(super) fn poll_save(
         &mut self,
         now: Now,
@@ -224,7 +226,8 @@ impl Checked {
         Ok(Some(save))
     }
 
-    /// Ends the attempt in progress, which fails if there is a `cause`. Returns the number of deleted snapshots.
+    /// Ends the current attempt to save a snapshot. `cause` is the reason for a failure, or `None` on success. Returns
+    /// the number of old snapshots that were deleted.
     pub(super) fn finish(
         &mut self,
         now: Now,

@@ -1,5 +1,5 @@
-//! Drives a schedule through days of simulated time, to test the delays that are longer than a run. The clocks jump to
-//! the schedule's deadlines, or to one millisecond before them.
+//! Fast-forwards a backup schedule through days of simulated time. This tests delays that are too long for a normal
+//! simulation run. The clocks jump either to a deadline of the schedule, or to one millisecond before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -16,14 +16,14 @@ use crate::kernel::rng::RngExt as _;
 const STEPS: usize = 150;
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Returns whether the clock can jump ahead without `view` losing its leadership. This is true if the view's server is
-/// the only voter.
+/// Returns whether the server behind `view` would still be the leader if the clock jumped far ahead. This is the case
+/// if that server is the only voter.
 pub(super) fn is_possible(view: &View) -> bool {
     leads(view, Instant::from_millis(1 << 40))
 }
 
-/// Generates a timestamp for a snapshot file or a backup report. The schedule accepts timestamps up to one interval in
-/// the future, so the result is often at or just past that limit.
+/// Generates a timestamp for a snapshot file or a backup report. Many results lie at or just past `now + interval`,
+/// which is the latest timestamp that the schedule accepts.
 fn draw_time(rng: &mut Rng, now: Now, interval: Duration) -> Duration {
     let latest = now.wall + interval;
     let past = now.wall.saturating_sub(Duration::from_millis(rng.below(3 * interval.as_millis() as u64)));
@@ -47,7 +47,7 @@ fn draw_member(rng: &mut Rng, now: Now, interval: Duration, failed_at: Option<Du
     Member { name: "peer".to_owned(), address: Ipv4Addr::LOCALHOST.into(), port: 0, tags, status: MemberStatus::Alive }
 }
 
-/// Runs one schedule with random settings, failures and reports.
+/// Tests one backup schedule with random settings, random save failures and random status reports from other servers.
 pub(super) fn run(rng: &mut Rng, view: &View) -> CheckOutcome {
     let datacenter = &view.config().datacenter;
     let (interval, retain) = (Duration::from_secs(*rng.pick(&[3, 30, 3_600, 3_600])), rng.below(5) as usize);

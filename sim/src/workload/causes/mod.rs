@@ -1,7 +1,7 @@
 //! Simulates an operator who asks why health checks are failing, as `lictor status` and the web UI do.
 //!
-//! The workload groups the failing checks of a server's catalog, and those of generated catalogs, which have many more
-//! combinations of faults. It compares each report with a model.
+//! The workload groups a catalog's failing checks by cause, and compares the resulting report with a model. It uses
+//! both a server's real catalog and randomly generated catalogs, which cover many more combinations of faults.
 
 mod model;
 mod summaries;
@@ -31,7 +31,7 @@ pub(super) const KIND: Kind = Kind {
 };
 
 const PAUSE: Duration = Duration::from_secs(3);
-/// The number of catalogs that are generated after each pause.
+/// The number of random catalogs that the workload generates and checks after each `PAUSE`.
 const GENERATED: usize = 2;
 
 counts! {

@@ -72,7 +72,7 @@ impl Catalog {
         self.failing().filter(|check| !check.service_id.is_empty())
     }
 
-    /// Returns the worst fault of each instance that has one.
+    /// Returns the service instances that are affected by a failing check, each with its most severe fault.
     fn affected(&self) -> BTreeMap<Instance, Fault> {
         let known = self.instances.iter().cloned().chain(self.failing_in_services().map(|check| Instance::of(check)));
         let worst = |it: &Instance| self.failing().filter(|check| it.depends_on(check)).map(|check| fault(check)).min();

@@ -9,8 +9,8 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The maximum length of an output line that a summary quotes in full, in bytes. `SUMMARY_BYTES` limits the whole
-/// summary.
+/// The length limit for quoting a line of health check output in full, in bytes. `SUMMARY_BYTES` is the limit for the
+/// check's whole summary.
 const LINE_BYTES: usize = 60;
 const SUMMARY_BYTES: usize = 160;
 

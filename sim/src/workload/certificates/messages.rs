@@ -16,8 +16,8 @@ use crate::require;
 
 const RULE: &str = "certificates/messages";
 
-/// Generates a normalized DNS name. If a client agent must not request that name, also returns a substring of the
-/// expected error.
+/// Generates a normalized DNS name for a certificate request. The second value is `None` if a client agent may request
+/// the name. Otherwise it is a substring of the expected error.
 fn draw_name(rng: &mut Rng, domain: &str) -> (String, Option<&'static str>) {
     let long = |last: usize| format!("{}{}", format!("{}.", "a".repeat(63)).repeat(3), "b".repeat(last));
     let malformed = Some("not a valid DNS name");
@@ -63,7 +63,8 @@ fn draw_names(rng: &mut Rng, domain: &str) -> (Names, Result<BTreeSet<String>, &
     (wanted, is_too_long.then_some("at most 64").or(problem).map_or(Ok(normal), Err))
 }
 
-/// Sends a random request from a client agent to a server. Returns whether the server may sign it.
+/// Generates a client agent's certificate request, and checks how a server decodes and validates it. Returns whether
+/// the server may issue the certificate.
 pub(super) fn check_request(rng: &mut Rng) -> Result<bool, String> {
     let domain = *rng.pick(&["consul", "lictor.example"]);
     let (wanted, expected) = draw_names(rng, domain);
@@ -116,7 +117,8 @@ pub(super) fn check_request(rng: &mut Rng) -> Result<bool, String> {
     Ok(found.is_ok())
 }
 
-/// Sends a random answer from a server to a client agent.
+/// Generates a server's answer to a certificate request, and checks that a client agent decodes it correctly. A
+/// truncated answer must be rejected.
 pub(super) fn check_answer(rng: &mut Rng) -> CheckOutcome {
     const YEAR: Duration = Duration::from_secs(8_760 * 3_600);
     let (answer, expected) = if rng.one_in(3) {

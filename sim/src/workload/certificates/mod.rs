@@ -1,8 +1,8 @@
-//! Plays both sides of `auto_encrypt`, as the production runtime does: client agents request certificates, and servers
-//! check the requests.
+//! Simulates the production runtime's part in `auto_encrypt`: client agents request certificates, and servers check the
+//! requests.
 //!
-//! The workload compares the messages, the choice of servers and the delays with models, and asks the simulated servers
-//! to authorize requests. It signs nothing, because keys and TLS belong to the runtime.
+//! The workload uses models to verify the messages, the choice of servers and the delays. The simulated servers
+//! authorize the requests. No certificate is actually signed, because only the production runtime handles keys and TLS.
 
 mod messages;
 mod pacing;

@@ -14,7 +14,8 @@ use crate::require;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Compares the rate limit with a token bucket that holds 50 signatures and regains 50 per second.
+/// Checks the rate limit for signing certificates against a model. The model is a token bucket with a capacity of 50
+/// and a refill rate of 50 per second.
 pub(super) fn check_rate(rng: &mut Rng) -> CheckOutcome {
     let cost = SECOND / 50;
     let (mut rate, mut now, mut credit) = (SigningRate::default(), Instant::ZERO, SECOND);
@@ -33,7 +34,8 @@ pub(super) fn check_rate(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks the delays after random series of successes, failures and searches for servers.
+/// Checks the delay before each certificate request. The test uses a random sequence of outcomes: success, failure, or
+/// no known server.
 pub(super) fn check_schedule(rng: &mut Rng) -> CheckOutcome {
     let (first_retry, first_search) = (Duration::from_millis(250), Duration::from_millis(20));
     let (mut schedule, mut retry, mut search) = (Schedule::default(), first_retry, first_search);
@@ -69,7 +71,8 @@ pub(super) fn check_schedule(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a client agent asks exactly the live servers of its datacenter, and that any of them may be first.
+/// Checks which servers a client agent asks for a certificate. The list must contain all live servers of the agent's
+/// datacenter, and no others. Every listed server must have a chance of being asked first.
 pub(super) fn check_servers(rng: &mut Rng) -> CheckOutcome {
     let (mut members, mut expected) = (Vec::new(), Vec::new());
     for number in 0..rng.below(5) as u8 {

@@ -100,7 +100,7 @@ counts! {
         at_clients: "at client agents",
         /// Changes that may combine several writes.
         merged: "merged",
-        /// Changes to several keys that were made by one write.
+        /// The number of updates in which a single write changed several keys.
         transactions: "transactions",
         /// Changes that delete keys.
         deletions: "deletions",

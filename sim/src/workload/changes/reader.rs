@@ -177,8 +177,8 @@ impl Reader {
         }
     }
 
-    /// Passes the events of a reply to the client library. Occasionally breaks or stalls the connection, unless the
-    /// clients have already stopped.
+    /// Passes the change events in an agent's reply to the client library. While the run's clients are active, this
+    /// occasionally breaks or stalls the connection as a fault.
     pub(super) fn handle_answer(&mut self, world: &mut World, id: CallId, answer: Answer) {
         let Some(mut connection) = self.connection.take_if(|connection| connection.call == Some(id)) else { return };
         let Answer::Reply(reply) = answer else { return };

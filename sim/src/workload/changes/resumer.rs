@@ -22,7 +22,8 @@ pub(super) struct Resumer {
     host: usize,
     selectors: Selectors,
     position: Option<Position>,
-    /// Where the stream position came from. It applies to the pending read, or to the next read if none is pending.
+    /// How the client resumes the change stream, for example from its last batch or from an arbitrary index. This
+    /// describes the pending read, or the next read if none is pending.
     resumed: Resumed,
     is_waiting: bool,
     batches: Batches,

@@ -21,7 +21,7 @@ pub(super) struct Dial {
     pub(super) head: oneshot::Sender<Head>,
 }
 
-/// The inputs and outputs of one poll of the library.
+/// The data that the simulator exchanges with the client library each time it polls the library's future.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     pub(super) now: Duration,

@@ -57,9 +57,10 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// The ID of the timer for the next call. All other timers deliver the result of a check run.
+/// The ID of the timer that triggers the workload's next call. A timer with any other ID delivers a health check
+/// result.
 const NEXT_CALL: u64 = 0;
-/// The number of times to run each of the tests that use a single agent without a cluster.
+/// The number of repetitions of each single-agent test. These tests run without a cluster.
 const LONE_RUNS: usize = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -129,7 +130,8 @@ counts! {
 struct Host {
     /// The open call. Only one call is open at a time, so that the order of calls is known.
     open: Option<(CallId, Drawn)>,
-    /// The possible definitions of each check. A `None` in the set means that the check may not be registered at all.
+    /// For each check, the definitions that might currently be registered. A `None` in the set means that the check
+    /// might be absent.
     possible: BTreeMap<String, BTreeSet<Option<u64>>>,
     /// The services that the agent has deregistered automatically.
     reaped: BTreeSet<String>,
@@ -216,8 +218,9 @@ impl Checks {
     }
 }
 
-/// Checks that an agent enforces its limit on the number of checks correctly. The agent may reject a registration for
-/// lack of capacity only if the new checks would exceed the limit. A successful reload must stay within the limit.
+/// Verifies that an agent enforces its maximum number of health checks. The agent may reject a registration as over
+/// capacity only if the new checks would exceed that maximum. After a successful reload, the count must not exceed the
+/// maximum.
 fn check_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) -> CheckOutcome {
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let (count, limit) = (agent.local().counts().checks, world.hosts[host].config.local.checks);
@@ -320,7 +323,8 @@ impl Workload for Checks {
         Ok(())
     }
 
-    /// Allows time for hanging check runs to time out one after another. Each run occupies a slot until it times out.
+    /// Returns the time that the workload may need to finish. A hanging health check occupies an execution slot until
+    /// it times out, so several such checks may have to time out one after another.
     fn time_to_finish(&self, _: &World) -> Duration {
         Duration::from_secs(120)
     }

@@ -1,4 +1,5 @@
-//! Downloads snapshots from a single server in chunks, with retries, skipped chunks, pauses and too many downloads.
+//! Tests chunked snapshot downloads from a single server. The test retries chunks, skips chunks, pauses, and exceeds
+//! the limit on concurrent downloads.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,7 +50,8 @@ struct Download {
     asked: Instant,
 }
 
-/// Feeds an input, completes all disk work at once, and returns the reply to a call, if there is one.
+/// Passes `input` to the agent, and immediately completes all resulting disk operations. Returns the agent's last
+/// reply, if any.
 fn feed(agent: &mut Agent, now: Instant, input: Input) -> Option<Reply> {
     let (mut inputs, mut answer) = (VecDeque::from([input]), None);
     while let Some(input) = inputs.pop_front() {
@@ -67,7 +69,8 @@ fn feed(agent: &mut Agent, now: Instant, input: Input) -> Option<Reply> {
     answer
 }
 
-/// Applies a request to the model. Returns the download that must answer it, or the expected error.
+/// Updates the model for a chunk request. Returns the download that the chunk must come from, or the error that the
+/// server must return.
 fn admit(open: &mut BTreeMap<Uuid, Download>, id: Uuid, number: usize, now: Instant) -> Result<&mut Download, Error> {
     if number == 0 && !open.contains_key(&id) {
         if open.len() == MOST {

@@ -1,4 +1,4 @@
-//! Feeds messages and commands of earlier releases to the decoders, both unchanged and damaged.
+//! Tests the decoders with messages and commands recorded from earlier releases. Some samples are corrupted first.
 
 use std::sync::LazyLock;
 
@@ -61,13 +61,14 @@ fn decode(frame: &[u8]) -> Result<Frame, Malformed> {
     wire::decode_body(header, body.get(..wire::body_length(header)?).ok_or(Malformed::Body)?)
 }
 
-/// Decodes a frame, and encodes the message again for a receiver of the newest version.
+/// Decodes a frame, and re-encodes its message in the newest protocol version.
 fn recode(frame: &[u8]) -> Result<Vec<u8>, Malformed> {
     let Frame::Envelope(envelope) = decode(frame)? else { return Err(Malformed::Body) };
     Ok(wire::encode_frame(&Envelope { reads: Protocol::NEWEST, ..envelope }).to_vec())
 }
 
-/// Returns a frame with the first eight bytes of `header`, and a correct length and checksum for `body`.
+/// Builds a valid frame around `body`. Copies the first eight bytes from `header`, and computes the length and checksum
+/// from `body`.
 fn seal(header: &[u8], body: &[u8]) -> Vec<u8> {
     [&header[..8], &(body.len() as u32).to_le_bytes(), &crc32c::crc32c(body).to_le_bytes(), body].concat()
 }
@@ -158,7 +159,8 @@ fn check_gossip(packet: &[u8]) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks a frame with a changed byte. If the frame is accepted, its message must survive being forwarded.
+/// Checks the decoding of a frame in which one byte was altered. The frame must either be rejected as malformed, or
+/// yield a message that survives an encode-decode round trip.
 fn check_altered(name: &str, frame: &[u8], counts: &mut Counted) -> CheckOutcome {
     let first = match recode(frame) {
         Err(Malformed::Body) => return Ok(()),

@@ -1,5 +1,6 @@
-//! Writes store images row by row, as `lictor_core::store::image` documents them. Every index is at the edge of its
-//! valid range, and about half of the images have exactly one flaw.
+//! Generates store images (the encoded form of a snapshot) row by row, in the format documented in
+//! `lictor_core::store::image`. Every index is set to a boundary of its valid range. About half of the images contain
+//! one deliberate defect.
 
 use bytes::Bytes;
 use lictor_core::id::{Index, Term};
@@ -39,7 +40,7 @@ fn duration(seconds: u64, nanos: u64) -> Vec<u8> {
     [&seconds.to_le_bytes()[..], &(nanos as u32).to_le_bytes()].concat()
 }
 
-/// Returns an event in the history of a key, without a time and an accessor.
+/// Encodes an event of a key's history. The event has neither a timestamp nor a token accessor.
 fn event(index: u64) -> Vec<u8> {
     [long(index), vec![0; 18]].concat()
 }
@@ -60,8 +61,8 @@ impl Image<'_> {
         errs
     }
 
-    /// Returns a value in `low..=high`. Occasionally returns a value just outside that range instead, and records
-    /// `field` as the image's flaw.
+    /// Generates a value for the snapshot field `field`, normally in `low..=high`. Occasionally injects an error:
+    /// returns a value just outside the range, and records that `field` is invalid.
     fn value(&mut self, field: &'static str, low: u64, high: u64) -> u64 {
         if self.errs(field) {
             return if low > 0 && self.rng.one_in(2) { low - 1 } else { high + 1 };
@@ -75,7 +76,8 @@ impl Image<'_> {
         self.flaw.is_none() && !self.rng.one_in(3)
     }
 
-    /// Returns whether to add an optional row that needs the protocol version `needed`.
+    /// Decides at random whether to add an optional snapshot row that requires protocol version `needed`. If the
+    /// snapshot's version is older, the row is added only as a deliberate error.
     fn adds_from(&mut self, needed: u16) -> bool {
         self.adds() && (self.protocol >= needed || self.errs("a row is too new for the format version"))
     }
@@ -84,7 +86,8 @@ impl Image<'_> {
         self.rows.push([vec![kind], fields.concat()].concat());
     }
 
-    /// Adds the row that starts a table, and returns the range of valid deletion indexes.
+    /// Adds a table's header row to the snapshot. Returns the lowest and highest index that a deletion in this table
+    /// may have.
     fn table(&mut self, kind: u8, lowest: u64) -> (u64, u64) {
         let changed = self.value("a table's modify index", lowest, self.visible);
         let floor = if self.rng.one_in(2) { 0 } else { self.value("a table's floor", 0, changed) };
@@ -102,7 +105,8 @@ impl Image<'_> {
         }
     }
 
-    /// Adds the rows of the first chunk, and the key tombstones. Returns the number of rows in the first chunk.
+    /// Adds the rows that belong in the snapshot's first chunk. Also adds the tombstones of deleted keys. Returns the
+    /// number of rows in the first chunk.
     fn head(&mut self) -> usize {
         let index = Index(self.value("the position in the metadata", APPLIED, APPLIED));
         let position = Position { index, term: Term(1) };
@@ -193,8 +197,8 @@ impl Image<'_> {
         }
     }
 
-    /// Generates all rows of the image, and returns them as chunk payloads. The final chunk with the end marker is not
-    /// included.
+    /// Generates the rows of a snapshot, and groups them into chunk payloads. Omits the final chunk, which holds the
+    /// end marker.
     fn draw(&mut self) -> Vec<Vec<u8>> {
         let head = self.head();
         self.catalog();

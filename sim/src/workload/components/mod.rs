@@ -1,5 +1,5 @@
-//! Drives components of the engine directly with random inputs, and compares the results with models. A cluster rarely
-//! brings these components to their limits, and hides many of their mistakes behind retries.
+//! Tests individual engine components with random inputs, and compares the results with models. Whole-cluster
+//! simulations are not enough: they rarely push a component to its limits, and retries hide many bugs.
 
 mod downloads;
 mod frames;

@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// A user with a narrowly scoped token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// A user who may run the command [`GRANTED`], and has no key, session or event rules.
+    /// A user whose token allows the named command [`GRANTED`]. The token has no ACL rules for keys, sessions or
+    /// events.
     Operator,
     /// A user who may write the keys under `_rexec`, all sessions and all events, but may not run any named command.
     Forger,
@@ -47,8 +48,8 @@ impl Caller {
         reads.iter().chain(writes).map(rule).collect::<Vec<_>>().concat()
     }
 
-    /// Returns the ACL change that creates the caller's policy or, once the policy exists, the caller's token. Returns
-    /// `None` if both exist.
+    /// Returns the next ACL change needed to set up this caller. The policy is created first, and then the token.
+    /// Returns `None` if both exist.
     fn missing(self, ledger: &Ledger) -> Option<Change> {
         let name = self.name().to_owned();
         if !ledger.has_named(&name) {

@@ -71,7 +71,7 @@ impl Child {
         }
     }
 
-    /// Makes the command short and successful, so that rollouts get past their first nodes.
+    /// Makes the simulated command succeed with little output, so that a rollout continues beyond its first nodes.
     fn make_routine(&mut self) {
         (self.total, self.code) = (self.total.min(self.burst), Some(0));
     }

@@ -31,8 +31,8 @@ const UNDEFINED: &str = "reboot";
 /// The timeout in the definition of [`RESTRICTED`].
 const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The service that rollouts restart. With access control, services in configuration files need the name prefix
-/// `many-`.
+/// The name of the service that rollouts restart. It starts with `many-` because the simulated ACLs require that prefix
+/// for services defined in configuration files.
 const SERVICE: &str = "many-web";
 
 /// The agents' settings for named commands, timeouts and health-gated rollouts.
@@ -42,24 +42,25 @@ pub(super) struct Controls {
     only_named: Vec<usize>,
     /// The hosts that define no named commands.
     without_commands: Vec<usize>,
-    /// The hosts that do not run the service that rollouts restart.
+    /// The hosts without an instance of `SERVICE`, the service restarted by rollouts.
     without_service: Vec<usize>,
     /// The interval of the service's health check.
     check_interval_ms: u64,
 }
 
 counts! {
-    /// Counts of the use of named commands, timeouts and health-gated rollouts.
+    /// Counters that show how often a run exercised named commands, timeouts and health-gated rollouts.
     ControlCounts {
         /// Named commands that agents started.
         named: "named commands started",
         /// Jobs that were submitted with a token that may not run the job's command.
         forbidden: "forbidden jobs",
-        /// Attempts to create, alter or replay a named job by using write access to `_rexec`.
+        /// The number of attempts to forge a job for a named command. The attacker uses write access to `_rexec` to
+        /// create, alter or replay the job.
         forgeries: "forgeries",
         /// Commands that were reported as timed out.
         timed_out: "timed out",
-        /// Nodes that became healthy after a rollout's command.
+        /// Nodes that became healthy after they ran the command of a rollout.
         healthy: "healthy again",
         /// Nodes that did not become healthy in time.
         unhealthy: "unhealthy",
@@ -193,7 +194,8 @@ impl Executors {
         draft
     }
 
-    /// Checks a coordinator event against the expectations for rejected commands and health-gated rollouts.
+    /// Checks an event from a job's coordinator. Records which nodes must reject the job's command. In a health-gated
+    /// rollout, also checks that a node reports success only after its service has recovered.
     pub(super) fn check_controls(&mut self, world: &World, job: u64, event: &CoordinatorEvent) -> CheckOutcome {
         match event {
             CoordinatorEvent::Acknowledged(node) => {

@@ -24,8 +24,8 @@ fn with_command(job: &Bytes, order: CommandSpec) -> Option<Bytes> {
 }
 
 impl Draft {
-    /// Turns a shell job into a forgery. The forged job smuggles a named command into the keys and the event of an
-    /// ordinary job.
+    /// Turns a shell job into a forgery that agents must refuse to run. The forgery asks for a named command, but uses
+    /// the keys and the event of an ordinary shell job.
     pub(super) fn smuggle(&mut self) {
         self.options.token = Some(Caller::Forger.secret());
         (self.intent.name, self.intent.is_forbidden) = (Some(GRANTED), true);
@@ -33,8 +33,8 @@ impl Draft {
 }
 
 impl Executors {
-    /// Shows a coordinator's request to the forger. The forger alters its own requests immediately, and schedules
-    /// imitations of other users' requests.
+    /// Lets the simulated forger inspect a coordinator's outgoing request. If the job is the forger's own, the request
+    /// may be tampered with in place. If the job belongs to another user, a forged variant may be scheduled for later.
     pub(super) fn intercept(&mut self, world: &mut World, job: u64, request: &mut Request) {
         let Intent { name: Some(name), is_forbidden, .. } = *self.jobs.intent(job) else { return };
         let forged = match request {

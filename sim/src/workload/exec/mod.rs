@@ -47,7 +47,7 @@ use controls::{ControlCounts, Controls, Draft};
 /// never exit.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The interval at which missing tokens are requested.
+/// The interval between attempts to create the ACL tokens that the simulated users still lack.
 const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of concurrent jobs.
@@ -130,7 +130,7 @@ counts! {
         collected: "bytes received directly",
         /// Bytes of output that reached users through the store.
         read: "bytes received through the store",
-        /// Commands whose output fell back from the direct path to the store.
+        /// Commands whose output was written to the KV store because direct streaming failed.
         turned_back: "fallbacks to the store",
         /// Jobs that finished.
         finished: "jobs finished",
@@ -155,11 +155,12 @@ pub struct Executors {
     children: BTreeMap<(usize, RunId), Child>,
     counts: Executed,
     controls: Option<Controls>,
-    /// The random number generator for everything that depends on `controls`.
+    /// A separate random number generator for the optional features in `controls`: named commands, timeouts and
+    /// health-gated rollouts.
     control_rng: Rng,
     control_counts: ControlCounts,
-    /// The deadlines of commands. An entry is kept after its command exits, because an agent may learn of the exit too
-    /// late.
+    /// The timeout of each command, keyed by host and run ID. Entries outlive their commands, because a timeout may
+    /// still fire before the agent learns that the command has exited.
     deadlines: BTreeMap<(usize, RunId), Deadline>,
     outages: Outages,
     /// Maps node names to hosts. Includes every name that has ever been in use.
@@ -197,7 +198,8 @@ enum Step {
     Disconnect(u64),
     /// A command runs its next step.
     Child(usize, RunId),
-    /// A command's deadline is checked. The fields are the host, its generation and the run.
+    /// Checks whether a command has met its deadline. The fields are the host, its generation (start count) and the ID
+    /// of the command's run.
     Deadline(usize, u64, RunId),
     /// A health check produces a result. The first two fields are the host and its generation.
     Probed(usize, u64, CheckRunId, CheckResult),
@@ -601,7 +603,7 @@ impl Executors {
     }
 }
 
-/// A checker for the agents' output buffers. An agent must not buffer more output for users than the limit allows.
+/// A checker that verifies that each agent's buffered job output stays within the size limit.
 #[derive(Debug)]
 struct Collected {
     most: usize,
@@ -622,7 +624,7 @@ impl Checker for Collected {
     }
 }
 
-/// Returns the names of the nodes on which a rollout event starts the command.
+/// Returns the names of the nodes in one batch of a rollout, parsed from the event's node filter.
 pub(super) fn batch_of(event: &event::Event) -> BTreeSet<String> {
     event.node_filter.trim_matches(['^', '(', ')', '$']).split('|').map(str::to_owned).collect()
 }
@@ -644,7 +646,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
     )
 }
 
-/// Returns whether an agent gave a true reason for abandoning a job.
+/// Returns whether an agent's reason for abandoning a job is consistent with the state of the simulation.
 fn is_valid_reason(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
     match why {
         Loss::SessionEnded => !world.record.model.sessions.is_alive(place.session()),

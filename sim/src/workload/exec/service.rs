@@ -1,4 +1,5 @@
-//! The service that health-gated rollouts restart, and its health check.
+//! Simulates a service and its health check. A rollout restarts the service on each node, and waits for the check to
+//! pass again.
 
 use lictor_core::io::{CheckResult, CheckRun};
 use lictor_core::time::Duration;

@@ -1,4 +1,4 @@
-//! Checks the limits on TTLs and pages at their edges.
+//! Tests the limits on key TTLs and paginated reads with boundary values.
 
 use bytes::Bytes;
 use lictor_core::api::kv::{self, ExpiringPut, PageRequest, PutMode};
@@ -33,7 +33,8 @@ pub(super) fn draw(rng: &mut Rng) -> kv::Request {
     kv::Request::PutWithTtl(Box::new(ExpiringPut::new("x/a".into(), Bytes::new(), 0, mode, ttl)))
 }
 
-/// Checks that a request from [`draw`] is rejected if, and only if, it is out of range.
+/// Checks the answer to a request from [`draw`]. An out-of-range page limit or TTL must be rejected as invalid, and a
+/// valid one must not be.
 pub(super) fn check_answer(call: &OpenCall, answer: &Answer) -> CheckOutcome {
     let is_in_range = match &call.call.request {
         Request::Kv(kv::Request::Page { page, .. }) => (1..=10_000).contains(&page.limit),

@@ -1,5 +1,6 @@
-//! Clients that read the catalog through HTTP with `?filter`, `?tag`, `?passing`, `?node-meta`, `?max_stale` and `?cached`, while one
-//! writer keeps changing a few nodes. When the clients stop, the cache of every agent must converge.
+//! A workload that tests filtered and cached catalog reads. Clients read over HTTP with `?filter`, `?tag`, `?passing`,
+//! `?node-meta`, `?max_stale` and `?cached`. Meanwhile, one writer keeps changing a few nodes. After the clients stop,
+//! every agent's cache must converge.
 
 mod queries;
 
@@ -22,7 +23,8 @@ use crate::rest::{Exchange, header};
 use crate::stats::{Counts, counts};
 use crate::violation;
 
-/// Number of query pairs in a run. The number is small so that readers share cache entries.
+/// The number of query pairs in a run. The two queries of a pair differ only in their filter expression. There are few
+/// pairs, so that readers share cache entries.
 const PAIRS: usize = 3;
 
 /// Timeout of a call, in addition to its `?wait`.
@@ -31,8 +33,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between the reads that check whether the caches have converged.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time limit for a cache to replace a blocking query whose server has vanished. This is twice the query's wait
-/// time.
+/// How long an agent's cache may take to send a new blocking query after its server has disappeared. This is twice the
+/// wait time of such a query.
 const REFRESH_WITHIN: Duration = Duration::from_secs(60);
 
 /// IDs of the write timer and the poll timer. Each reader uses its own number as its timer ID.
@@ -98,8 +100,8 @@ struct Readers {
     reads: BTreeMap<CallId, (usize, Exchange)>,
     /// Pending registrations, each with its serial number.
     writes: BTreeMap<CallId, usize>,
-    /// The cached results that still have to converge now that the clients have stopped. Each entry is a pair of a host
-    /// and a query.
+    /// The cached results that have not yet been seen to be up to date, as `(host, query)` pairs. The set is filled
+    /// when the clients stop, and must become empty.
     outdated: BTreeSet<(usize, usize)>,
     /// Time of the first convergence check, which runs after the stores have converged.
     first_check: Option<Instant>,
@@ -181,7 +183,8 @@ impl Readers {
         Ok(true)
     }
 
-    /// Reads each cached result that has not converged yet, and schedules the next poll.
+    /// Repeats each cached read whose result may still be outdated. If there is any such read, also schedules the next
+    /// poll.
     fn poll(&mut self, world: &mut World) -> CheckOutcome {
         self.outdated.retain(|(host, _)| world.agent(*host).is_some());
         for (host, number) in self.outdated.clone() {

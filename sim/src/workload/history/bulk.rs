@@ -16,7 +16,8 @@ use crate::require;
 
 type Values = BTreeMap<Bytes, Bytes>;
 
-/// Runs the cheap check and, for some seeds, one of the expensive checks.
+/// Checks the limit on the number of history prefixes. For half of the seeds, also runs a slower test of either
+/// checkpoints or the rollback size limits.
 pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
     check_prefix_limit()?;
     match rng.below(8) {
@@ -47,8 +48,8 @@ pub(super) fn roll_back(store: &mut Store, prefix: &'static str, to: Index) -> R
     verdict(&apply(store, command))
 }
 
-/// Returns `Ok` for a successful reply. For a failed reply, the error holds the key history problem, or `None` for any
-/// other kind of failure.
+/// Reduces a reply to its outcome: `Ok(())` for success, `Err(Some(problem))` for a key history error, and `Err(None)`
+/// for any other error.
 fn verdict(reply: &Reply) -> Result<(), Option<Problem>> {
     match reply {
         Ok(_) => Ok(()),
@@ -101,7 +102,8 @@ fn check_checkpoints(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a rollback can write `count` keys with values of `size` bytes, but not one more key.
+/// Checks the size limit of a rollback. Restoring `count` keys with values of `size` bytes must succeed, and restoring
+/// one additional key must fail.
 fn check_rollback_limit(count: usize, size: usize) -> CheckOutcome {
     let (mut store, value) = (Store::default(), Bytes::from(vec![0; size]));
     (0..count).for_each(|number| put(&mut store, format!("a/{number:05}").into(), value.clone()));

@@ -16,7 +16,8 @@ const KEYS: [&str; 5] = ["hist/a", "hist/b/", "hist/b/x", "hist/c", HIDDEN_KEY];
 
 const PREFIXES: [&str; 3] = [PREFIX, "hist/b/", "hist/a"];
 
-/// Prefixes without keys, which sort before and after [`PREFIX`]. Some of them overlap each other.
+/// Additional prefixes under which no keys exist. Some sort before [`PREFIX`] and some after it, and some overlap each
+/// other.
 const OTHER_PREFIXES: [&str; 5] = ["ha", "ha/", "ha/x", "hist0", "hz/"];
 
 /// The generator of a single random request.
@@ -85,7 +86,8 @@ impl Draw<'_> {
         request.into()
     }
 
-    /// Returns a request for a prefix without keys. Its settings are often at the edge of their range, or beyond it.
+    /// Generates a history request for a prefix that has no keys. A request to enable history often has a setting at or
+    /// just beyond its limit.
     fn about_other_prefix(&mut self) -> history::Request {
         let prefix = Bytes::from(*self.rng.pick(&OTHER_PREFIXES));
         let (mut settings, longest) = (Settings::default(), 87_600 * 3_600_000);

@@ -1,5 +1,5 @@
-//! Checks key history in the images of a store: the limit on restores, and the rejection of inconsistent rows. The row
-//! layouts are described in [`lictor_core::store::image`].
+//! Checks how key history is saved in snapshots and restored. A history may span only a limited number of restores, and
+//! inconsistent snapshot rows must be rejected. The row layouts are described in [`lictor_core::store::image`].
 
 use bytes::Bytes;
 use lictor_core::api::history::{Problem, Settings};
@@ -18,7 +18,7 @@ const PREFIX: u8 = 33;
 const BASE: u8 = 34;
 const CHANGE: u8 = 35;
 
-/// The number of restores that the history of a prefix can span.
+/// The maximum number of snapshot restores that a prefix's key history survives.
 const MAX_RESTORES: usize = 64;
 
 pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
@@ -32,7 +32,7 @@ fn new_store() -> Store {
     store
 }
 
-/// Saves an image of a store, and restores the image into the same store.
+/// Takes a snapshot of `store`, and restores that snapshot into the same store.
 fn restore(rng: &mut Rng, store: &mut Store) -> CheckOutcome {
     let pieces: Vec<Bytes> = Encoder::new(Bytes::new(), store.clone(), 1 << 20).collect();
     let id = rng.uuid();
@@ -43,8 +43,8 @@ fn restore(rng: &mut Rng, store: &mut Store) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that key history spans at most `MAX_RESTORES` snapshot restores. One more restore must discard the history
-/// from before the oldest restore.
+/// Checks that key history survives at most `MAX_RESTORES` snapshot restores. A rollback must fail if more restores
+/// than that have happened since its target index.
 fn check_restore_limit(rng: &mut Rng) -> CheckOutcome {
     let mut store = new_store();
     let _ = enable(&mut store, "a/");

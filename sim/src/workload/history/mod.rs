@@ -101,7 +101,7 @@ impl Outcomes {
 struct History {
     settings: Settings,
     rng: Rng,
-    /// The clients' pending calls, each with the commit index at the time it was sent.
+    /// The clients' pending calls. Each value is the commit index when the call was sent.
     open: BTreeMap<CallId, Index>,
     backups: Backups,
     backup_call: Option<CallId>,
@@ -110,8 +110,8 @@ struct History {
 }
 
 impl History {
-    /// Generates the next client call. The call may enable key history or create the restricted token, if the leader's
-    /// store lacks either one.
+    /// Generates the next client call. This may be a setup call that enables key history or creates the restricted
+    /// token, if that has not been done yet.
     fn draw(&mut self, world: &World) -> Ask {
         let store = world.leader().and_then(|host| world.agent(host)).map(|agent| agent.store());
         let current = store.map_or(world.record.model.applied(), |store| store.visible_index());

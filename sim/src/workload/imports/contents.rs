@@ -35,7 +35,7 @@ pub(super) const SESSION_TTL: Duration = Duration::from_secs(2);
 /// An expiration time that no run reaches.
 const FAR_FUTURE: Duration = Duration::from_secs(9_000_000_000);
 
-/// Generates consistent contents. Each list is sorted in the order in which a store returns it.
+/// Generates random but internally consistent contents for a store. Each list is sorted as the store would return it.
 pub(super) fn draw(rng: &mut Rng) -> Contents {
     // The other cluster's index may be far ahead of this cluster's, or far behind it.
     let index = Index(*rng.pick(&[1, 20, 1_000, 1 << 40]));
@@ -60,8 +60,8 @@ pub(super) fn shuffle(rng: &mut Rng, contents: &mut Contents) {
     reorder(rng, &mut contents.roles);
 }
 
-/// Injects a random inconsistency and returns its description. Returns `None` if the chosen inconsistency needs a row
-/// that the contents lack.
+/// Makes the store contents inconsistent in a random way, and returns a description of the defect. Returns `None` if
+/// the contents have no suitable row for the chosen defect.
 pub(super) fn make_inconsistent(rng: &mut Rng, all: &mut Contents) -> Option<&'static str> {
     fn repeat<T: Clone>(rows: &mut Vec<T>) -> Option<&mut T> {
         rows.push(rows.first()?.clone());
@@ -177,8 +177,8 @@ impl Generator<'_> {
         self.rng.one_in(2)
     }
 
-    /// Decides at random whether to use a field from a newer protocol version. Such fields are rare, so that the
-    /// image's version sometimes depends on a single field.
+    /// Decides at random whether to use a field from a newer protocol version. Such fields are used rarely, so that
+    /// sometimes a single field determines the version of the whole snapshot.
     fn is_new(&mut self) -> bool {
         self.has_new_fields && self.rng.one_in(3)
     }

@@ -1,4 +1,5 @@
-//! Damages an image in ways that a restore must detect. The format is described in `lictor_core::store::image`.
+//! Corrupts snapshot images to check that a restore rejects them. The image format is described in
+//! `lictor_core::store::image`.
 
 use bytes::Bytes;
 use lictor_core::rng::Rng;

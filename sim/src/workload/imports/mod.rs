@@ -122,9 +122,9 @@ struct Imports {
     rng: Rng,
     /// The task in progress. It has at most one open call.
     task: Option<Task>,
-    /// The saved images, each with the state that it contains.
+    /// The encoded snapshots that have been saved, each paired with the model state that it represents.
     saved: Vec<(Bytes, State)>,
-    /// The result of the last confirmed restore, as a position in `Model::states`. Reads must not return an earlier
+    /// The position in `Model::states` of the state after the last confirmed restore. Reads must not return an earlier
     /// state.
     confirmed: usize,
     counts: Done,

@@ -1,5 +1,5 @@
-//! A model of the imported rows at each index of the committed log, and the checker that compares every store with this
-//! model.
+//! Models the imported rows that a store should contain at each committed log index. A checker compares every store
+//! with this model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +22,12 @@ use crate::{require, violation};
 /// The expected state of a store. It excludes the rows that describe the cluster's own agents.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
-    /// The rows. For an archive, `index` is the visible index at which the archive was saved.
+    /// The rows of all tables. If this model describes an archive, `contents.index` is the index that clients saw when
+    /// the archive was saved.
     pub(super) contents: Contents,
     /// The lock delay of each key: the index at which the delay began, and its duration.
     pub(super) delays: BTreeMap<Bytes, (Index, Duration)>,
-    /// The difference between the visible index and the log index.
+    /// The offset that is added to a log index to get the index that clients see.
     pub(super) shift: u64,
     pub(super) restored_at: Index,
 }

@@ -156,8 +156,8 @@ pub(super) fn wake_ups(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a change stream wakes only for the selected keys and services, however many it selects. Also checks that
-/// the stream counts towards the limit on blocking queries.
+/// Checks that a change stream wakes only for its selected keys and services, using both small and large selections.
+/// Also checks that the stream counts towards the limit on blocking queries.
 pub(super) fn streams(rng: &mut Rng) -> CheckOutcome {
     let mut lab = Lab::start(rng, Shape::LONE, |config| config.limits.blocked_queries = 1)?;
     let count = *rng.pick(&[3, 16, 17, 40]);

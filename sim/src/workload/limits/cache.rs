@@ -16,7 +16,8 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::violation;
 
-/// The error of a server that admits no reads. The drills use it to make a refresh fail at a known time.
+/// The error that a server returns when its read rate limit is zero. The tests set that limit to make a cache refresh
+/// fail at a known time.
 const CLOSED: Error = Error::Busy { what: Busy::ServerRate, limit: 0 };
 
 /// The result of a cached read: the age of the response on a hit, `None` on a miss, or an error.
@@ -105,7 +106,7 @@ pub(super) fn polled(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks the blocking queries with which a client agent refreshes a list of service instances.
+/// Checks how a client agent uses blocking queries to refresh a cached list of service instances.
 pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
     let mut lab = Lab::start(rng, Shape::of(1, 1), |_| {})?;
     let register = |lab: &mut Lab, id| {
@@ -177,7 +178,8 @@ pub(super) fn idle(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Fills the cache with large responses. The instances share one large node, so the responses need little memory.
+/// Checks the cache's capacity and eviction order by filling the cache with large responses. All service instances in a
+/// response share one large node record, so the test needs little memory.
 pub(super) fn full(rng: &mut Rng) -> CheckOutcome {
     const CAPACITY: usize = 64 << 20;
     let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;

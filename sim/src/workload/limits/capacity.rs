@@ -1,4 +1,4 @@
-//! Fills an agent with open calls, blocking queries, uncommitted writes and long reads.
+//! Tests an agent's limits on open calls, blocking queries, uncommitted writes and long reads.
 
 use lictor_core::agent::Operation;
 use lictor_core::api::filter::Criteria;
@@ -15,7 +15,8 @@ use super::requests::{blocking, bytes, get, index_of, list, op, put, transaction
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 
-/// Opens and closes random writes and blocking queries on a server whose disk is stalled.
+/// Checks the limits on open calls and blocked queries. The test stalls a server's disk, and then starts and ends
+/// writes and blocking queries at random.
 pub(super) fn open_calls(rng: &mut Rng) -> CheckOutcome {
     let (most_open, most_blocked) = (rng.between(1, 5) as usize, rng.between(1, 5) as usize);
     let mut lab = Lab::start(rng, Shape::LONE, |config| {
@@ -93,7 +94,8 @@ pub(super) fn open_calls(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a leader accepts writes exactly until they reach the limit for uncommitted bytes.
+/// Checks the leader's limit on uncommitted bytes. The leader must accept every write that fits within the limit, and
+/// reject the rest.
 pub(super) fn uncommitted_bytes(rng: &mut Rng) -> CheckOutcome {
     let write = put("k", rng.between(2_000, 3_000) as usize);
     let mut probe = Lab::start(rng, Shape::LONE, |_| {})?;
@@ -120,7 +122,8 @@ pub(super) fn uncommitted_bytes(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks which reads count as long, and that background tasks evaluate them and free their results.
+/// Checks which reads are classified as expensive. Also checks that background tasks are used to evaluate large reads
+/// and to free their results.
 pub(super) fn long_reads(rng: &mut Rng) -> CheckOutcome {
     const LONG: usize = 4096;
     let (keys, size) = *rng.pick(&[(LONG - 1, 0), (LONG, 0), (4, 1 << 18), (4, (1 << 18) - 1), (300, 1), (9, 1)]);

@@ -1,4 +1,4 @@
-//! Checks what an agent would tell its clients if it shut down after the current step.
+//! Checks after each step that an agent's open calls would fail with the right errors if the agent shut down now.
 
 use lictor_core::api::{Error, Request, kv};
 
@@ -7,8 +7,10 @@ use crate::event_log::name;
 use crate::kernel::World;
 use crate::require;
 
-/// A checker for an agent's open calls. It verifies the reported number of calls, and the error that each call would
-/// get if the agent shut down now.
+/// A checker that verifies two things about an agent's open calls:
+///
+/// - The agent reports the correct number of calls.
+/// - Each call would get the correct error if the agent shut down now.
 #[derive(Debug)]
 pub(super) struct Draining;
 

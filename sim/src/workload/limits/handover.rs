@@ -1,4 +1,4 @@
-//! Checks the replies to calls that are open while a leader gives up or loses its leadership.
+//! Checks how open calls are answered when the leader steps down or is deposed.
 
 use lictor_core::api::{Call, Error, Response, agent, operator};
 use lictor_core::rng::Rng;

@@ -1,5 +1,5 @@
-//! A small cluster with one perfect clock, in which messages and disk writes take no time. A drill controls all faults,
-//! so it can predict the time of each reply to the nanosecond.
+//! A small test cluster in which all agents share one exact clock, and messages and disk writes take no time. Faults
+//! occur only when a test injects them, so the test can predict the time of each reply to the nanosecond.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -29,7 +29,7 @@ pub(super) const TICK: Duration = Duration::from_nanos(1);
 /// The maximum time for which the lab waits for a reply or a condition.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The limit on steps while the clock stands still. Reaching the limit indicates a busy loop.
+/// The maximum number of steps without the clock advancing. Reaching this limit indicates a busy loop.
 const MAX_STEPS: u32 = 200_000;
 
 pub(super) const fn millis(count: u64) -> Duration {
@@ -59,7 +59,8 @@ pub(super) fn brief(value: &dyn Debug) -> String {
     format!("{value:?}").chars().take(600).collect()
 }
 
-/// The hosts of a lab. The servers of `dc1` come first, then its client agents, and then the only server of `dc2`.
+/// The topology of a test cluster. Hosts are numbered in this order: the servers of `dc1`, the client agents of `dc1`,
+/// and the single server of `dc2` if `has_remote` is set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) servers: usize,
@@ -115,7 +116,7 @@ pub(super) struct Lab {
     pub(super) agents: Vec<Agent>,
     /// Selects the messages that the network drops.
     pub(super) drops: fn(&Body) -> bool,
-    /// A host that exchanges only gossip with the other hosts.
+    /// A host that is cut off from the other hosts, except for gossip.
     pub(super) silent: Option<usize>,
     /// Whether log writes and background reads stay unfinished until [`release`](Self::release).
     pub(super) is_holding: bool,
@@ -263,7 +264,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Takes the operations that an agent has recorded for its metrics, sorted.
+    /// Drains the operations that an agent has recorded for its metrics, and returns them in sorted order.
     pub(super) fn operations(&mut self, host: usize) -> Vec<Operation> {
         let mut operations: Vec<_> = self.agents[host].drain_operations().map(|(operation, _)| operation).collect();
         operations.sort();
@@ -278,7 +279,7 @@ impl Lab {
         })
     }
 
-    /// Finishes the log writes and background reads that were held.
+    /// Stops holding back log writes and background reads, and completes those that are pending.
     pub(super) fn release(&mut self) {
         self.is_holding = false;
         self.inputs.extend(self.held.drain(..));

@@ -42,7 +42,7 @@ pub(super) const KIND: Kind = Kind {
     },
 };
 
-/// A test that draws all its settings and inputs from the generator.
+/// A randomized test. It takes all its settings and inputs from the given random number generator.
 type Drill = fn(&mut Rng) -> CheckOutcome;
 
 const DRILLS: [(&str, Drill); 35] = [
@@ -86,14 +86,14 @@ const DRILLS: [(&str, Drill); 35] = [
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Settings {
-    /// The names of the drills that do not run.
+    /// The names of the limit tests to skip.
     skip: Vec<String>,
 }
 
 #[derive(Debug)]
 struct Drills {
     skip: Vec<String>,
-    /// The number of successful runs of each drill.
+    /// How many times each limit test (called a drill) has passed.
     passed: Counts,
 }
 

@@ -46,7 +46,8 @@ pub(super) fn connections(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Reports random events. The first event is logged at once, and later events are summarized every ten seconds.
+/// Checks the logging of an event that repeats at random times. The first occurrence must be logged immediately, and
+/// later ones must be summarized every ten seconds.
 pub(super) fn summaries(rng: &mut Rng) -> CheckOutcome {
     let period = Duration::from_secs(10);
     let (mut events, mut now) = (Repeated::default(), Instant::ZERO);
@@ -69,7 +70,7 @@ pub(super) fn summaries(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Compares deadlines with a plain map, and instants with integers.
+/// Tests the time types against simple models: a plain map for `Deadlines`, and integer arithmetic for `Instant`.
 pub(super) fn time(rng: &mut Rng) -> CheckOutcome {
     let (mut deadlines, mut model) = (Deadlines::default(), BTreeMap::new());
     for _ in 0..100 {
@@ -105,7 +106,7 @@ pub(super) fn time(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Decodes identifiers and values that are intact or damaged, and checks the generator of random identifiers.
+/// Tests the decoding of IDs and values, with both valid and corrupt input. Also tests the random ID generator.
 pub(super) fn encodings(rng: &mut Rng) -> CheckOutcome {
     for _ in 0..20 {
         let (id, hyphens) = (rng.uuid(), rng.below(7) as usize);

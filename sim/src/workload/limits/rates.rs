@@ -64,7 +64,8 @@ struct Model {
 }
 
 impl Model {
-    /// Counts a request on `host`. Returns the exceeded limit and its burst size if the agent must reject the request.
+    /// Charges a request to the modeled rate limits of `host`. If the agent must reject the request, returns which
+    /// limit was exceeded and that limit's burst size.
     fn admit(&mut self, lab: &Lab, host: usize, is_write: bool) -> Option<(Busy, u64)> {
         if !lab.agents[host].view().config().server {
             let rate = self.limits.client.filter(|rate| !self.reads.take(lab.now, *rate))?;

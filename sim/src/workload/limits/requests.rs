@@ -1,4 +1,4 @@
-//! Short constructors for the requests that the drills send.
+//! Helpers that build the requests for the tests of an agent's limits.
 
 use bytes::Bytes;
 use lictor_core::api::rate_limit::{Rate, RateLimits};

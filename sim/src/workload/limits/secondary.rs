@@ -1,4 +1,4 @@
-//! Checks how a secondary datacenter uses its replica of the tokens. In these drills, `dc2` is the primary datacenter.
+//! Tests how a secondary datacenter uses its replicated ACL tokens. In these tests, `dc2` is the primary datacenter.
 
 use lictor_core::api::acl::{self, Change, Query, Records, TokenSpec};
 use lictor_core::api::{Call, Error, ReadOptions, Response};
@@ -58,7 +58,8 @@ pub(super) fn changes(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Cuts off the primary datacenter. Only the down policy `extend-cache` lets agents use the replica.
+/// Checks how tokens are resolved while the primary datacenter is unreachable. Agents may fall back to the replicated
+/// tokens only if the ACL down policy is `extend-cache`.
 pub(super) fn outage(rng: &mut Rng) -> CheckOutcome {
     let when_down = *rng.pick(&[DownPolicy::ExtendCache, DownPolicy::ExtendCache, DownPolicy::Deny]);
     let replicates = !rng.one_in(4);
@@ -90,7 +91,8 @@ pub(super) fn outage(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a secondary datacenter stores its local tokens itself if it replicates tokens.
+/// Checks where a secondary datacenter's local tokens are stored. With token replication enabled, the secondary must
+/// store them itself.
 pub(super) fn local_tokens(rng: &mut Rng) -> CheckOutcome {
     let replicates = !rng.one_in(4);
     let mut lab = start(rng, DownPolicy::Deny, replicates)?;

@@ -1,4 +1,4 @@
-//! Sends requests that are exactly at a limit, and requests that exceed it by one.
+//! Tests the boundary of each size limit, with one request exactly at the limit and one just above it.
 
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::kv::{self, ExpiringPut, PageRequest, PutMode};
@@ -14,7 +14,7 @@ use super::requests::{bytes, get, list, op, put, registration, transaction};
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 
-/// A request, and its error if the request exceeds the limit.
+/// A test case: a request, and the error to expect if the request exceeds its size limit.
 type Case = (Request, Error);
 
 pub(super) fn boundaries(rng: &mut Rng) -> CheckOutcome {

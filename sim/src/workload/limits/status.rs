@@ -129,7 +129,7 @@ fn draw_config(rng: &mut Rng) -> Config {
     config
 }
 
-/// Compares the gossip identities of random configurations with the documented tags.
+/// Generates random agent configurations, and checks that each one produces the documented gossip tags.
 pub(super) fn tags(rng: &mut Rng) -> CheckOutcome {
     for _ in 0..40 {
         let mut config = draw_config(rng);
@@ -173,7 +173,7 @@ pub(super) fn tags(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Sets an agent's wall clock. The agent must ignore corrections of less than a second.
+/// Sets an agent's wall clock repeatedly, and checks that the agent ignores corrections of less than a second.
 pub(super) fn wall_clock(rng: &mut Rng) -> CheckOutcome {
     let (epoch, second) = (Duration::from_secs(1_500_000_000), millis(1_000));
     let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;

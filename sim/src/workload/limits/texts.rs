@@ -1,4 +1,5 @@
-//! Generates text files and log lines from parts whose meaning is known, and checks how they are decoded and redacted.
+//! Checks the decoding of text files and the redaction of log lines. Each input is assembled from known parts, so the
+//! expected output is known too.
 
 use lictor_core::rng::Rng;
 use lictor_core::{log_text, text_file};
@@ -11,7 +12,8 @@ fn word(rng: &mut Rng, letters: &[char]) -> String {
     (0..rng.between(1, 8)).map(|_| *rng.pick(letters)).collect()
 }
 
-/// Encodes a text as UTF-8 without and with a byte-order mark, and as UTF-16 in both byte orders.
+/// Returns `text` in four encodings: UTF-8, UTF-8 with a byte-order mark, UTF-16LE and UTF-16BE. Both UTF-16 forms have
+/// a byte-order mark.
 fn encodings(text: &str) -> [Vec<u8>; 4] {
     let marked = format!("\u{feff}{text}");
     let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
@@ -47,8 +49,8 @@ pub(super) fn files(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Fragments of a log line. Both `$` and `%` are replaced with the same text. The text must be redacted at `$`, and
-/// must be left intact at `%`.
+/// Templates for parts of a log line. `$` marks a place where text must be redacted, and `%` marks a place where text
+/// must stay intact. The test inserts the same text for both placeholders.
 const PARTS: [&str; 30] = [
     "http://app:$@db/path",
     "https://app:$@[::1]:80/a@b",

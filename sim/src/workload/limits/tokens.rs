@@ -28,7 +28,7 @@ fn start(rng: &mut Rng, ttl: Option<Duration>, when_down: DownPolicy) -> Result<
     })
 }
 
-/// Returns a call that only tests a permission on the agent itself.
+/// Returns a call that checks whether the token `secret` has write access to the agent. The call does nothing else.
 pub(super) fn permit(secret: &str) -> Call {
     Call { token: Some(secret.to_owned()), ..Call::new(acl::Request::Permit(Permission::WriteAgent)) }
 }
@@ -47,7 +47,8 @@ pub(super) fn lookups(lab: &Lab, secret: &str) -> Vec<Instant> {
     lab.forwards().filter(|(_, forward)| is_lookup(&forward.call.request)).map(|(sent, _)| sent.at).collect()
 }
 
-/// Changes a token at random. An agent must use its cached answer for exactly the token TTL.
+/// Checks that an agent caches the result of a token lookup for exactly the token TTL, while the token is randomly
+/// changed or deleted.
 pub(super) fn ttl(rng: &mut Rng) -> CheckOutcome {
     let (setting, when_down) =
         (millis(rng.between(100, 1_500)), *rng.pick(&[DownPolicy::Deny, DownPolicy::ExtendCache]));
@@ -138,7 +139,8 @@ pub(super) fn outage(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Fills the cache of unknown tokens, which must evict its oldest entry and never a valid token.
+/// Overfills the cache of unknown tokens. Checks that the oldest unknown token is evicted, and that a valid token stays
+/// cached.
 pub(super) fn unknown(rng: &mut Rng) -> CheckOutcome {
     let (length, room) = *rng.pick(&[(8, 1_024), (32 << 10, 32), ((32 << 10) + 1, 31), (16 << 10, 64)]);
     let mut lab = start(rng, None, DownPolicy::Deny)?;
@@ -158,8 +160,8 @@ pub(super) fn unknown(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Revokes a token while a call with that token is blocked. An agent that has cached the token must reject the call at
-/// the first periodic recheck after the token TTL expires.
+/// Checks that revoking a token fails the blocked calls that use it. An agent that caches the token rechecks it
+/// periodically. That agent must fail the call at the first recheck after the cached token expires.
 pub(super) fn revocation(rng: &mut Rng) -> CheckOutcome {
     let ttl_ms = *rng.pick(&[450, 1_600, 2_400, 8_500]);
     let mut lab = start(rng, Some(millis(ttl_ms)), DownPolicy::Deny)?;
@@ -185,7 +187,7 @@ pub(super) fn revocation(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a cached response is valid only for the permissions with which it was fetched.
+/// Checks that a cached response is not reused after the token's permissions change.
 pub(super) fn cached_reads(rng: &mut Rng) -> CheckOutcome {
     let (ttl, when_down) = (millis(1_000), *rng.pick(&[DownPolicy::Allow, DownPolicy::Deny, DownPolicy::ExtendCache]));
     let mut lab = start(rng, Some(ttl), when_down)?;

@@ -101,7 +101,8 @@ impl LockClients {
         self.open.insert(id, kind);
     }
 
-    /// Checks the outcome of a call, and queues the outcome because the client may be paused.
+    /// Checks the outcome of a finished call, and queues the outcome for the simulated client. The queue is needed
+    /// because the client may be paused.
     pub(super) fn call_ended(
         &mut self,
         world: &mut World,

@@ -63,11 +63,11 @@ counts! {
         given_up: "sessions abandoned",
         /// Locks acquired.
         taken: "locks acquired",
-        /// Acquired locks that were still held when the client read the key.
+        /// The number of times that a client acquired a lock, read the key back, and found that it still held the lock.
         held: "still held",
         /// Uses of the protected resource by a lock holder.
         worked: "uses of the resource",
-        /// Uses that the resource rejected because it had seen a newer fencing token.
+        /// Accesses to the protected resource that were rejected because their fencing token was outdated.
         fenced: "fenced off",
         /// Client faults.
         client_faults: "client faults",
@@ -97,7 +97,8 @@ pub struct LockClients {
 /// A scheduled step of a lock client.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// Perform the next action. The step is ignored unless its number equals the client's `acts`.
+    /// Perform the client's next action. The field is a sequence number. If it differs from the client's `acts`
+    /// counter, a newer step has replaced this one, and this step is ignored.
     Act(u64),
     /// Renew this session.
     Renew(SessionId),
@@ -124,8 +125,8 @@ struct LockClient {
     renews_at: Option<Instant>,
     /// The time at which the client's pause ends.
     paused_until: Instant,
-    /// Whether the client was paused just before using the resource. Such a client resumes without checking whether its
-    /// session has expired.
+    /// Whether the client was paused just before using the lock-protected resource. On resuming, the client uses the
+    /// resource without checking whether its session has expired.
     is_paused_before_work: bool,
     /// Responses that the client has received but not yet processed.
     results: Vec<CallResult>,
@@ -160,7 +161,7 @@ impl OwnSession {
 enum Stage {
     /// The client holds no lock and will try to acquire one.
     Idle,
-    /// The client failed to lock this key and will read it.
+    /// The client's attempt to lock this key has failed. Its next step is to read the key.
     Checking(Bytes),
     /// The client waits for the key to change. The `Index` is the `?index=` of the blocking query.
     Waiting(Bytes, Index),
@@ -208,7 +209,7 @@ impl Workload for LockClients {
         Ok(())
     }
 
-    /// Allows time for all sessions with a TTL to expire and for all lock delays to end.
+    /// Returns the time needed for all session TTLs and lock delays to expire.
     fn time_to_finish(&self, _: &World) -> Duration {
         self.time_to_unlock()
     }

@@ -56,11 +56,11 @@ pub struct LockClientPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tie {
-    /// The node of the agent that receives the request, without any checks.
+    /// The session has no health checks. It depends only on the node of the agent that created it.
     Nothing,
-    /// The node of the agent that receives the request, and its `serfHealth` check.
+    /// The session is tied to the receiving agent's node and to that node's `serfHealth` check.
     Agent,
-    /// A node and a check that the client registers itself.
+    /// The session is tied to a node and a check, both registered by the client itself.
     Own,
 }
 

@@ -28,7 +28,7 @@ counts! {
         with_fetched_keys: "with fetched keys",
         /// Successful logins in a secondary datacenter.
         in_secondary: "in a secondary datacenter",
-        /// Logins that failed because of the JWT or the keys.
+        /// Logins that failed because of a problem with the JWT or its verification keys.
         rejected: "JWTs rejected",
         /// Logins that failed because the auth method or a matching binding rule was missing.
         denied: "denied",

@@ -74,11 +74,12 @@ pub(super) struct Drill {
     since: Instant,
     /// The open calls of the current step.
     open: BTreeSet<CallId>,
-    /// Whether the step has sent its calls, and no call has failed so far.
+    /// Whether the current step is on track: its calls have been sent, and none of them has failed.
     is_succeeding: bool,
     /// A description of the last failed call, for the violation message.
     last_failure: String,
-    /// The leader at the time when the JWKS endpoint went down. That leader had the newest key.
+    /// The host that was the leader when the JWKS endpoint went down. That host had already fetched the newest signing
+    /// key.
     informed_leader: Option<usize>,
 }
 

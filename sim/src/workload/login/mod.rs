@@ -81,7 +81,7 @@ struct LoginPlan {
 enum Timer {
     /// A client sends a request.
     Request,
-    /// The provider rotates its key, or its JWKS endpoint fails or recovers.
+    /// An event at the identity provider: a key rotation, or the start or end of an outage of its JWKS endpoint.
     Provider,
     /// The JWKS endpoint's response reaches an agent. The response is dropped if `generation` shows that the agent has
     /// restarted.
@@ -241,8 +241,8 @@ impl Workload for Logins {
         Ok(())
     }
 
-    /// Returns a generous limit, because the login drill starts only after the access control drill has ended. Each step
-    /// also has its own timeout.
+    /// Returns a generous time limit, because the scripted login test has to wait for the scripted access control test
+    /// to finish. Each step of the login test also has its own timeout.
     fn time_to_converge(&self, _: &World) -> Duration {
         Duration::from_secs(3_600)
     }

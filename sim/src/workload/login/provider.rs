@@ -20,7 +20,7 @@ pub(super) const FAR_FUTURE: u64 = 20_000_000_000;
 /// The number of the static key, used by auth methods that do not fetch keys. The rotating keys are numbered from 0.
 const FIXED_KEY: u64 = u64::MAX;
 
-/// The number of a key that no method trusts.
+/// The ID of a signing key that no auth method trusts.
 const UNKNOWN_KEY: u64 = u64::MAX - 1;
 
 /// The bytes that precede the key in the DER encoding of an Ed25519 `SubjectPublicKeyInfo`.

@@ -78,8 +78,8 @@ impl Draw<'_> {
         of.iter().filter(|_| self.rng.one_in(n)).map(|text| (*text).to_owned()).collect()
     }
 
-    /// Returns a random map. Each key in the list `of` is included with a probability of one in `n`. Its value is
-    /// picked at random from the values listed for that key.
+    /// Generates random metadata. `of` lists the possible keys, each with its possible values. Each key is included
+    /// with probability `1/n`.
     fn meta(&mut self, of: &[(&str, &[&str])], n: u64) -> Meta {
         let mut meta = Meta::new();
         for (key, values) in of {

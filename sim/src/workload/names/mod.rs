@@ -83,7 +83,7 @@ counts! {
         executed: "executions",
         /// Executions that found instances in another datacenter.
         failovers: "failovers",
-        /// Executions that were served from a read-only view.
+        /// Executions of prepared queries that were answered from an agent's read-only `View`.
         on_view: "executions on views",
         /// Writes of prepared queries that succeeded.
         stored: "query writes",
@@ -108,7 +108,8 @@ struct Names {
     rng: Rng,
     options: Options,
     open: BTreeMap<CallId, Open>,
-    /// The number of consecutive executions whose instances were in catalog order.
+    /// The number of consecutive prepared query results that listed their instances in catalog order instead of
+    /// shuffled.
     unshuffled: u32,
     counts: Lookups,
 }

@@ -12,7 +12,8 @@ use crate::kernel::rng::RngExt as _;
 const KINDS: [Kind; 10] =
     [Kind::A, Kind::Aaaa, Kind::Cname, Kind::Srv, Kind::Txt, Kind::Ptr, Kind::Soa, Kind::Ns, Kind::Any, Kind::Other];
 
-/// Names outside the cluster's domain. The parent domains of reverse lookup names count as existing (RFC 9156).
+/// Names outside the cluster's domain, with their expected response codes. A partial reverse lookup name, such as
+/// `51.198.in-addr.arpa`, must be reported as existing (RFC 9156).
 const OUTSIDE: [(&str, Code); 10] = [
     ("example.org", Code::Refused),
     ("web.service.notconsul", Code::Refused),
@@ -54,7 +55,7 @@ impl Draw<'_> {
         Asked { question, subject, datacenter, domain, most: *self.rng.pick(&[1, 2, 3, usize::MAX, usize::MAX]) }
     }
 
-    /// Returns a subject, and the labels that precede the datacenter and the domain.
+    /// Picks a random object to look up. Returns the object and its DNS name, without the datacenter and domain suffix.
     fn subject(&mut self) -> (Subject, String) {
         let (service, tag) = (self.service(), self.text(&["primary", "a", "v1.2", "2", "1.2", "udp"]));
         let (query, ip, kind) = (self.query_name(), self.ip(), self.text(&[".service", ""]));

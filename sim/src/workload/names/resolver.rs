@@ -16,8 +16,8 @@ use crate::check::names::queries::Execution;
 use crate::kernel::{Ask, World};
 use crate::require;
 
-/// The maximum number of reads per lookup. A lookup may discard one read as too stale, and then read the name and the
-/// name's children.
+/// The maximum number of reads for one DNS lookup: one that is discarded as too stale, one for the name, and one for
+/// the name's children.
 const MAX_READS: usize = 3;
 
 /// The row count at which a lookup counts as large. The server must not handle a large lookup on a shared thread.

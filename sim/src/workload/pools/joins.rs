@@ -105,8 +105,8 @@ impl Join {
         self.targets.iter().filter(|(_, target)| is_such(target)).count()
     }
 
-    /// Returns whether the model allows `reply`. `is_burst` is true if the agent may have reached its limit of
-    /// concurrent joins.
+    /// Returns whether `reply` is a valid reply to this join request. `is_burst` is true if the agent may have reached
+    /// its limit of concurrent joins.
     pub(super) fn allows(&self, world: &World, call: &OpenCall, reply: &Reply, is_burst: bool) -> bool {
         let config = &world.hosts[call.host].config;
         if self.wan && !config.server {

@@ -112,7 +112,7 @@ enum Pending {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Request,
-    /// The deadline of a leave expires. The field is the call that started the leave.
+    /// An agent's time to leave the pool has run out. The field identifies the leave request.
     LeaveDeadline(CallId),
 }
 
@@ -123,15 +123,17 @@ struct Operator {
     rng: Rng,
     timers: Timers<Step>,
     open: BTreeMap<CallId, Pending>,
-    /// The hosts that have received a burst of joins.
+    /// The hosts to which the workload has sent a burst of join requests, in order to exceed the limit on concurrent
+    /// joins.
     flooded: BTreeSet<usize>,
-    /// The leaving servers that must announce their leave in the WAN pool. A server is exempt if, at any point since
-    /// the leave request, it saw no other live WAN member.
+    /// The servers that are expected to announce in the WAN pool that they are leaving. A server is added when it is
+    /// asked to leave. It is exempt as soon as it sees no other live WAN member.
     must_announce: BTreeSet<usize>,
     counts: Requests,
 }
 
-/// Returns the member named `node` in the LAN pool and in the WAN pool, as seen by the agent on `host`.
+/// Looks up the member `node` on the agent of `host`. Returns the results for the LAN pool and the WAN pool, in that
+/// order. The agent itself never matches.
 fn members_named(world: &World, host: usize, node: &str) -> [Option<Member>; 2] {
     let Some(agent) = world.agent(host) else { return [None, None] };
     let find = |pool: &Gossip, name: &str| pool.member(name).filter(|member| member.name != *pool.name()).cloned();
@@ -139,8 +141,8 @@ fn members_named(world: &World, host: usize, node: &str) -> [Option<Member>; 2] 
     [find(agent.gossip(), node), agent.wan().and_then(|wan| find(wan, &wan_name).or_else(|| find(wan, node)))]
 }
 
-/// Returns whether a member's state reflects a forced leave. The state must show either the forced leave or the
-/// member's later refutation of it.
+/// Returns whether a forced leave took effect, given the member's state before and after the request. The leave also
+/// counts if the member has since refuted it.
 fn is_forced_out(before: &Member, after: Option<&Member>, prune: bool) -> bool {
     let Some(after) = after.filter(|after| after.incarnation == before.incarnation) else { return true };
     match before.status() {

@@ -32,7 +32,7 @@ counts! {
         locks: "locks acquired",
         /// Successful acquisitions of a semaphore slot.
         slots: "slots acquired",
-        /// Guards that reported the loss of their lock or slot.
+        /// Cases in which a lock guard reported that it had lost its lock or semaphore slot.
         losses: "losses noticed",
         /// Changes that watches reported.
         changes: "changes watched",
@@ -73,7 +73,7 @@ impl Judge {
         Self { settings, watches: BTreeMap::new(), last_progress: BTreeMap::new(), counts: RecipeCounts::default() }
     }
 
-    /// Returns the counts, or `None` if the plan has no guests for this workload.
+    /// Returns the workload's counters, or `None` if the plan runs none of its guest programs.
     pub(super) fn counts(&self) -> Option<Counts> {
         (!self.settings.clients.is_empty()).then(|| self.counts.named())
     }
@@ -129,8 +129,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks a guard that `acquire` returned. The committed log must confirm the acquisition, and the semaphore must
-    /// be within its limit.
+    /// Checks a successful call to `acquire`. The committed log must confirm the acquisition. A semaphore must also
+    /// have no more holders than its limit allows.
     fn check_acquired(
         &mut self,
         world: &World,
@@ -172,8 +172,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks a guard that has not reported a loss through its `lost` future. The guard must still hold the lock,
-    /// unless the guard has had no chance to notice the loss.
+    /// Checks a lock guard whose `lost` future has not completed. If the guard has in fact lost the lock, the check
+    /// fails once the guard has had time to notice.
     fn check_holding(
         &mut self,
         world: &World,
@@ -214,10 +214,10 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns the index of the log entry that deleted a live session's lock. Returns `None` if the session still holds
-    /// the lock.
+    /// Checks whether a live session was evicted by the deletion of its lock key. Returns the log index of the
+    /// deletion, or `None` if the session still holds the lock.
     ///
-    /// Fails if the session lost its lock or slot in any other way.
+    /// Returns an error if the session lost its lock or semaphore slot in any other way.
     fn eviction(&self, world: &World, guest: usize, session: SessionId) -> Result<Option<Index>, Finding> {
         let (model, key) = (&world.record.model, self.key(guest));
         let last = last_held(model, key, session).unwrap_or_default();
@@ -268,7 +268,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that the lock and the semaphore were in use again after the faults.
+    /// Checks that the guest programs keep acquiring the lock and the semaphore once all faults have ended. Fails if
+    /// either has been unused for longer than `RECOVERY`.
     pub(super) fn check_stop(&self, world: &World) -> Result<(), Finding> {
         let Some(calm) = calm_since(world) else { return Ok(()) };
         for (role, key) in [(Role::Locker, LOCK), (Role::Contender, RECORD)] {
@@ -287,9 +288,10 @@ impl Judge {
     }
 }
 
-/// Returns the deadline for the cluster to work normally again after the faults.
+/// Returns the time by which the cluster must have recovered from the faults.
 ///
-/// Returns `None` if agents may first have to find servers or be added as servers, because that can take minutes.
+/// Returns `None` if recovery could take minutes. That is the case if client agents may have to find the servers, or if
+/// servers may have to be added to the cluster.
 fn calm_since(world: &World) -> Option<Instant> {
     let since = world.record.liveness_since.filter(|_| !world.is_operated && !world.has_client_agents());
     since.map(|since| since + world.settling_time())

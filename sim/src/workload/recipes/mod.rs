@@ -68,7 +68,8 @@ impl Workload for Recipes {
         self.guests.begin(world)
     }
 
-    /// Runs the guests. Guests run only in this function, so each report is checked at the instant when it is made.
+    /// Runs the guest programs and checks the results that they report. Guests run nowhere else, so no simulated time
+    /// passes between a report and its check.
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
         self.guests.handle_timer(world, timer)?;
         for (guest, report) in self.reports.take() {

@@ -24,11 +24,12 @@ const STEP: Duration = Duration::from_secs(1);
 /// A result that a guest program has received from the client library.
 #[derive(Clone, Debug)]
 pub(super) enum Report {
-    /// `acquire` returned a guard. A lock's guard has a fencing token.
+    /// `acquire` succeeded. `token` is the fencing token, which only locks have.
     Acquired { session: SessionId, token: Option<Index> },
     /// `acquire` failed because the agent refused to create a session.
     NoSession,
-    /// `Guard::lost` has not completed. `is_lost` is the result of `Guard::is_lost`.
+    /// The program has a lock guard, and the future from `Guard::lost` is still pending. `is_lost` is the value that
+    /// `Guard::is_lost` returned.
     Holding { session: SessionId, is_lost: bool },
     /// `Guard::lost` completed.
     Lost { session: SessionId },
@@ -116,7 +117,8 @@ impl Context {
         }
     }
 
-    /// Uses the lock or slot until the period ends or the guard reports a loss.
+    /// Works while holding the lock or semaphore slot. Returns after `self.period`, or as soon as `guard` reports that
+    /// the lock is lost.
     async fn hold(&self, guest: &Guest, guard: &Guard) {
         let client = guest.client();
         let session = SessionId(guard.session().parse().expect("a session ID should be a UUID"));

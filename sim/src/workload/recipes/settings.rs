@@ -34,7 +34,8 @@ pub(super) struct GuestPlan {
     pub(super) role: Role,
     /// Host of the guest's agent.
     pub(super) host: usize,
-    /// For a holder, how long it keeps the lock or slot. For other roles, the time between two actions.
+    /// The time between two of the guest's actions, in milliseconds. If the guest's role is to hold a lock or a
+    /// semaphore slot, this is the holding time instead.
     pub(super) period_ms: u64,
 }
 

@@ -37,11 +37,11 @@ pub(crate) const KIND: Kind = Kind {
     build: |plan, settings| Ok(Box::new(Resolvers::new(read(settings)?, plan)?)),
 };
 
-/// A resolver's timeout, which is the default in resolv.conf(5).
+/// The timeout of a simulated DNS resolver. It matches the default in resolv.conf(5).
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The startup time of the datacenters without faults, in milliseconds. In this time, they discover each other and
-/// register their names.
+/// The time that the datacenters need to discover each other and register their names, in milliseconds. Assumes that no
+/// faults occur.
 const SETTLED_MS: u64 = 25_000;
 
 /// Maximum number of questions needed to complete one answer. The longest chain has three names, with two record types
@@ -91,7 +91,7 @@ counts! {
         whole: "complete answers",
         /// Complete answers that followed a chain of several aliases.
         chains: "alias chains",
-        /// Answers of a prepared query that skipped a paused datacenter.
+        /// Answers to prepared queries for which failover skipped a paused datacenter.
         failovers: "failovers past a paused datacenter",
         /// Lookups that failed or timed out.
         failed: "failed",
@@ -123,7 +123,8 @@ pub struct Resolvers {
     unregistered: VecDeque<Request>,
     registering: Option<CallId>,
     names: Vec<Name>,
-    /// The names that still have to resolve completely now that the clients have stopped.
+    /// The DNS names that have not yet passed the final check. After the clients stop, every name must resolve
+    /// completely.
     unresolved: Vec<Name>,
     open: BTreeMap<CallId, (Resolution, Box<Query>)>,
     counts: Resolved,
@@ -154,8 +155,8 @@ impl Resolvers {
         }
     }
 
-    /// Continues a lookup with the result of its current question. Stops when the lookup needs a call to the agent or
-    /// the answer is complete.
+    /// Advances a DNS resolution until it is complete or has to wait for the agent. `lookup` is the result of the
+    /// resolution's current question.
     fn advance(&mut self, world: &mut World, mut resolution: Resolution, lookup: Lookup) -> CheckOutcome {
         let answer = match lookup {
             Lookup::Answer(answer) | Lookup::Elsewhere(answer) => answer,
@@ -314,7 +315,8 @@ impl Workload for Resolvers {
         })
     }
 
-    /// Allows time for longer faults in other datacenters, and for rediscovering their servers.
+    /// Returns the extra time needed to converge. Faults in other datacenters may end later, and the servers of those
+    /// datacenters must then be rediscovered.
     fn time_to_converge(&self, _: &World) -> Duration {
         crate::kernel::remote::TIME_TO_MEET
     }

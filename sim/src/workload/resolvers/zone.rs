@@ -64,8 +64,8 @@ impl Zone {
         requests
     }
 
-    /// Returns registrations of many additional instances at the known addresses. These instances make reads of the
-    /// service count as large.
+    /// Returns requests that register many more instances of `web`, reusing the existing addresses. With these
+    /// instances, the agent treats a read of the service as a large read.
     pub(super) fn crowd(self) -> impl Iterator<Item = Request> {
         let addresses = addresses_in(self.here).into_iter().flat_map(|address| std::iter::repeat_n(address, 130));
         addresses

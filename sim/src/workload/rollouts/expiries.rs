@@ -1,5 +1,5 @@
-//! Checks the leader's expiry timers, using the sessions and lock delays left over from jobs. The timers must fire
-//! promptly while there are no faults. A session must not be renewed once the leader has begun to destroy it.
+//! Checks how the leader expires the sessions and lock delays that exec jobs leave behind. In fault-free periods, the
+//! expiry timers must fire promptly. Once the leader has begun to destroy a session, the session must not be renewed.
 
 use std::collections::BTreeSet;
 
@@ -73,8 +73,9 @@ impl Checker for Expiries {
         self.check_overdue(world)
     }
 
-    /// Records the successful renewal of a session that the leader had already begun to expire. The session must then
-    /// last for another TTL. This is possible only if a new leader has discarded the log entry for the expiry.
+    /// Records a session renewal that succeeded although the leader had already proposed the session's expiry. Such a
+    /// renewal is valid only if a new leader has discarded the expiry's log entry. The session must then last for
+    /// another TTL.
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         match (&call.call.request, answer) {
             (Request::Session(_), Answer::Reply(Ok(Response::Renewed(session))))

@@ -1,5 +1,5 @@
-//! Checks the parsers for remote execution. Each test case generates an input with a known expected result. The input
-//! is often at a limit.
+//! Checks the parsers for remote execution. Each test case generates an input together with its expected result. Many
+//! inputs are boundary cases, such as a value of the maximum size.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ fn check_keys(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Pads JSON with spaces to the limit, or to one byte more.
+/// Appends spaces to `json` until its length is either `limit` or `limit + 1`, chosen at random.
 fn pad(rng: &mut Rng, json: &mut String, limit: usize) {
     json.push_str(&" ".repeat(limit + rng.below(2) as usize - json.len()));
 }

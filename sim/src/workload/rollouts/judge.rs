@@ -1,5 +1,5 @@
-//! A model of one job. The model checks the coordinator's requests and events against the replies that the coordinator
-//! has received.
+//! A model of one remote execution job. The model tracks the replies that the coordinator receives, and uses them to
+//! check the coordinator's requests and events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ type Names = BTreeSet<String>;
 enum Session {
     Absent,
     Created(SessionId),
-    /// The session has been destroyed, or the coordinator has reported that it left the session behind.
+    /// The session needs no further cleanup. Either it was destroyed, or the coordinator has reported that it could not
+    /// destroy the session.
     Settled,
 }
 
@@ -37,18 +38,18 @@ pub(super) struct Judge {
     may_fail: bool,
     /// Whether reading the services of any node has failed.
     lookup_failed: bool,
-    /// The live nodes that match the filters, according to the replies.
+    /// The live nodes that match the job's filters, based on the replies that the coordinator has received.
     matching: Names,
-    /// The nodes that the replies list as alive.
+    /// The nodes that are alive according to the replies that the coordinator has received.
     live: Names,
     /// The members that have remote execution disabled.
     disabled: Names,
-    /// The nodes that the coordinator has reported as expected.
+    /// The nodes that should run the job, according to the coordinator's report.
     expected: Names,
     /// The nodes on which the rollout has started the job.
     fired: Names,
-    /// The time since which each node has been silent. This is the later of two times: the node's last response, and
-    /// the firing of the node's event.
+    /// The start of each node's current silence. The silence starts when the job's event is fired for the node, and
+    /// restarts with each response from the node.
     silent_since: BTreeMap<String, Instant>,
     /// Whether the coordinator has reported that the rollout stopped.
     is_stopped: bool,

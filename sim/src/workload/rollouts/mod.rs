@@ -1,12 +1,14 @@
 //! A workload of `lictor exec` users. Their random jobs cover every option: rollouts, filters, prefixes, remote
-//! datacenters and all kinds of commands.
+//! datacenters and all kinds of commands. Large outputs and slow users are left to the `exec` workload.
 //!
-//! [`spec`] generates the jobs, and [`judge`] models each coordinator. The `exec` workload covers large outputs and
-//! slow users.
+//! [`spec`] generates the jobs, and [`judge`] models each coordinator. A [`raw`] client tests the agents without a
+//! coordinator.
 //!
-//! Before these jobs, the users run further coordinators against a [`scripted`] cluster, and give random input to the
-//! parsers ([`formats`]) and to the [`validation`] of options and named commands. A [`raw`] client tests
-//! the agents without a coordinator.
+//! Three isolated tests run before the jobs:
+//!
+//! - [`scripted`] runs coordinators against a scripted cluster.
+//! - [`formats`] gives random input to the parsers.
+//! - [`validation`] checks how random options and named commands are validated.
 
 mod expiries;
 mod formats;
@@ -68,7 +70,8 @@ struct Settings {
     disabled: Vec<usize>,
     /// For each host, the tag of its service, or `None` if the host does not run the service.
     tags: Vec<Option<String>>,
-    /// The settings for the raw client. Without them, that client does not run.
+    /// The settings for the raw client, which speaks the remote execution protocol directly, without a coordinator.
+    /// `None` disables this client.
     #[serde(default)]
     raw: Option<raw::Settings>,
 }
@@ -147,7 +150,8 @@ enum Step {
     Leave(usize),
 }
 
-/// The workload: the users and the running commands of one datacenter.
+/// The rollout workload for one datacenter. It simulates the users who start jobs, and the commands that these jobs
+/// run.
 #[derive(Debug)]
 struct Users {
     settings: Settings,

@@ -52,7 +52,7 @@ fn draw_value(rng: &mut Rng) -> (String, Defect) {
     }
 }
 
-/// Checks that a coordinator accepts exactly the valid options.
+/// Checks that a coordinator accepts valid options and rejects invalid ones.
 pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
     let (mut command, mut options) = (CommandSpec::Command("uptime".to_owned()), Options::default());
     let (is_invalid, web) = (rng.one_in(2), || "web".to_owned());

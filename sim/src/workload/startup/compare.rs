@@ -1,4 +1,4 @@
-//! Comparisons that report a difference from a model as a violation.
+//! Assertion helpers that compare actual values with a model's values. A mismatch is reported as a violation.
 
 use std::fmt::{Debug, Display};
 

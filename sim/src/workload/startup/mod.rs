@@ -1,4 +1,4 @@
-//! Runs trials of the membership protocols beside the simulated cluster.
+//! Runs self-contained tests of the membership protocols, called *trials*. They do not use the main simulated cluster.
 //!
 //! A trial creates its own gossip members or agents, with random settings and a virtual clock. The trial controls every
 //! input, so it can predict each output and its exact time.
@@ -20,7 +20,7 @@ pub(super) const KIND: Kind =
 /// A kind of trial: the name of its counter, the number of trials per run, and the function that runs one trial.
 type Trial = (&'static str, u64, fn(&mut Rng) -> CheckOutcome);
 
-/// The groups of trials, with the titles of their counters.
+/// All trials, in groups. Each group has a title, under which its counters appear in the statistics.
 const GROUPS: [(&str, &[Trial]); 2] = [("gossip trials", gossip::TRIALS), ("membership trials", agents::TRIALS)];
 
 #[derive(Debug, Default)]

@@ -96,7 +96,8 @@ fn draw_value(rng: &mut Rng, is_set: bool) -> Value {
     rng.pick(&values).clone()
 }
 
-/// Registers a service or a check with extra keys. The agent must warn about exactly those keys, and keep the other fields.
+/// Returns test steps that register a service or a check whose definition has extra JSON fields. The agent must warn
+/// about exactly those fields, and must keep the rest of the definition.
 pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
     let name = format!("d{number}");
     let (kind, mut object, checks) = if rng.one_in(3) {

@@ -57,7 +57,8 @@ fn draw(rng: &mut Rng) -> Event {
     Event { id, name, payload: Bytes::from_static(b"payload"), node_filter, service_filter, tag_filter, time }
 }
 
-/// Checks which agents an event selects, and that only an unaltered event is decoded.
+/// Checks that a user event's filters select the right agents. Also checks that the event decodes correctly, and that
+/// decoding fails if its name or version byte is corrupted.
 pub(super) fn check_delivery(rng: &mut Rng) -> CheckOutcome {
     let event = draw(rng);
     let (node, tags) = (*rng.pick(&["xa", "b"]), ["a", "bx", "x"].map(str::to_owned));
@@ -100,7 +101,8 @@ pub(super) fn check_delivery(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Fills the list of recent events, sometimes beyond its limit, and selects from it.
+/// Checks that the buffer of recent events evicts and filters correctly. The test adds random events, sometimes more
+/// than the buffer can hold, and then lists them with random filters.
 pub(super) fn check_buffer(rng: &mut Rng) -> CheckOutcome {
     let events: Vec<Event> = (0..*rng.pick(&[0, 9, 9, KEPT + 2])).map(|_| draw(rng)).collect();
     let (old, recent) = events.split_at(events.len().saturating_sub(KEPT));

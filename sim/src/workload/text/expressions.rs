@@ -91,8 +91,8 @@ const MALFORMED: [(&str, &str); 15] = [
     ("Node == \"a\"^or Node == b", "`and`, `or` or the end of the expression"),
 ];
 
-/// Conditions that are invalid for a service's health entry, each with its error. The conditions use unknown fields or
-/// wrong types.
+/// Invalid filters for service health entries, each paired with its expected error message. Each filter has an unknown
+/// field or a type mismatch.
 const MISTYPED: [(&str, &str); 12] = [
     ("Nothing == a", "unknown field Nothing"),
     ("service.ID == a", "unknown field service.ID"),
@@ -123,7 +123,7 @@ enum Expression {
     Any(Vec<Expression>),
     All(Vec<Expression>),
     Not(Box<Expression>),
-    /// A test of a field. Each segment of `path` has a flag that is true if the segment is a map key.
+    /// A condition on one field. `path` locates the field, as a list of `(segment, is_map_key)` pairs.
     Condition {
         path: Vec<(String, bool)>,
         test: Test,
@@ -145,7 +145,8 @@ fn values_at<'v>(value: &'v Value, path: &[(String, bool)]) -> Vec<Option<&'v Va
 }
 
 impl Test {
-    /// Evaluates the test. An absent field has the zero value of its type.
+    /// Returns whether `value` satisfies this filter condition. A missing field is treated as the zero value of its
+    /// type.
     fn holds(&self, value: &Value) -> bool {
         let text = value.as_str().unwrap_or_default();
         match (self, value) {

@@ -18,8 +18,8 @@ const DEFINITION_BYTES: usize = 128 << 10;
 /// The number of follow-up questions that one DNS answer may cause.
 const QUESTIONS: usize = 32;
 
-/// Sets a random field of a valid service to a boundary value. The service stays valid if `excess` is 0, and becomes
-/// invalid if `excess` is 1. Always returns the error that the invalid variant must cause.
+/// Sets a random field of a valid service to a boundary value. If `excess` is 0, the value is just within the limit. If
+/// `excess` is 1, it is just outside. In both cases, returns the error message for violating that limit.
 fn strain_service(rng: &mut Rng, service: &mut ServiceDefinition, excess: usize) -> &'static str {
     let mut weigh = |passing, warning| service.details.get_or_insert_default().weights = Weights { passing, warning };
     let (case, step) = (rng.below(9), excess as i64);
@@ -109,7 +109,8 @@ pub(super) fn check_definition(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks which host names may appear in DNS answers, and that an endless chain of aliases is abandoned.
+/// Checks the validation of host names for DNS answers. Also checks that the resolver gives up on an endless chain of
+/// CNAME records.
 pub(super) fn check_host_names(rng: &mut Rng) -> CheckOutcome {
     let excess = rng.below(2) as usize;
     let name = match rng.below(4) {

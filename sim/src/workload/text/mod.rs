@@ -60,8 +60,8 @@ struct Settings {
     users: usize,
     /// The longest pause between two requests of a user.
     pause_ms: u64,
-    /// Whether the agents enforce ACL rules for their own services and checks (`acl_enforce_version_8`). If so, the
-    /// workload tests this enforcement instead of testing what randomly generated rules allow.
+    /// Whether the agents enforce ACL rules for their own services and checks (`acl_enforce_version_8`). If true, the
+    /// workload tests this enforcement. If false, the workload generates random rules and tests what they allow.
     #[serde(default)]
     agent_rules: bool,
 }
@@ -260,7 +260,8 @@ impl Workload for Text {
         Ok(())
     }
 
-    /// Aborts the cases that use a stopped agent, because the agent may lose its disk and therefore its registrations.
+    /// Aborts an agent's test cases when the agent stops. A stopped agent may lose its disk, which holds the
+    /// registrations that the cases rely on.
     fn handle_host(&mut self, _: &mut World, host: usize, _: HostChange) -> CheckOutcome {
         for user in self.users.iter_mut().filter(|user| user.host == host) {
             user.steps.clear();

@@ -46,7 +46,8 @@ const POSIX: [Named; 14] = [
     ("xdigit", |c| c.is_ascii_hexdigit()),
 ];
 
-/// Unicode classes. The membership tests are correct for the characters that the workload uses.
+/// Unicode character classes, each with a predicate. The predicates are approximations, but are exact for the
+/// characters that this workload generates.
 const UNICODE: [Named; 4] = [
     ("L", char::is_alphabetic),
     ("N", char::is_numeric),
@@ -107,7 +108,7 @@ enum Node {
     },
 }
 
-/// A position in the subject, and the ranges of the groups that have matched so far.
+/// The matcher's state: its position in the input text, and the range that each capture group has matched so far.
 type State = (usize, Vec<Option<(usize, usize)>>);
 
 impl Node {
@@ -162,7 +163,8 @@ impl Node {
         }
     }
 
-    /// Appends text that is likely to match or almost match.
+    /// Appends random characters to `text`. They are chosen to match, or nearly match, this part of the regular
+    /// expression.
     fn sample(&self, rng: &mut Rng, text: &mut Vec<char>) {
         match self {
             Self::Char(class) => {
@@ -210,7 +212,7 @@ impl Pattern {
         Self { text, tree: Node::Sequence(items), groups: self.groups }
     }
 
-    /// Generates a subject that is likely to match.
+    /// Generates an input string that this pattern is likely to match.
     pub(super) fn subject(&self, rng: &mut Rng) -> String {
         let mut text = Vec::new();
         self.tree.sample(rng, &mut text);
@@ -282,7 +284,8 @@ impl Writer<'_> {
         Node::Either(branches)
     }
 
-    /// Writes an element of a sequence. A plain element has no repetition and no group.
+    /// Appends one random element to the regular expression, and returns its syntax node. If `is_plain` is true,
+    /// generates no groups and no repetition operators.
     fn item(&mut self, flags: &mut Flags, depth: usize, is_plain: bool) -> Node {
         let body = match self.rng.below(16) {
             0 => {

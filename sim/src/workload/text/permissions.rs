@@ -50,7 +50,8 @@ impl Service {
         if self.access >= needed { Ok(()) } else { Err(rule) }
     }
 
-    /// Returns the outcome of a request that names this service by its ID. `absent` is the error for an unknown ID.
+    /// Returns the expected outcome of a request that refers to this service by ID and requires the access level
+    /// `needed`. `absent` is the error to expect for an unknown ID.
     fn require_by_id(&self, needed: Access, absent: String) -> Expected {
         match self.exists && self.access >= Access::Read {
             true => self.require_named(needed),
@@ -59,7 +60,8 @@ impl Service {
         }
     }
 
-    /// Returns the outcome of a request that would take over the ID of this service or of its check.
+    /// Returns the expected authorization result for a request that overwrites this service or its check by reusing the
+    /// ID.
     fn require_to_replace(&self) -> Expected {
         match self.access {
             _ if !self.exists => Ok(()),
@@ -164,7 +166,8 @@ impl Case {
         Probe { step, expected, changes }
     }
 
-    /// Returns a request that registers a check. Returns `None` if the request would succeed and disturb other cases.
+    /// Generates a request that registers a health check. Returns `None` if the check would be accepted and would then
+    /// interfere with other test cases.
     fn register_check(&self, rng: &mut Rng, service: &Service) -> Option<Probe> {
         let (own, other) = (&self.services[0], &self.services[1]);
         let mut check = json!({"Name": self.fresh, "TTL": "24h"});
@@ -255,13 +258,13 @@ impl Case {
     }
 }
 
-/// Returns `id`, randomly converted to uppercase. The conversion happens only if the token lacks write access to
-/// `owner`, in which case the request will be denied.
+/// Returns `id` unchanged if the token may write to the service `owner`. Otherwise the request will be denied, and `id`
+/// is converted to uppercase half of the time.
 fn in_any_case(rng: &mut Rng, id: &str, owner: &Service) -> String {
     if owner.access < Access::Write && rng.one_in(2) { id.to_uppercase() } else { id.to_owned() }
 }
 
-/// Requires the expected outcome, and continues with `next`.
+/// Attaches a check to `step`: its response must match `expected`. If the check passes, the steps in `next` run.
 fn expect(step: Step, expected: Expected, next: Vec<Step>) -> Step {
     step.judged(RULE, move |seen, _| match expected {
         Ok(()) if seen.is_ok() => Ok(next),

@@ -27,7 +27,8 @@ const GENERAL: [&str; 5] = ["operator", "operator", "keyring", "exec", "acl"];
 /// The resource names in rules. Key rules also use [`STRINGS`].
 const NAMES: [&str; 6] = ["", "z", "za", "zA", "zab", "zb"];
 
-/// Malformed HCL suffixes, each with its error. The third field is set if the suffix is malformed in only one language.
+/// Malformed fragments to append to an HCL text, each with its expected error. If a fragment is malformed in only one
+/// HCL dialect, the third field names that dialect.
 const MALFORMED: [(&str, &str, Option<Language>); 29] = [
     ("mesh = §read", "read is not a valid value: strings must be quoted", None),
     ("mesh = §1.", "1. is not a valid value", None),
@@ -100,8 +101,9 @@ fn precedence(access: &str) -> Option<usize> {
 }
 
 impl Rules {
-    /// Generates random rules. Access levels are sometimes capitalized, but only if `is_policy` and `stays_valid` are
-    /// both true. Invalid rules are not capitalized, because error messages refer to the older syntax.
+    /// Generates random ACL rules. If `is_policy` and `stays_valid` are both true, access levels may contain capital
+    /// letters. Rules that will be made invalid keep lowercase access levels, because their error messages refer to the
+    /// older syntax.
     fn draw(rng: &mut Rng, is_policy: bool, stays_valid: bool) -> Self {
         let hcl = if is_policy { Language::Full } else { Language::Restricted };
         let language = if rng.one_in(3) { Language::Json } else { hcl };
@@ -173,7 +175,8 @@ impl Rules {
         rule.has_suffix || !self.is_policy && !self.rules.iter().any(|other| other.has_suffix)
     }
 
-    /// Returns the rules that no later rule replaces. In a policy, named rules are merged instead of replaced.
+    /// Returns the rules that take effect. A later rule for the same resource normally replaces an earlier rule. The
+    /// exception is a policy's named rules, which are merged and are therefore all kept.
     fn effective_rules(&self) -> Vec<&Rule> {
         let is_replaced = |at: usize, rule: &Rule| {
             let is_same =
@@ -292,7 +295,8 @@ pub(super) fn of_policy(rng: &mut Rng, number: u64) -> Vec<Step> {
     })]
 }
 
-/// Requests the translation of rules without storing them. Some rules are at the nesting limit or the size limit.
+/// Returns a test step that asks the agent to translate random legacy ACL rules, without storing them. Occasionally the
+/// rules are exactly at the nesting limit or the size limit.
 pub(super) fn translation(rng: &mut Rng) -> Step {
     let mut rules = Rules::draw(rng, false, true);
     if rng.one_in(8) {
@@ -338,8 +342,8 @@ fn nested(levels: usize) -> Tree {
     (1..levels).fold(Tree::List(Vec::new()), |inner, _| Tree::List(vec![inner]))
 }
 
-/// Generates an invalid rule, and returns its name, its value and the expected error. The name is in uppercase, unlike
-/// the names of valid rules, so it cannot duplicate an existing name.
+/// Generates an invalid ACL rule. Returns the rule's name, its value and the expected error. The name is spelled
+/// differently from those of valid rules (for example, in uppercase), so it is never a duplicate.
 fn invalid_rule(rng: &mut Rng, rules: &Rules) -> (&'static str, Tree, &'static str) {
     let policy = |access: Tree| field("z", field("policy", access));
     let (needs_prefix, is_policy) = ("key needs one prefix and a policy", rules.is_policy);
@@ -371,8 +375,8 @@ fn invalid_rule(rng: &mut Rng, rules: &Rules) -> (&'static str, Tree, &'static s
     }
 }
 
-/// Returns a step that sends rules ending in an invalid part. The error must give the reason. If the text has a `MARK`,
-/// the error must also give the position of the mark.
+/// Returns a test step that submits ACL rules with a mistake at the end. The agent's error must describe the mistake.
+/// If the generator tagged the mistake with `MARK`, the error must also give its line and column.
 pub(super) fn invalid(rng: &mut Rng, number: u64) -> Step {
     let is_policy = rng.one_in(2);
     let mut rules = Rules::draw(rng, is_policy, false);

@@ -1,4 +1,5 @@
-//! A step of a case: one HTTP request, and the function that checks its response.
+//! Defines the steps that make up a test case. A step consists of one HTTP request and a function that checks the
+//! response.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -48,7 +49,7 @@ impl Seen {
 /// The result of the HTTP translation.
 pub(super) enum Translated {
     Answered(Seen),
-    /// A call for the agent, and the warnings about the request.
+    /// A call to send to the agent, with any warnings from parsing the HTTP request.
     Ask(Box<Question>, Vec<String>),
 }
 
@@ -94,7 +95,7 @@ impl Step {
         Self { rule, judge: Box::new(judge), ..self }
     }
 
-    /// Requires that the request succeeds, and then calls `judge`.
+    /// Makes the step expect a successful response. `judge` then checks that response further.
     pub(super) fn accepted(
         self,
         rule: &'static str,

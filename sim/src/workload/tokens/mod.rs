@@ -35,7 +35,7 @@ const MAX_WRITES: usize = 2;
 /// Keys that clients write.
 const KEYS: [&str; 6] = ["t/a", "t/a/1", "t/a/2", "t/b", "t/b/x", "t/c"];
 
-/// Prefixes that clients list and delete, and that rules refer to.
+/// The key prefixes used in ACL rules, and in the clients' list and delete requests.
 const PREFIXES: [&str; 6] = ["t/", "t/a", "t/a/", "t/a/1", "t/b", "t/c"];
 
 /// Events that clients fire.
@@ -141,7 +141,7 @@ struct TokenClient {
     manages: bool,
     host: usize,
     rng: Rng,
-    /// The random number generator for padding rules up to the size limit or the nesting limit.
+    /// The random number generator that is used to pad ACL rules until they reach the size limit or the nesting limit.
     extremes: Rng,
     busy: Option<CallId>,
     /// The last index that the client received. Blocking reads wait for a newer one.
@@ -214,8 +214,8 @@ fn draw_new_token(rng: &mut Rng, kind: u64, id: String, number: u64) -> NewToken
     NewToken { id, name: format!("of {number}"), kind: kind.to_owned(), rules }
 }
 
-/// Pads `rules` so that they reach the nesting limit or the size limit, or exceed that limit by one. The added text
-/// does not affect permissions.
+/// Pads `rules` to test the limit on nesting depth or size. The result is either exactly at the limit or one above it.
+/// The padding does not affect permissions.
 fn extend_to_limit(rng: &mut Rng, rules: &mut String) {
     let excess = rng.below(2) as usize;
     let levels = MOST_LEVELS + excess;
@@ -254,7 +254,7 @@ fn draw_read(rng: &mut Rng) -> ReadOptions {
     ReadOptions { consistency, index: Index(0), wait: None }
 }
 
-/// Generates a request for a client that is not a manager.
+/// Generates a request for an ordinary client, which uses tokens but does not manage them.
 fn draw_use(rng: &mut Rng, index: Index, id: String, writer: usize) -> Request {
     let key = Bytes::from_static(rng.pick(&KEYS).as_bytes());
     let prefix = Bytes::from_static(rng.pick(&PREFIXES).as_bytes());

@@ -1,5 +1,5 @@
-//! Generates the managers' changes to policies, roles and linked tokens, and tracks the wall clocks that determine when
-//! tokens expire.
+//! Generates random changes to policies, roles and the tokens that link to them. Also tracks the wall clocks, which
+//! determine when tokens expire.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +62,8 @@ fn draw_links<T>(rng: &mut Rng, table: &BTreeMap<Uuid, (String, T)>) -> Vec<Link
     table.values().filter(|_| rng.one_in(2)).map(|(name, _)| Link { id: Uuid::nil(), name: name.clone() }).collect()
 }
 
-/// The range of estimates for the simulation's start time, in wall-clock time. Each reading of an agent's clock yields
-/// one estimate.
+/// The earliest and latest wall-clock time at which the simulation started, according to the agents' clocks. Each clock
+/// reading gives one estimate: the reading minus the elapsed simulation time.
 #[derive(Debug, Default)]
 pub(super) struct WallClocks(Option<(Duration, Duration)>);
 
@@ -86,7 +86,8 @@ impl WallClocks {
             .is_some_and(|(expires, (earliest, _))| earliest + at.since(Instant::ZERO) >= expires + MARGIN)
     }
 
-    /// Returns whether any clock may consider a token expired at simulation time `at`.
+    /// Returns whether `token` may have expired by simulation time `at`, according to the wall clock that is furthest
+    /// ahead.
     pub(super) fn may_have_expired(&self, token: &Token, at: Instant) -> bool {
         token
             .expires()

@@ -1,8 +1,9 @@
-//! Checks the responses that token clients receive. A response may be based on any of several versions of the token and
-//! the requested data, so it is compared with each candidate version. The candidates cover a range of indexes. The
-//! range starts at the highest index that any client had seen before the request, and ends at the last committed index.
-//! For stale reads and events, all earlier versions are candidates too, because any server may decide based on its
-//! local state.
+//! Checks the responses that clients with ACL tokens receive.
+//!
+//! The token and the requested data may change while a request is in progress. A response is therefore compared with
+//! their state at every index that it could reflect. The lowest such index is the highest one that any client had seen
+//! before the request. The highest is the last committed index. Stale reads and event requests have no lower bound,
+//! because any server may answer them from its local state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::kernel::history::{Outcome, concerns, outcome_of_error};
 use crate::kernel::{OpenCall, World};
 use crate::{require, violation};
 
-/// Returns the lowest index at which the call may have observed the store.
+/// Returns the log index of the oldest state that the call may have read.
 fn low(call: &OpenCall) -> Index {
     if matches!(call.call.request, Request::Event(_)) { Index(0) } else { call.low() }
 }
@@ -50,8 +51,10 @@ fn token_of<'a>(world: &'a World, open: &OpenCall, at: Index) -> Option<&'a Toke
     world.record.model.tokens.token(open.call.token.as_deref()?, at)
 }
 
-/// Returns whether a listed token matches a stored token. If the token has policies, only some fields are compared,
-/// because the listing includes the policies' rules and the model does not render them.
+/// Returns whether a token in a list response matches the stored token.
+///
+/// For a token with policies, only some fields are compared. The response includes the rules of those policies, and the
+/// model does not reproduce that text.
 fn is_listed_as(stored: &Token, listed: &Token) -> bool {
     let is_linked = stored.details.as_ref().is_some_and(|details| details.grants != Default::default());
     let essence = |token: &Token| (token.id.clone(), token.kind, token.modify_index, token.expires());
@@ -68,15 +71,16 @@ impl TokenClients {
         world.record.model.tokens.rights(open.call.token.as_deref(), at, silent)
     }
 
-    /// Returns whether `holds` is true at any index from `low(open)` up to `high`.
+    /// Returns whether the predicate `holds` is true for any version of the token that the call `open` may have seen.
+    /// These versions range from index `low(open)` to `high`.
     fn ever(&self, world: &World, open: &OpenCall, high: Index, holds: impl Fn(Index) -> bool) -> bool {
         let low = low(open);
         let token = open.call.token.as_deref().unwrap_or(ANONYMOUS);
         holds(low) || world.record.model.tokens.changes(Some(token), low, high).any(holds)
     }
 
-    /// Returns whether the call's token permitted the request in any candidate version. Considers only versions older
-    /// than the index `before`.
+    /// Returns whether any version of the call's token permitted the request. A version counts only if it could have
+    /// applied to the call and is older than the index `before`.
     fn was_permitted(&self, world: &World, open: &OpenCall, before: Index) -> bool {
         self.ever(world, open, Index(before.0 - 1), |at| {
             let rights = self.rights(world, open, at);
@@ -215,8 +219,7 @@ impl TokenClients {
         Ok(())
     }
 
-    /// Returns the candidate indexes of a read, in ascending order. The read may have returned the state at any of
-    /// these indexes.
+    /// Returns the log indexes of all states that a read may have observed, in ascending order.
     fn candidates(&self, world: &World, open: &OpenCall, request: &Kv) -> BTreeSet<Index> {
         let (low, high) = (low(open), world.record.model.applied());
         let token = open.call.token.as_deref().unwrap_or(ANONYMOUS);
@@ -435,9 +438,10 @@ impl TokenClients {
     }
 }
 
-/// Returns a candidate index at which the store's state matches a response, according to `fits`. If later checks depend
-/// on the read, returns the lowest such index. Otherwise, any match will do, so the function searches from the highest
-/// index down, which is faster.
+/// Finds a log index at which a read could have produced its response. `fits` tests each of the `candidates`.
+///
+/// If later checks depend on the read, returns the lowest match. Otherwise any match will do, so the search starts at
+/// the highest index, which is faster.
 fn find(candidates: &BTreeSet<Index>, open: &OpenCall, fits: impl Fn(&Index) -> bool) -> Option<Index> {
     if low(open) == open.floor {
         candidates.iter().copied().find(|at| fits(at))

@@ -28,7 +28,8 @@ pub(super) fn kv_op(verb: Verb, key: impl Into<Bytes>) -> KvOp {
     KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
 }
 
-/// A generator of random operations. It uses the leader's rows so that the operations' conditions often hold.
+/// A generator of random transaction operations. It bases them on the rows in the leader's store, so that conditional
+/// operations often succeed.
 #[derive(Debug)]
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,

@@ -66,7 +66,7 @@ struct Settings {
     pause_ms: u64,
     /// Whether to store a large value. Reading that value can push a transaction's results over the size limit.
     has_large_value: bool,
-    /// The number of commands to apply to a separate store. See [`tables`].
+    /// The number of commands that are applied directly to a standalone store, bypassing the cluster. See [`tables`].
     #[serde(default)]
     direct_commands: u32,
 }
@@ -86,11 +86,11 @@ counts! {
 /// How to check the reply to a pending call.
 #[derive(Debug)]
 enum Open {
-    /// The model checks the reply. The index is the commit index at the time the call was sent.
+    /// The reply must match the model. The field holds the commit index from when the call was sent.
     Modeled(Index),
     /// The request exceeds a limit, and must fail with this error.
     Oversized(Error),
-    /// The transaction reads `LARGE_KEY` repeatedly, using the maximum number of operations.
+    /// A transaction with the maximum number of operations, each of which reads `LARGE_KEY`.
     LargeResults,
     Unchecked,
 }
@@ -189,7 +189,7 @@ fn create_session(lock_delay: Duration) -> Vec<Request> {
     vec![catalog::Request::Register(registration).into(), session::Request::Create(session).into()]
 }
 
-/// Returns operations that just exceed one limit, and the expected error.
+/// Generates a transaction that is slightly over one of the `limits`. Returns its operations and the expected error.
 fn oversized(rng: &mut Rng, limits: &Limits) -> (Vec<Op>, Error) {
     let get = kv_op(rng.pick(&[Verb::Get, Verb::Set]).clone(), "txn/a");
     let with_value = |size| Op::from(KvOp { value: vec![0xff; size].into(), ..get.clone() });
@@ -223,8 +223,8 @@ const fn is_size_error(error: &Error) -> bool {
     )
 }
 
-/// Returns the distinct keys after truncation. Each key is cut after the first separator that follows the workload's
-/// prefix.
+/// Returns the expected result of listing keys with a separator. Each key is cut off after its first `separator`, not
+/// counting the workload's prefix. Duplicates are then removed.
 fn folded(rows: &Rows, separator: &[u8]) -> Vec<Bytes> {
     let cut = |key: &Bytes| {
         let end = (PREFIX.len()..key.len()).find(|end| !separator.is_empty() && key[..*end].ends_with(separator));

@@ -1,5 +1,5 @@
-//! Maps the log indexes in replies to the user's request numbers. Each index maps to the request that took effect at
-//! that index.
+//! Rewrites the log indexes in replies as request numbers. If a user's request `n` took effect at index `i`, then `i`
+//! becomes `n`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use lictor_core::api::txn::{OpResult, Record};
 use lictor_core::api::{ReadMeta, Reply, Response};
 use lictor_core::id::Index;
 
-/// Maps each of a user's request numbers to the log index at which that request took effect.
+/// The log index at which each request of a simulated user took effect, keyed by request number.
 #[derive(Debug, Default)]
 pub(super) struct Indexes {
     known: BTreeMap<Index, Index>,
@@ -29,8 +29,9 @@ impl Indexes {
         self.late.push(number);
     }
 
-    /// Returns whether `indexes` are consistent with the request `numbers`: each request has exactly one index, and
-    /// later requests have higher indexes.
+    /// Returns whether request number `numbers[i]` could have been applied at `indexes[i]`, for every `i`. Each request
+    /// must have exactly one index. Later requests must have higher indexes, except for requests that may have taken
+    /// effect late.
     pub(super) fn agree(&self, numbers: &[Index], indexes: &[Index]) -> bool {
         let mut seen = BTreeMap::new();
         let mut pairs = numbers.iter().zip(indexes);

@@ -81,8 +81,8 @@ pub struct Users {
     users: Vec<User>,
     /// Pending requests, each with its user's number.
     open: BTreeMap<CallId, usize>,
-    /// Pending blocking queries. Each entry holds the user's number, the user's generation at the time of sending, and
-    /// the request.
+    /// The pending blocking queries, as `(user number, generation, request)`. The generation is the one that the user
+    /// had when it sent the query.
     watches: BTreeMap<CallId, (usize, u32, Request)>,
     http: rest::Client,
     requests: Requests,

@@ -1,5 +1,5 @@
-//! Generates the users' requests. A generated request refers to an earlier change by the user's request number, in
-//! place of a log index.
+//! Generates the requests of simulated users. Where a request needs the log index of an earlier change, the generator
+//! uses a placeholder: the number of the request that made the change.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! A single user. The user tracks the possible states of its data, and checks each reply against these states.
+//! A simulated user. Writes can have unknown outcomes, so the user tracks every state that its data might be in. Each
+//! reply is checked against these states.
 
 use std::collections::VecDeque;
 
@@ -19,15 +20,17 @@ use crate::require;
 /// with new names.
 const MAX_LATE_WRITES: usize = 2;
 
-/// The limit on past states per user. These states are kept for checking stale reads. Beyond this limit, the user
-/// starts over with new names.
+/// The maximum number of past states that the model keeps per user to check stale reads. A user that exceeds this limit
+/// starts over, using new names for its objects.
 const MAX_PAST_STATES: usize = 1_000;
 
-/// Maximum number of possible current states. Each reply is checked against all states. Their number grows quickly,
-/// because a delayed write may take effect between any two other writes.
+/// The maximum number of candidate states that the model tracks for a user's data. Each reply is checked against every
+/// candidate. The number of candidates grows quickly, because a delayed write may take effect between any two other
+/// writes.
 const MAX_POSSIBLE_STATES: usize = 16;
 
-/// The number of recent entries in `User::past` that are searched for a duplicate before a new state is added.
+/// The size of the deduplication window for `User::past`. A state is not added if it equals one of the last
+/// `DEDUP_WINDOW` entries.
 const DEDUP_WINDOW: usize = 32;
 
 /// A possible current state of a user's data.
@@ -42,12 +45,13 @@ struct Possible {
 #[derive(Debug)]
 pub(super) struct User {
     number: usize,
-    /// The user's generation: how many times it has started over.
+    /// How many times the simulated user has abandoned its data and started over with new names.
     generation: u32,
     names: Names,
-    /// Number of the last request in this generation.
+    /// The sequence number of the user's latest request. It is reset to 0 whenever the user starts over.
     asked: Index,
-    /// The pending request, with request numbers in place of indexes. See [`Self::addressed`].
+    /// The pending request. Its index fields hold the numbers of earlier requests, which [`Self::addressed`] converts
+    /// to log indexes.
     open: Option<Request>,
     possible: Vec<Possible>,
     /// All past states. A stale read may return any of them.
@@ -92,7 +96,9 @@ impl User {
         self.open = None;
     }
 
-    /// Replaces the request numbers in a request with log indexes. Returns `None` if one of the indexes is unknown.
+    /// Fills in the real check-and-set indexes of a request. A generated request refers to earlier writes by their
+    /// request numbers, and this method replaces each number with that write's log index. Returns `None` if an index is
+    /// unknown.
     fn addressed(&self, request: &Request) -> Option<Request> {
         let mut request = request.clone();
         match &mut request {
@@ -127,7 +133,8 @@ impl User {
         self.apply_late_writes();
     }
 
-    /// Extends the possible states with the states in which delayed writes have taken effect.
+    /// Accounts for unanswered writes that may take effect late. Adds every state that these writes could produce to
+    /// the user's possible states.
     fn apply_late_writes(&mut self) {
         let mut at = 0;
         while let Some(possible) = self.possible.get(at).cloned() {
@@ -219,7 +226,7 @@ impl User {
         self.judge(self.asked, request, reply)
     }
 
-    /// Returns how many times the user has started over.
+    /// Returns how many times the simulated user has abandoned its data and started over with new names.
     pub(super) fn generation(&self) -> u32 {
         self.generation
     }
@@ -239,7 +246,8 @@ impl User {
         super::requests::all(&self.names, &self.possible[0].belongings)
     }
 
-    /// Checks that the reply to a final read matches one of the possible current states.
+    /// Checks a read at the end of the run. The reply must match one of the states that the user's writes may have
+    /// produced.
     pub(super) fn has(&mut self, request: &Request, reply: &Reply) -> CheckOutcome {
         self.apply_late_writes();
         let mut actual = reply.clone();
@@ -278,7 +286,8 @@ fn created(reply: &Reply) -> Uuid {
     }
 }
 
-/// Returns whether an error depends on the user's data. All other errors only mean that the request had no effect.
+/// Returns whether an error is caused by the state of the user's data, such as a missing session. Any other error says
+/// nothing about that data: it only means that the request had no effect.
 fn depends_on_user_data(error: &Error) -> bool {
     matches!(
         error,

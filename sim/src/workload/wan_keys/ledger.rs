@@ -18,7 +18,8 @@ use crate::require;
 /// The maximum delay before a command with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(60);
 
-/// A gossip pool. Pools sort in the order in which a reply from the first datacenter lists them.
+/// A gossip pool. The WAN pool sorts first, followed by the LAN pools by name. Keyring replies from the first
+/// datacenter use the same order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Pool {
     Wan,
@@ -93,8 +94,8 @@ pub(super) struct Ledger {
     pools: BTreeMap<Pool, BTreeMap<String, History>>,
     /// All commands, by datacenter and call.
     commands: BTreeMap<(usize, CallId), Command>,
-    /// The list commands that agents have forwarded. Each is identified by the sender, the sender's run and the call
-    /// ID.
+    /// The keyring list requests that agents have forwarded. Each entry holds the sender's peer ID, the sender's run ID
+    /// and the call ID.
     forwarded_lists: BTreeSet<(PeerId, u64, CallId)>,
     /// The last time at which any keyring changed.
     pub(super) last_change: Instant,
@@ -157,14 +158,17 @@ impl Ledger {
         self.commands.insert(id, Command { request, end: Instant::NEVER, rings: None, may_have_copy: false });
     }
 
-    /// Records the end of a command. `rings` is `None` if the outcome is unknown.
+    /// Records that a keyring command has ended. `rings` holds the keyrings in the reply, or is `None` if the outcome
+    /// is unknown.
     pub(super) fn end(&mut self, id: (usize, CallId), now: Instant, rings: Option<Vec<Ring>>) {
         self.commands.entry(id).and_modify(|command| (command.end, command.rings) = (now, rings));
     }
 
-    /// Records a forwarded list command. Resending the command can start a second operation, and a server finishes an
-    /// operation even if the sender cancels the call. The forwarded message does not identify the operator's command. A
-    /// resend therefore sets `may_have_copy` on all pending list commands.
+    /// Records that an agent has forwarded a command to list keys, and detects resends.
+    ///
+    /// A resend can start a duplicate operation, which the server finishes even if the sender cancels the call. The
+    /// message does not show which of the operator's commands was resent. This method therefore sets `may_have_copy` on
+    /// all pending list commands when it sees a resend.
     fn record_forwarded_list(&mut self, from: PeerId, forward: &Forward) {
         if self.forwarded_lists.insert((from, forward.origin, forward.id)) {
             return;

@@ -41,7 +41,7 @@ const KEYS: u8 = 3;
 const INVALID_KEY: &str = "not a key";
 /// Maximum number of concurrent keyring operations on a server.
 const MAX_OPERATIONS: usize = 16;
-/// The polling interval while an operator waits for the first effect of a command.
+/// How often the simulated operator checks whether its command has changed any keyring yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Settings of one datacenter's operator.
@@ -78,7 +78,7 @@ struct WanFile {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Command,
-    /// Pause a host as soon as any keyring changes after the given time. The pause prevents the host from confirming
+    /// Waits for the first keyring change after the given time, and then pauses a host so that the host cannot confirm
     /// the change.
     PauseAfterChange(Instant),
 }
@@ -89,7 +89,7 @@ struct Operator {
     settings: Settings,
     rng: Rng,
     timers: Timers<Step>,
-    /// The number of the target key of the operator's rotation.
+    /// The gossip key that the operator is rotating to, identified by its number.
     target: u8,
     open_calls: usize,
     counts: Commands,

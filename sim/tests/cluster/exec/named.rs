@@ -39,7 +39,8 @@ fn assert_denied(reply: &Reply) {
     assert!(matches!(reply, Err(Error::Lacks { .. } | Error::PermissionDenied)), "{reply:?}");
 }
 
-/// Runs a `deploy` job until the job is in the store but has not been announced yet. Returns the job's path.
+/// Advances a `deploy` job until it has been written to the store, and stops before the job is announced. Returns the
+/// job's path.
 fn written(job: &mut Job, cluster: &mut Cluster) -> JobPath {
     assert!(job.run_until(cluster, SECOND, |job, _| job.events.contains(&CoordinatorEvent::JobWritten)));
     let session = job.events.iter().find_map(|event| match event {

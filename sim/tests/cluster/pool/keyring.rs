@@ -294,7 +294,8 @@ fn key_that_never_worked_can_be_corrected_in_the_configuration() {
     cluster.wait_for("they meet again", SECOND * 20, |cluster| cluster.agent(2).gossip().live() == 2);
 }
 
-/// Starts one server and the client agents 2 and 3, and installs the new key. Each packet then takes 10 ms.
+/// Starts one server and two client agents (hosts 2 and 3), and installs the gossip key `NEW`. Then sets the network
+/// latency to 10 ms.
 fn start_single_server(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     cluster.start(encrypted(expecting_server(1, 1), OLD));

@@ -204,7 +204,8 @@ fn retry_join_resumes_after_all_other_members_fail() {
     assert_eq!(cluster.pool_events(1).last(), Some(&PoolEvent::RetrySucceeded { contacted: 1 }));
 }
 
-/// Two client agents can reach only each other. They must keep looking for a server.
+/// Checks that two client agents keep looking for a server after the only server fails, even though they can still
+/// reach each other.
 #[test]
 fn client_agents_find_replacement_servers() {
     let mut cluster = Cluster::new(1);
@@ -300,7 +301,8 @@ fn partitioned_halves_reconnect_after_restarting() {
         .wait_for("all know each other", SECOND * 120, |cluster| (1..=4).all(|n| cluster.pool_members(n).len() == 4));
 }
 
-/// Two of three members reconnect after a restart. They then look for the third member, whose disk was wiped.
+/// Checks that a pool finds a former member whose disk was wiped. All three members restart, and the two with intact
+/// disks reconnect first. Those two must keep looking for the third.
 #[test]
 fn wiped_agent_is_found_by_its_former_pool() {
     let mut cluster = pool(3);

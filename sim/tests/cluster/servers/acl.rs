@@ -54,8 +54,8 @@ fn with_client(seed: u64, acl: Config) -> Cluster {
     cluster
 }
 
-/// Checks that a new leader reports itself only after it has created the initial tokens and registered its node. Until
-/// then, a call either waits or fails with "no leader".
+/// Checks that a new leader creates the initial tokens and registers its node before it tells clients that there is a
+/// leader. Until then, a call either waits or fails with "no leader".
 #[test]
 fn leader_is_reported_only_after_its_tokens_and_node_exist() {
     let mut cluster = Cluster::new(1);

@@ -17,8 +17,8 @@ fn bootstraps(cluster: &Cluster) -> usize {
     cluster.server_events().filter(|(_, event)| matches!(event, ServerEvent::Bootstrapped { .. })).count()
 }
 
-/// Simulates a cloned virtual machine. The clone has a copy of the raft log, so it finds the other servers without
-/// help.
+/// Checks that a clone of a server's virtual machine does not replace the original server. The clone knows the other
+/// servers' addresses from its copy of the raft log.
 #[test]
 fn clone_of_a_server_does_not_replace_the_original() {
     for seed in 0..4 {
@@ -156,7 +156,8 @@ fn lossy_network_only_delays_bootstrap() {
     }
 }
 
-/// Two groups see each other only through server 3. Each group needs server 3 to reach the expected server count.
+/// Checks that a partial partition never bootstraps two clusters. Two pairs of servers are cut off from each other, but
+/// both can reach server 3. Either pair reaches the expected count of three servers by including server 3.
 #[test]
 fn partial_views_never_bootstrap_two_clusters() {
     for seed in 0..8 {
@@ -200,8 +201,9 @@ fn mismatched_expectations_prevent_bootstrap() {
     assert_eq!(bootstraps(&cluster), 0);
 }
 
-/// Checks that a server keeps its pledge (its promise to join a proposed cluster) until the crashed proposer is forced
-/// to leave. The server cannot know whether the proposer bootstrapped the cluster before the crash.
+/// Checks that a server keeps its promise to join a proposed cluster after the proposer has crashed. The server cannot
+/// know whether the cluster was bootstrapped before the crash. The promise therefore holds until the proposer is
+/// removed with `force-leave`.
 #[test]
 fn pledge_lasts_until_its_bootstrapper_is_forced_out() {
     let mut cluster = Cluster::new(1);

@@ -266,8 +266,8 @@ fn stale_view_stops_reporting_itself_as_leader() {
     assert!(contact(follower, soon + SECOND * 10).starts_with("10."), "{}", contact(follower, soon + SECOND * 10));
 }
 
-/// The log lists the server at its old address until the address change is committed. In this test, a slow disk delays
-/// that commit.
+/// Checks that a client agent can reach a single server right after the server's address has changed. The log lists the
+/// old address until the change is committed, and a slow disk delays that commit in this test.
 #[test]
 fn single_server_is_reachable_right_after_an_address_change() {
     let mut cluster = Cluster::servers(1);

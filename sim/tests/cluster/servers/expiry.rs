@@ -16,8 +16,8 @@ use crate::support::{ClusterExt as _, DONE, SECOND, put};
 const KEY: &str = "a/k";
 const TTL: Duration = Duration::from_secs(20);
 
-/// The time limit for deleting a key with a TTL of [`TTL`], in a cluster without faults. The limit includes the 5%
-/// margin and the time for a commit.
+/// The time within which a fault-free cluster must delete an expiring key. It is the sum of [`TTL`], a 5% margin, and
+/// the time to commit the deletion.
 const LATEST: Duration = Duration::from_millis(21_500);
 
 fn write(cluster: &mut Cluster, value: &'static str, mode: PutMode) -> Reply {

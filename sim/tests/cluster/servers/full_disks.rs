@@ -27,8 +27,10 @@ fn servers_with_small_segments(count: u32) -> Cluster {
     })
 }
 
-/// Fills the disk of `host`, and then writes a large entry. The entry starts a new segment and almost fills it. The
-/// server then needs space in the next segment, but may reserve that space only after the write is durable.
+/// Makes `host` run out of disk space right after it starts a new log segment.
+///
+/// Fills the disk, and then writes an entry that takes up almost all of the new segment. The server now needs space in
+/// the following segment, but cannot reserve it until the entry is durable.
 fn run_out_of_space_in_new_segment(cluster: &mut Cluster, host: u64) {
     cluster.put("first", &"a".repeat(MEDIUM_BYTES)).unwrap();
     cluster.run(SECOND);

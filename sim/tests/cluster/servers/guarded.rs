@@ -20,7 +20,7 @@ pub(super) const ROOT: &str = "root";
 pub(super) const TTL: Duration = Duration::from_secs(2);
 pub(super) const READ_ALL: &str = r#"service "" { policy = "read" } node "" { policy = "read" }"#;
 
-/// Starts three servers and a client agent whose default ACL policy is deny.
+/// Starts three servers and one client agent. All of them have ACLs enabled, with the default policy `deny`.
 pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
     let acl = config::Acl {
         datacenter: Some("dc1".to_owned()),

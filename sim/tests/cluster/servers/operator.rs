@@ -232,8 +232,8 @@ fn leader_with_a_full_disk_transfers_leadership_to_a_server_with_space() {
     write(&mut cluster, "a");
 }
 
-/// The leader's disk is slow but never hangs. The followers' disks are fast enough that clients do not notice the slow
-/// disk.
+/// Checks that a leader with a slow disk transfers leadership, even though clients notice no delay. The disk never
+/// hangs, and the followers' fast disks hide its latency.
 #[test]
 fn leader_with_a_slow_disk_transfers_leadership() {
     let mut cluster = start_cluster(3);

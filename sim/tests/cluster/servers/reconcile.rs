@@ -78,7 +78,8 @@ fn second_bootstrap_server_is_not_added() {
     assert_eq!(cluster.server_events().filter(|told| *told == (1, &second)).count(), 1);
 }
 
-/// A server with a wiped disk restarts with a new ID at its old address.
+/// Checks that a wiped server can rejoin at its old address with a new ID. The new ID must replace the old ID in the
+/// raft configuration.
 #[test]
 fn wiped_server_replaces_its_old_id() {
     let mut cluster = three_servers(1);
@@ -95,8 +96,8 @@ fn wiped_server_replaces_its_old_id() {
     assert_eq!(cluster.catalog().len(), 3);
 }
 
-/// The wiped server has a new name as well as a new ID. The leader adds the new server as soon as the old server has
-/// failed, long before the next full reconciliation.
+/// Checks that a wiped server can return at its old address with a new name and ID. The leader must add it as soon as
+/// the old member is marked as failed, without waiting for the next full reconciliation.
 #[test]
 fn renamed_server_takes_over_its_address() {
     let mut cluster = three_servers(1);
@@ -111,9 +112,11 @@ fn renamed_server_takes_over_its_address() {
     assert!(cluster.run_until(SECOND * 40, |cluster| cluster.leader().is_some() && cluster.members().0 == want));
 }
 
-/// A pruned server rejoins with the status "leaving", because the leader remembers the gossip message that pruned it.
-/// Gossip reports no event when the server refutes that message. The leader must still add the server long before the
-/// next full reconciliation.
+/// Checks that the leader adds a pruned server back to raft when it rejoins, without waiting for the next full
+/// reconciliation.
+///
+/// This case is easy to miss. The leader remembers the gossip message that pruned the server, so the server rejoins
+/// with the status "leaving". The server then refutes that message, but gossip emits no event for the refutation.
 #[test]
 fn pruned_server_is_added_again_after_a_restart() {
     let mut rejoined_as_leaving = 0;
@@ -181,8 +184,9 @@ fn catalog_converges_and_then_stops_changing() {
     }
 }
 
-/// Names are case-insensitive in the catalog, but case-sensitive in the gossip pool. The pool also remembers members
-/// that have left or failed.
+/// Checks that the departed member `Web` does not affect the catalog entry of the live member `web`. The catalog
+/// ignores case, so both names refer to one node. The gossip pool treats them as two members, and still remembers the
+/// departed member.
 #[test]
 fn departed_node_does_not_affect_one_whose_name_differs_in_case() {
     for leaves in [true, false] {
@@ -218,8 +222,8 @@ fn first_registration(n: u64) -> catalog::Request {
     catalog::Request::Register(Box::new(Registration { node, service: None, checks: Vec::new() }))
 }
 
-/// All hosts lose power right after an agent's first registration, and the agent's disk is lost. No other agent
-/// remembers this agent as a gossip member.
+/// Checks that the leader removes an agent's catalog node if the gossip pool has no record of that agent. To reach this
+/// state, all hosts lose power right after the agent first registers, and the agent's disk is wiped.
 #[test]
 fn node_of_an_agent_unknown_to_gossip_is_removed() {
     let mut cluster = three_servers(1);
@@ -247,7 +251,8 @@ fn node_of_an_agent_unknown_to_gossip_is_removed() {
     );
 }
 
-/// An agent's registration may reach the leader after the agent has left, and could then recreate the node.
+/// Checks that a delayed registration cannot bring back a node whose agent has left. The registration recreates the
+/// node at first, but the leader must remove the node again.
 #[test]
 fn late_registration_does_not_revive_a_departed_node() {
     let mut cluster = three_servers(1);
@@ -263,7 +268,8 @@ fn late_registration_does_not_revive_a_departed_node() {
     assert!(cluster.run_until(SECOND * 10, |cluster| !cluster.catalog().contains_key("n9")), "{:?}", cluster.catalog());
 }
 
-/// If an agent leaves while there is no leader, it drops the changes that it could not sync.
+/// Checks that an agent discards its unsynced registrations if it leaves while there is no leader. They must not reach
+/// the catalog later.
 #[test]
 fn departed_agent_does_not_sync_unsent_changes() {
     let mut cluster = three_servers(1);

@@ -1,4 +1,4 @@
-//! Tests change streams across datacenters. The remote datacenter holds either the data or the token.
+//! Tests change streams that either read another datacenter's data or use a token from another datacenter.
 
 use lictor_core::api::acl::{NewToken, Request as Acl};
 use lictor_core::api::changes::{EventKind, ResetReason};

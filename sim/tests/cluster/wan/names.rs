@@ -145,9 +145,9 @@ fn newcomer_with_a_conflicting_name_gets_no_calls() {
     assert_eq!(value(&cluster.ask_in(14, "dc1", get("k", Consistency::Default))).as_deref(), Some("right"));
 }
 
-/// Checks that all servers soon report a newcomer that claims an existing datacenter name at startup. The newcomer's
-/// datacenter gets its ID during the join. At that point, the newcomer can gossip the ID only to the few members that
-/// it knows.
+/// Starts a new server that claims an existing datacenter's name, and checks that all other servers soon report the
+/// conflict. The new server gets its datacenter ID while it is still joining, so at first it can gossip that ID to only
+/// a few members.
 #[test]
 fn conflicting_newcomer_that_joins_at_startup_is_reported_soon() {
     let mut cluster = with_known_ids(7);

@@ -1,4 +1,5 @@
-//! Tests routes and keyring operations after a refuted leave or a restart.
+//! Tests that routing between datacenters and keyring operations still work after a server restarts or refutes a claim
+//! that it has left.
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::keyring;

@@ -18,7 +18,7 @@ fn up_file(directory: &Path, node: &str) -> PathBuf {
     directory.join(format!("{node}.up"))
 }
 
-/// Starts the nodes of [`WEB`], and the node `d` with the service `webhooks`.
+/// Starts four agents. The nodes in [`WEB`] run the service `web`, and the node `d` runs the service `webhooks`.
 fn cluster(directory: &Path) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();
     for (node, service, rack) in [("a", "web", "1"), ("b", "web", "2"), ("c", "web", "2"), ("d", "webhooks", "2")] {

@@ -8,7 +8,7 @@ use super::InterfaceAddress;
 use super::run::Value;
 use crate::support::regexp;
 
-/// Calls a function. `machine` lists the addresses of this machine.
+/// Evaluates the address template function `name`. `machine` holds the addresses of the local network interfaces.
 pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[InterfaceAddress]) -> Result<Value, String> {
     if let Some(value) = call_builtin(name, &arguments)? {
         return Ok(value);

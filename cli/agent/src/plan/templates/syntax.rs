@@ -41,7 +41,7 @@ pub(super) enum Operand {
     Name(String),
     /// A variable, written as `$name` or as a bare `$`. The bare `$` holds the initial value of dot (`.`).
     Variable(String),
-    /// Dot (`.`), which is the value of the innermost block.
+    /// The current value, written as `.` in a template. The innermost enclosing block determines this value.
     Dot,
     /// A field of the current value (`.`), such as `.Name`.
     Field(String),
@@ -54,7 +54,7 @@ pub(super) enum Operand {
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
     Operand(Operand),
-    /// One of `| ( ) ,`, or `=` for an assignment.
+    /// A punctuation character: `|`, `(`, `)`, `,`, or the `=` of an assignment.
     Sign(char),
 }
 

@@ -11,7 +11,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Operation {
-    /// The leader applied a write or deletion of keys.
+    /// The leader applied a KV put or delete.
     Kv,
     /// The leader applied a transaction.
     Txn,
@@ -44,7 +44,8 @@ pub enum Operation {
     },
 }
 
-/// The operations that the driver has not collected yet. Each has a start time, unless it completed instantly.
+/// A buffer of recorded operations, which the driver drains. Each operation is paired with its start time, or with
+/// `None` if it completed instantly.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct Activity(Option<Vec<(Operation, Option<Instant>)>>);
 
@@ -91,7 +92,8 @@ impl Activity {
     }
 }
 
-/// Returns the operation to record once a request has been written to the log and applied.
+/// Returns the `Operation` under which the metrics count this request after it is applied. Returns `None` if this kind
+/// of request is not counted.
 const fn applied(request: &Request) -> Option<Operation> {
     match request {
         Request::Kv(_) => Some(Operation::Kv),
@@ -104,7 +106,8 @@ const fn applied(request: &Request) -> Option<Operation> {
     }
 }
 
-/// Returns the operation to record for an error. Only limit errors and unavailability errors have one.
+/// Returns the metrics category for a failed call: a limit was exceeded, or the cluster was unavailable. Returns `None`
+/// for other errors.
 const fn failure(error: &Error) -> Option<Operation> {
     match error {
         Error::Busy { .. } => Some(Operation::RpcExceeded),

@@ -12,7 +12,8 @@ use crate::peers::rpc::Forward;
 #[derive(Debug, Default)]
 pub(crate) struct Deduplication {
     writes: SeenWrites,
-    /// The recently seen calls that were addressed to any server, rather than to the leader of a specific term.
+    /// The recently received calls that any server may handle. Calls for the leader of a specific term are not
+    /// included.
     to_any_server: SeenCalls,
     /// The replies to the latest forwarded keyring changes, oldest first.
     key_replies: VecDeque<(Caller, Reply)>,
@@ -101,8 +102,8 @@ impl SeenWrites {
         true
     }
 
-    /// Frees memory by forgetting the older half of the write IDs from the sender that has the most. The sender's
-    /// `floor` is raised, so the forgotten writes still count as seen.
+    /// Frees memory by shrinking the largest per-sender set of write IDs. Drops the older half of the set, and raises
+    /// that sender's `floor` so that the dropped IDs still count as seen.
     fn halve_largest_origin(&mut self) {
         let Some(most) = self.by_origin.values_mut().max_by_key(|seen| seen.above.len()) else { return };
         let half = most.above.len().div_ceil(2);

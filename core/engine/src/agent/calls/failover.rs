@@ -60,7 +60,7 @@ impl Failover {
         Some((datacenter, Request::Remote { query, limit, read }.into()))
     }
 
-    /// Returns whether a queried datacenter has not answered yet.
+    /// Returns whether any query to a remote datacenter is still pending.
     pub(crate) fn is_open(&self) -> bool {
         self.open > 0
     }

@@ -38,7 +38,7 @@ impl InternalCalls {
         self.answered.push((id, reply));
     }
 
-    /// Removes and returns the replies of this batch.
+    /// Takes the replies that internal calls have received during the current batch of inputs.
     pub(crate) fn take_answered(&mut self) -> Vec<(InternalCallId, Reply)> {
         std::mem::take(&mut self.answered)
     }

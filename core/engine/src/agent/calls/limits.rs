@@ -8,10 +8,10 @@ use crate::api::{Error, Request, catalog, kv, snapshot, txn};
 use crate::config::Limits;
 use crate::peers::wire;
 
-/// The maximum size of a restore step, which is a single log entry.
+/// The maximum size of one chunk of a snapshot restore. Each chunk is written as a single log entry.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The maximum size of a registration, which is a single log entry.
+/// The maximum size of a catalog registration, in bytes. Each registration is stored as a single log entry.
 const REGISTRATION_BYTES: usize = 512 << 10;
 
 fn check_registration(request: &Request) -> Result<(), Error> {

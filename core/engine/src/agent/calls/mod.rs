@@ -75,8 +75,10 @@ pub(super) enum Caller {
 }
 
 impl Caller {
-    /// Returns whether the caller is another agent in this datacenter. If such an agent mistakes this server for the
-    /// leader, its call is rejected instead of forwarded, and the agent must find the leader itself.
+    /// Returns whether the caller is another agent in this datacenter.
+    ///
+    /// Such an agent must find the leader itself. If it mistakes this server for the leader, this server rejects the
+    /// call instead of forwarding it.
     pub(super) const fn is_neighbour(self) -> bool {
         matches!(self, Self::Peer { remote: false, .. })
     }
@@ -106,13 +108,14 @@ pub(super) enum Stage {
     Confirming(Round),
     /// Waiting for the query's result to change.
     Blocked,
-    /// Waiting in the queue of expensive reads, with this sequence number. Each batch evaluates one such read.
+    /// The call is waiting in the queue of expensive reads. The value is its sequence number in that queue. The agent
+    /// evaluates one queued read per batch of inputs.
     Queued(u64),
     /// Waiting for the store to apply this index.
     CatchingUp(Index),
     /// Waiting for leadership to be transferred to another server.
     Transferring,
-    /// Waiting for the other servers to learn which server has taken over as leader.
+    /// Waiting for the other servers to learn who the new leader is.
     SteppingDown,
     /// Waiting for gossip to deliver the call's user event back to this agent.
     Firing(Box<Event>),
@@ -152,8 +155,8 @@ pub(super) struct OpenCall {
     pub(super) is_outdated: bool,
     /// The caller's permissions, if the call concerns this agent's local state.
     pub(super) authority: Option<Authority>,
-    /// The leader's term that a forwarded call is addressed to. It is `None` if the call was not forwarded, or if any
-    /// server may handle it.
+    /// For a call that was forwarded to the leader, the term in which the sender expects the call to be handled. `None`
+    /// if the call was not forwarded, or if any server may handle it.
     pub(super) asked_in: Option<Term>,
     /// The index in the ACL reset file, once the file has been read for this call.
     pub(super) reset_index: Option<Index>,
@@ -210,9 +213,11 @@ pub(super) struct Calls {
     watches: Watches,
     /// The blocked calls whose result may have changed since their last evaluation.
     woken: BTreeSet<Ticket>,
-    /// The cursor into `woken`. Woken calls are served in round-robin order.
+    /// The call that was last taken from `woken`. The search for the next call starts after it, which serves the calls
+    /// in round-robin order.
     last_woken: Ticket,
-    /// The replies of this batch, which are sent after the view is published.
+    /// The replies produced during the current batch of inputs. The agent publishes the updated view of its state
+    /// before it sends them.
     replies: Vec<(Caller, Reply)>,
 }
 
@@ -318,8 +323,8 @@ impl Calls {
         self.enter(ticket, Stage::Held, deadline);
     }
 
-    /// Handles a state machine's result for a call. Either answers the call, or makes it wait for the state machine's
-    /// reply.
+    /// Updates a call after it was passed to one of the agent's state machines. Sends the reply if it is ready, and
+    /// otherwise marks the call as pending.
     pub(super) fn handle_served(&mut self, ticket: Ticket, served: Served) {
         match served {
             Served::Now(reply) => self.reply(ticket, reply),
@@ -327,7 +332,8 @@ impl Calls {
         }
     }
 
-    /// Returns a forwarded call and its attempt, or `None` if the call is closed or in another stage.
+    /// Returns the call with this ticket, and the current attempt to forward it. Returns `None` if the call has ended
+    /// or is not in `Stage::Forwarded`.
     pub(super) fn forwarded(&self, ticket: Ticket) -> Option<(&OpenCall, Attempt)> {
         let open = self.get(ticket)?;
         if let Stage::Forwarded(attempt) = open.stage { Some((open, attempt)) } else { None }
@@ -385,7 +391,8 @@ impl Calls {
         self.watches.remove(ticket);
     }
 
-    /// Wakes the blocked calls that a change may affect. They are evaluated when the batch closes.
+    /// Wakes the blocked calls whose results may be affected by `change`. These calls are re-evaluated at the end of
+    /// the current batch of inputs.
     pub(super) fn wake(&mut self, change: &StoreChange) {
         self.watches.touched(change, &mut self.woken);
         self.permissions.note_change(change);
@@ -432,7 +439,7 @@ impl Calls {
         self.queued.len() > 1
     }
 
-    /// Returns whether woken calls remain and no expensive read is queued.
+    /// Returns `true` if some woken calls still await processing, but the queue of expensive reads is empty.
     pub(super) fn has_only_woken(&self) -> bool {
         !self.woken.is_empty() && self.queued.is_empty()
     }
@@ -537,7 +544,7 @@ impl Calls {
         true
     }
 
-    /// Answers a caller whose call was never opened.
+    /// Queues a reply for a call that was never added to the table of open calls.
     pub(super) fn reply_to(&mut self, caller: Caller, reply: Reply) {
         self.replies.push((caller, reply));
     }
@@ -577,7 +584,7 @@ impl Calls {
         self.catching_up.range(..=(index, Ticket(u64::MAX))).map(|((_, ticket), ())| *ticket).collect()
     }
 
-    /// Returns the calls that can proceed once this round is confirmed.
+    /// Returns the calls that are waiting for a quorum to confirm the heartbeat round `round` or an earlier one.
     pub(super) fn confirmed_by(&self, round: Round) -> Vec<Ticket> {
         let end = (round, Ticket(u64::MAX));
         self.confirming.range(..=end).map(|((_, ticket), ())| *ticket).collect()

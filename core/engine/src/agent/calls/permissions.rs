@@ -31,7 +31,8 @@ struct Group {
 }
 
 impl PermissionWatches {
-    /// Watches the token of a call until the call is closed. `due` is the time of the first recheck, if one is needed.
+    /// Starts watching a call's ACL token for changes. The watch lasts until the call is closed. `due` is the time at
+    /// which to resolve the token again, or `None` if no timer is needed.
     pub(crate) fn add(&mut self, ticket: Ticket, secret: String, authority: &Authority, due: Option<Instant>) {
         if self.secrets.get(&ticket) == Some(&secret) {
             return;

@@ -16,25 +16,26 @@ use crate::time::{Duration, Instant};
 /// The initial timeout of a forwarded call. The timeout doubles with each resend.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// The initial timeout for a server in another datacenter, where the latency may be half a second.
+/// The initial resend timeout for calls to another datacenter. It allows for a network latency of half a second.
 pub(crate) const RESEND_REMOTE_AFTER: Duration = Duration::from_secs(2);
 
-/// The maximum resend timeout. After a partition heals, it bounds the time that a blocked query needs to wake up.
+/// The maximum time to wait before resending a call. This limits how late a blocking query can wake up after a
+/// partition heals.
 pub(crate) const LONGEST_RESEND: Duration = Duration::from_secs(4);
 
 /// An attempt to forward a call to one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) to: PeerId,
-    /// The term in which the server is assumed to lead. This is `None` if any server can handle the call.
+    /// The term in which the target server is believed to be the leader. `None` if the call does not need the leader.
     pub(crate) term: Option<Term>,
     /// The time at which the call fails.
     pub(crate) give_up: Instant,
     /// The current timeout.
     pub(crate) resend: Duration,
     /// Whether this attempt only asks for the server's [run ID](crate::rpc::Forward::run), which changes when the
-    /// server restarts. The agent asks by omitting the ID from the message. The server then replies with the ID instead
-    /// of executing the call.
+    /// server restarts. Such an attempt sends the call without a run ID. The server then replies with its run ID and
+    /// does not execute the call.
     pub(crate) is_inquiry: bool,
     /// The server's run ID as sent in the message, or 0 if the message has none.
     pub(crate) run: u64,
@@ -47,7 +48,7 @@ pub(crate) struct Attempt {
 pub(crate) struct Silence {
     /// Whether only the leader can handle the call.
     pub(crate) is_for_leader: bool,
-    /// Whether the server has sent any other message during the timeout.
+    /// Whether any other message arrived from the server while the call was waiting for its reply.
     pub(crate) was_heard: bool,
     /// Whether this is the attempt's first timeout. If so, the server has not been probed yet.
     pub(crate) is_first: bool,
@@ -56,8 +57,8 @@ pub(crate) struct Silence {
     pub(crate) is_slow: bool,
     /// Whether the call is safe to send again.
     pub(crate) may_repeat: bool,
-    /// Whether the call is for a remote datacenter from which no server has sent a message recently. The time limit is
-    /// the same as for finding a leader.
+    /// Whether the call targets a remote datacenter that has gone silent. A datacenter is silent if none of its servers
+    /// has sent a message within `limits.leader_wait`.
     pub(crate) is_datacenter_silent: bool,
 }
 
@@ -66,9 +67,10 @@ pub(crate) struct Silence {
 pub(crate) enum Remedy {
     /// Doubles the timeout, and resends the call if that is safe.
     Wait,
-    /// Keeps waiting, and probes whether the server is alive.
+    /// Keeps waiting for the call's reply, and sends a probe to check that the server is alive.
     Probe,
-    /// Keeps waiting, because the call may have taken effect. Later calls go to other servers.
+    /// Keeps waiting for the current server's reply, because the call may have taken effect there. Later calls go to
+    /// other servers.
     Deprioritize,
     /// Sends this call and later ones to the next server.
     Switch,
@@ -94,8 +96,8 @@ impl Silence {
     }
 }
 
-/// Adapts a reply for a caller that supports protocol version `reads`. An oversized reply is replaced with an error. An
-/// error that the caller cannot decode is replaced with an older kind of error.
+/// Adapts a reply to the caller's protocol version, which is given in `reads`. Replaces an oversized reply with an
+/// error. If an error is too new for the caller to decode, substitutes an older kind of error.
 pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
     match &reply {
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),

@@ -9,7 +9,8 @@ use crate::api::{ReadOptions, Request, Response, kv};
 use crate::state::background::reuse;
 use crate::state::store::{QueryResult, Store, StoreChange, StoreQuery};
 
-/// The most recent shared result and its request. Both are kept until the result becomes invalid.
+/// A single-entry cache that lets identical requests share one query result. The entry is kept until a change
+/// invalidates it.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct SharedResult {
     kept: Option<(Request, Arc<QueryResult>)>,
@@ -20,8 +21,8 @@ pub(in crate::agent) struct SharedResult {
 }
 
 impl SharedResult {
-    /// Returns the shared result if it matches this request. Otherwise reads the store, and keeps the new result if
-    /// `others_wait` is set.
+    /// Returns the result of `request`, reusing the cached result of an identical request if there is one. Otherwise
+    /// reads the store. If `others_wait` is set, caches the new result for the other waiting calls.
     pub(in crate::agent) fn read(
         &mut self,
         store: &Store,
@@ -38,15 +39,15 @@ impl SharedResult {
         Some(result)
     }
 
-    /// Records that a background task is about to evaluate a request. Returns the shared result if it matches the
-    /// request.
+    /// Records that a background task is about to evaluate `request`. Returns the cached result of an earlier
+    /// evaluation of the same request, if there is one.
     pub(in crate::agent) fn begin_read(&mut self, request: &Request) -> Option<Arc<QueryResult>> {
         self.pending = Some(without_read_options(request));
         self.of(request).cloned()
     }
 
-    /// Stores the background task's result for sharing, unless a change may have affected it. Returns whether the
-    /// result is still current.
+    /// Completes a background read, and returns whether its result is still current. A current result is kept, so that
+    /// other calls can share it. The result is discarded if a store change may have affected it.
     pub(in crate::agent) fn finish_read(&mut self, result: Option<Arc<QueryResult>>) -> bool {
         let is_current = self.pending.is_some();
         match (self.pending.take(), result) {
@@ -78,7 +79,7 @@ impl SharedResult {
         }
     }
 
-    /// Drops the shared result if this change may affect it.
+    /// Discards the cached read result if `change` may have made it stale.
     pub(in crate::agent) fn note_change(&mut self, change: &StoreChange) {
         if self.pending.as_ref().is_some_and(|request| concerns(change, request)) {
             self.pending = None;

@@ -6,7 +6,7 @@ use crate::config::Config;
 /// The agent on which a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// The agent that received the request, using its local state.
+    /// The agent that received the request. This agent answers from its local state.
     Here,
     /// Any server of the datacenter.
     AnyServer,
@@ -15,7 +15,8 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    /// Returns the target of a request that an agent with this configuration has received.
+    /// Returns where a request must be handled: on this agent, on any server, or on the leader. `config` is this
+    /// agent's configuration.
     pub(crate) fn of(config: &Config, request: &Request) -> Self {
         match request.kind() {
             Kind::Fire if !config.server && config.acl.is_on() => Self::AnyServer,

@@ -1,9 +1,9 @@
-//! Token resolution for agents that do not hold the authoritative copy of the ACL tokens. These are client agents, and
-//! servers in secondary datacenters.
+//! Token resolution for client agents, and for servers in secondary datacenters. These agents do not hold the
+//! authoritative copy of the ACL tokens.
 //!
-//! An answer from the primary datacenter is cached for `acl.token_ttl`. The TTL counts from the time at which the
-//! answer was known to be current in the primary datacenter. An answer that arrives late, through a lagging server or
-//! another agent's cache, therefore does not stay valid any longer.
+//! An answer from the primary datacenter is cached for `acl.token_ttl`. The TTL starts when the answer was last known
+//! to be current in the primary datacenter, not when it arrives. Passing through a lagging server or another agent's
+//! cache therefore cannot extend an answer's lifetime.
 //!
 //! If no server responds, `acl.down_policy` applies. The `extend-cache` policy uses the cached answer or the locally
 //! replicated token, whichever is newer. During such an outage the agent probes the servers continuously, and accepts
@@ -32,18 +32,19 @@ const WAIT: Duration = Duration::from_secs(3);
 /// be longer than `WAIT`.
 const RELAYED_WAIT: Duration = Duration::from_secs(4);
 
-/// The minimum interval between two probes, and between two attempts to resolve the same token.
+/// The minimum interval between two attempts to resolve the same token. It also limits how often the agent probes the
+/// servers during an outage.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The delay for a probe that should be sent as soon as possible. The delay is not zero, because the current batch may
-/// already have sent its calls.
+/// The minimum delay before the agent probes whether token lookups work again. The delay is not zero, because the agent
+/// may already have sent the outgoing calls of its current batch.
 const SOON: Duration = Duration::from_millis(1);
 
 /// A sentinel value for `last_contact` in the reply to a token lookup. It means that a server in a secondary datacenter
 /// could not reach the primary datacenter, and answered from its local data.
 pub(crate) const FALLBACK_AGE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The limits of the cache for known tokens. A token is known if it exists or once existed.
+/// The maximum entry count and byte size of the cache of known tokens. A token is known if it exists or once existed.
 const MAX_KNOWN: usize = 16_384;
 const MAX_KNOWN_BYTES: usize = 64 << 20;
 
@@ -109,14 +110,14 @@ pub(crate) struct Answer {
     known_leader: bool,
     /// The time at which the answer was known to be current.
     valid_at: Instant,
-    /// The time at which the answer arrived. Even an answer that arrives already expired counts as valid at this
-    /// instant, so that the calls waiting for it can proceed.
+    /// The time at which the token lookup's answer arrived. The answer is always valid at this instant, even if it has
+    /// already expired. This lets the waiting calls proceed.
     received_at: Instant,
     /// The state of this server's replicated tokens when the request was sent. The answer is outdated if replication
     /// has changed the token since then.
     mark: ReplicaMark,
-    /// Whether a server has rejected the token as unknown since this answer arrived. If so, the answer counts as
-    /// expired.
+    /// Whether a server has reported the token as unknown after this answer was cached. If so, the cached answer is
+    /// treated as expired.
     is_disputed: bool,
 }
 
@@ -125,7 +126,7 @@ impl Answer {
         !self.is_disputed && sources.now < self.valid_at + sources.ttl() || sources.now == self.received_at
     }
 
-    /// Returns the answer as a reply to another agent.
+    /// Converts this token lookup result into a reply for another agent.
     pub(crate) fn relayed(&self, now: Instant) -> Read<Vec<Arc<Token>>> {
         let meta =
             ReadMeta { index: self.index, known_leader: self.known_leader, last_contact: now.since(self.valid_at) };
@@ -143,24 +144,24 @@ pub(crate) enum Knowledge<'a> {
 /// A period in which no server answers.
 #[derive(Debug)]
 struct Outage {
-    /// The time of the next probe, or `None` while a probe is pending.
+    /// When to check next whether a server responds again. `None` while such a check is in flight.
     probe_at: Option<Instant>,
 }
 
-/// The cached answers about tokens, keyed by secret.
+/// A cache of ACL token lookup results, keyed by the token's secret.
 #[derive(Debug, Default)]
 pub(crate) struct KnownTokens {
     known: TokenCache<Answer, MAX_KNOWN, MAX_KNOWN_BYTES>,
     unknown: TokenCache<Answer, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
     /// The tokens that could not be resolved, with the time of the failure.
     unresolved: TokenCache<Instant, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
-    /// The tokens that are being looked up a second time, on the leader. Each value is the answer from the first
-    /// lookup, if that answer is usable. It is accepted if the leader does not respond.
+    /// The tokens whose lookup is being repeated on the leader. Each token maps to the answer from its first lookup, or
+    /// to `None` if that answer is unusable. The first answer is the fallback in case the leader does not respond.
     awaiting_leader: BTreeMap<String, Option<Answer>>,
     outage: Option<Outage>,
     last_answer: Option<Instant>,
-    /// The log index that this server must apply after startup before it may use its replicated tokens. This is `None`
-    /// until the server knows a leader.
+    /// The log index from which this server's replicated tokens can be trusted. After startup, the server must apply
+    /// this index before it uses those tokens. This is `None` until the server knows a leader.
     pub(crate) replica_valid_from: Option<Index>,
 }
 
@@ -182,27 +183,28 @@ impl KnownTokens {
         Some(extended.unwrap_or_else(|| Ok(authorize::while_down(&sources.config.acl))))
     }
 
-    /// Returns a token's permissions according to the last answer, regardless of its age.
+    /// Returns a token's cached permissions, no matter how old the cache entry is.
     pub(crate) fn latest(&self, id: &str) -> Option<Result<Authority, Error>> {
         self.cached(id).map(|answer| answer.authority.clone())
     }
 
-    /// Returns the answer about a token if it arrived exactly at `now`.
+    /// Returns the cached result of a token lookup, but only if that result was received exactly at `now`.
     pub(crate) fn just_learned(&self, now: Instant, id: &str) -> Option<&Answer> {
         self.cached(id).filter(|answer| answer.received_at == now)
     }
 
     /// Returns whether to skip the lookup of this token because the servers appear to be unreachable.
     ///
-    /// An outage may have just ended. The agent therefore always tries one lookup before it rejects a token or applies
-    /// the down policy.
+    /// Even during an outage, the agent attempts one lookup before it rejects a token or applies the down policy, in
+    /// case the servers have just come back.
     pub(crate) fn is_unreachable(&self, sources: Sources<'_>, id: &str) -> bool {
         let has_failed = self.unresolved.get(id).is_some_and(|at| self.outage.is_some() || sources.now < *at + RETRY);
         has_failed
             || self.outage.is_some() && sources.extends_cache() && matches!(self.extended(sources, id), Some(Ok(_)))
     }
 
-    /// Returns the cached answer or the replica, whichever is newer.
+    /// Returns the newest source of information about the token `id`: either a cached lookup result or this server's
+    /// replicated tokens.
     pub(crate) fn knowledge<'a>(&'a self, sources: Sources<'a>, id: &str) -> Knowledge<'a> {
         match (self.cached(id), sources.replica) {
             (Some(answer), Some(store)) if store.replica_supersedes(id, answer.mark, answer.index) => {
@@ -218,8 +220,8 @@ impl KnownTokens {
         self.known.get(id).or_else(|| self.unknown.get(id))
     }
 
-    /// Returns a token's permissions for the `extend-cache` down policy. They come from the newest local information
-    /// (see [`knowledge`](Self::knowledge)).
+    /// Returns the permissions that the `extend-cache` down policy gives to a token. Uses either the token cache or the
+    /// replicated tokens, whichever is newer (see [`knowledge`](Self::knowledge)).
     fn extended(&self, sources: Sources<'_>, id: &str) -> Option<Result<Authority, Error>> {
         let config = sources.config;
         match self.knowledge(sources, id) {
@@ -234,7 +236,8 @@ impl KnownTokens {
         }
     }
 
-    /// Builds a request to resolve a token, either on any server or on the leader.
+    /// Builds a request to resolve a token. If `of_leader` is set, the leader must answer. Otherwise any server may
+    /// answer.
     pub(crate) fn question(&self, sources: Sources<'_>, id: String, of_leader: bool) -> Question {
         let mark = sources.replica.map(Store::replica_mark).unwrap_or_default();
         // Omit the fingerprint if the replica has changed. With a fingerprint, the server could reply "unchanged". That
@@ -248,12 +251,13 @@ impl KnownTokens {
         self.outage.as_ref()?.probe_at
     }
 
-    /// Returns the token to resolve as a probe, if a probe is due. Probes detect the end of an outage.
+    /// Returns a token to look up, if an outage probe is due. The lookup only tests whether the servers respond again.
     pub(crate) fn poll_probe(&mut self, now: Instant) -> Option<String> {
         self.outage.as_mut()?.probe_at.take_if(|due| *due <= now).map(|_| ANONYMOUS.to_owned())
     }
 
-    /// Handles the reply to a request. Returns whether the leader must confirm the answer.
+    /// Handles a server's reply to a token lookup. Returns `true` if the lookup must be repeated on the leader to
+    /// confirm the answer.
     pub(crate) fn handle_reply(&mut self, sources: Sources<'_>, question: &Question, reply: &Reply) -> bool {
         let id = question.id.as_str();
         let cached = self.cached(id);
@@ -308,8 +312,8 @@ impl KnownTokens {
         false
     }
 
-    /// Records that a logout has deleted a token. Simply evicting the token is not enough, because a lagging server
-    /// could then confirm it again.
+    /// Caches a token as deleted after a logout. Evicting the token from the cache would not be enough, because the
+    /// next lookup could reach a lagging server that still considers the token valid.
     pub(crate) fn handle_logout(&mut self, sources: Sources<'_>, id: &str) {
         // The deletion is newer than the cached answer.
         let index = Index(self.cached(id).map_or(0, |answer| answer.index.0.saturating_add(1)));
@@ -321,15 +325,15 @@ impl KnownTokens {
         self.insert(sources, id, answer);
     }
 
-    /// Handles a server's rejection of a token as unknown. The next call must then resolve the token again. The
-    /// rejection does not prove that the token was deleted, because the server may be lagging.
+    /// Marks a cached token as disputed after a server has reported it as unknown. The next call with this token must
+    /// resolve it again. The token is not treated as deleted, because that server may be lagging.
     pub(crate) fn dispute(&mut self, id: &str) {
         if let Some(answer) = self.known.get_mut(id).filter(|answer| answer.token.is_some()) {
             answer.is_disputed = true;
         }
     }
 
-    /// Records that a call timed out waiting for its token. A late answer is still used for later calls.
+    /// Records that the lookup of token `id` timed out. If the answer still arrives, subsequent calls can use it.
     pub(crate) fn handle_timeout(&mut self, sources: Sources<'_>, id: &str) {
         let is_silent = self.last_answer.is_none_or(|at| sources.now.since(at) >= wait(sources.config));
         if is_silent && !self.awaiting_leader.contains_key(id) {
@@ -353,8 +357,8 @@ impl KnownTokens {
         }
     }
 
-    /// Stops waiting for a token lookup. If a server has given a usable answer that the leader has not confirmed yet,
-    /// accepts that answer. Otherwise the down policy applies to the token.
+    /// Stops waiting for a token lookup. If a server has already sent a usable answer, that answer is accepted without
+    /// the leader's confirmation. Otherwise `acl_down_policy` applies to the token.
     fn give_up(&mut self, sources: Sources<'_>, id: &str) {
         match self.awaiting_leader.get(id).cloned().flatten() {
             Some(answer) => {
@@ -385,8 +389,8 @@ impl KnownTokens {
     }
 }
 
-/// Returns whether an answer may be older than the agent's cached or replicated data. `token` and `index` come from the
-/// answer.
+/// Returns whether the reply to a token lookup may be older than the data in the agent's cache or replica. `token` and
+/// `index` come from that reply.
 fn is_behind(sources: Sources<'_>, cached: Option<&Answer>, token: Option<&Arc<Token>>, index: Index) -> bool {
     // The index of a secondary datacenter's local token cannot be compared with an index from the primary datacenter.
     let is_local = |token: Option<&Arc<Token>>| {

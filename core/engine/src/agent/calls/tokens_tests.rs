@@ -23,8 +23,8 @@ impl Bench {
         self.now = self.now + SECOND * seconds;
     }
 
-    /// Resolves a token by querying any server first, and then the leader if necessary. Returns whether the leader was
-    /// queried.
+    /// Simulates a token lookup. An arbitrary server replies first, with `of_any`. If that reply needs confirmation,
+    /// the leader then replies with `of_leader`. Returns whether the leader was queried.
     fn ask(&mut self, id: &str, of_any: &Reply, of_leader: &Reply) -> bool {
         let sources = Sources { now: self.now, config: &self.config, replica: None };
         let question = self.tokens.question(sources, id.to_owned(), false);

@@ -23,9 +23,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Autopilot {
     next_check: Instant,
-    /// The time since which this leader has run without stalling. It is reset when a health check runs at least an
-    /// election timeout late. Other servers are not blamed for a lack of contact before this time, because the leader
-    /// itself may have been paused.
+    /// The time at which this leader started or last recovered from a stall. A stall is detected when a health check is
+    /// late by an election timeout or more. Autopilot ignores the silence of other servers before this time, because
+    /// the leader itself may have been paused.
     awake_since: Instant,
     seen: BTreeMap<PeerId, Seen>,
     /// The followers that were behind at the last check. Each value holds the follower's match index and the time when
@@ -226,14 +226,17 @@ pub(in crate::agent) fn event_of(change: Change, raft: &RaftView<'_>, pool_view:
 /// Returns the next promotion or removal of a server, if one is needed. `expected` is the desired number of voters, or
 /// 0 if it is unknown.
 ///
-/// Autopilot prefers an odd number of voters, because one more voter adds no fault tolerance. It removes a dead voter
-/// if the number of voters is even, if the number exceeds a known `expected`, or if a replacement is `waiting`. A
-/// healthy quorum must remain.
+/// Autopilot prefers an odd number of voters, because the next even number tolerates no more failures. Provided that a
+/// healthy quorum remains, it removes a dead voter in any of these cases:
 ///
-/// If `expected` is unknown, an odd number is ambiguous. Five voters, two of them dead, could be a repaired
-/// three-server cluster or a five-server cluster that needs replacements. To avoid that state, autopilot does not
-/// promote to an odd number while a voter is unresponsive. It waits until that voter recovers, or is declared dead and
-/// removed.
+/// - The number of voters is even.
+/// - `expected` is known, and there are more voters than that.
+/// - A replacement is `waiting`.
+///
+/// Without `expected`, autopilot cannot always tell the intended cluster size. Five voters, two of them dead, could be
+/// a repaired three-server cluster or a five-server cluster that needs replacements. To avoid that state, a promotion
+/// that would make the number of voters odd must wait while any voter is unresponsive. The wait ends when that voter
+/// recovers, or is declared dead and removed.
 fn due(
     members: &Configuration,
     conditions: &BTreeMap<PeerId, Condition>,

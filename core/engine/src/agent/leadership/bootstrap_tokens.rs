@@ -90,7 +90,8 @@ impl BootstrapTokens {
         }
     }
 
-    /// Returns the event that reports a recreated management token, once the token is stored.
+    /// Returns `InitialTokenCreated` after the initial management token has been recreated and stored. The event is
+    /// returned only once.
     pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
         (self.missing.is_empty() && std::mem::take(&mut self.is_recreating)).then_some(ServerEvent::InitialTokenCreated)
     }

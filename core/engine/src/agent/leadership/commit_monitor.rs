@@ -1,8 +1,10 @@
-//! Detects that the leader cannot commit, so that writes fail with the cause instead of hanging.
+//! Detects when the leader cannot commit, so that writes fail with an explanation instead of hanging.
 //!
-//! The monitor distinguishes two cases. In the first, followers report that their disks are full. Writes are rejected
-//! as soon as too few voters have disk space to form a quorum. In the second, the commit index stays behind the log for
-//! several seconds, even though a quorum responds to heartbeats. The second case covers all other causes.
+//! The monitor recognizes two conditions:
+//!
+//! - Followers report full disks. Writes are rejected as soon as the voters with free space no longer form a quorum.
+//! - Entries stay uncommitted for several seconds, although a quorum responds to heartbeats. This condition catches all
+//!   other causes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +24,8 @@ pub(super) struct CommitMonitor {
     reports: BTreeMap<PeerId, Instant>,
     /// The time of the last observation.
     observed: Instant,
-    /// The commit index at the last observation, if there were uncommitted entries.
+    /// The commit index when the monitor last checked, or `None` if no entries were waiting to be committed at that
+    /// time.
     waiting_at: Option<Index>,
     /// How long the commit index has been stuck at `waiting_at`.
     stalled_for: Duration,
@@ -62,8 +65,8 @@ impl CommitMonitor {
         self.failure.as_ref()
     }
 
-    /// Returns the reason why the entries already in the log cannot commit. Returns `None` until they have waited for
-    /// an election timeout, because small entries may still have fit on a nearly full disk.
+    /// Returns why the pending log entries cannot commit. Returns `None` until commits have stalled for an election
+    /// timeout. Before then, the entries may still commit, because small entries can fit on a nearly full disk.
     pub(super) fn failure_of_pending(&self, config: &Config) -> Option<&CommitFailure> {
         self.failure().filter(|_| self.stalled_for >= config.raft.election_timeout)
     }
@@ -116,9 +119,9 @@ impl CommitMonitor {
 
     /// Returns whether this leader should step down because its followers' disks are full.
     ///
-    /// A new leader cannot serve reads until it commits the first entry of its term. It cannot do so if the followers
-    /// have no space for the earlier entries that they are missing. Stepping down lets a follower with a shorter log
-    /// take over. That server needs to replicate only the first entry of its own term, which always fits.
+    /// A new leader cannot serve reads until it commits the first entry of its term. Lagging followers must first store
+    /// all earlier entries, which a full disk prevents. Stepping down lets a follower with a shorter log take over.
+    /// That server needs to replicate only the first entry of its own term, which always fits.
     pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
         let answers = |id: &PeerId| raft.responsive_follower(*id, config.raft.election_timeout).is_some();
         !raft.is_caught_up
@@ -126,7 +129,8 @@ impl CommitMonitor {
             && raft.members.voters().filter(answers).count() >= quorum::majority(raft.members.voter_count())
     }
 
-    /// Returns an event if the commit failure has changed since the last report.
+    /// Returns an event if commits have started to fail, have recovered, or are failing for a different reason than was
+    /// last reported.
     pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
         if self.reported == self.failure {
             return None;
@@ -135,8 +139,8 @@ impl CommitMonitor {
         Some(self.failure.clone().map_or(ServerEvent::CommitsAgain, |cause| ServerEvent::CannotCommit { cause }))
     }
 
-    /// Returns the time of the next observation. Normally, responses from followers trigger observations. A single
-    /// server has no followers, so it needs this timer.
+    /// Returns when the monitor should next check commit progress. Follower responses normally trigger these checks,
+    /// but a single-server cluster has no followers and needs this timer.
     pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
         (raft.commit < raft.last_index || self.failure.is_some()).then_some(self.next_check)
     }

@@ -23,7 +23,7 @@ pub(super) struct Coordinates {
     latest: BTreeMap<String, Coordinate>,
     /// The nodes in order of arrival.
     order: VecDeque<String>,
-    /// The time of the next command, or `None` if nothing is pending.
+    /// The time at which to propose the next batch of coordinates, or `None` if no coordinates are pending.
     due: Option<Instant>,
 }
 

@@ -7,10 +7,11 @@ use crate::id::Index;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The retry interval, in case the log has no space.
+/// The delay before the initial settings are proposed again. A proposal can fail if the log has no space.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The task that proposes the configured settings if the cluster has none.
+/// The leader's task for initializing the cluster's autopilot settings. If the store has none yet, the task proposes
+/// those from this server's configuration.
 #[derive(Debug)]
 pub(super) struct FirstSettings {
     wanted: Option<Autopilot>,
@@ -23,7 +24,8 @@ impl FirstSettings {
         Self { wanted: config.autopilot.clone(), due: None }
     }
 
-    /// Checks whether the store has settings. `caught_up` indicates that all entries of earlier terms are applied.
+    /// Schedules a write of the initial autopilot settings if the store has none. Does nothing until `caught_up` is
+    /// true, which means that all entries of earlier terms are applied.
     pub(super) fn observe(&mut self, now: Instant, caught_up: bool, store: &Store) {
         if self.wanted.is_none() || !caught_up {
             return;

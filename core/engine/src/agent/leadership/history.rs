@@ -27,7 +27,7 @@ pub(super) struct HistoryTask {
 }
 
 impl HistoryTask {
-    /// Updates the task from the store after a batch.
+    /// Reads the store after a batch, to decide whether writes need timestamps and when history must next be pruned.
     pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
         self.is_stamping = store.has_history() || store.index() < self.enabled_at;
         self.due = store.next_history_expiry().and_then(|expiry| {
@@ -54,8 +54,8 @@ impl Leadership {
         self.tasks.as_ref().is_some_and(|tasks| tasks.history.is_stamping)
     }
 
-    /// Records that the log entry at `index` enables key history. Later commands must be stamped with their time and
-    /// author, even before that entry is applied.
+    /// Records that the log entry at `index` enables key history. From now on, the leader must stamp each command with
+    /// its time and author, without waiting for that entry to be applied.
     pub(in crate::agent) fn note_history_enabled(&mut self, index: Index) {
         if let Some(tasks) = &mut self.tasks {
             (tasks.history.is_stamping, tasks.history.enabled_at) = (true, index);

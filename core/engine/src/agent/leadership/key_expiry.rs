@@ -17,44 +17,47 @@ use crate::time::{Duration, Instant};
 /// The maximum number of keys that one log entry deletes.
 const BATCH: u32 = 1000;
 
-/// The minimum interval between two batches of deletions, which leaves capacity in the log for client writes.
+/// The minimum pause between two batches of expired-key deletions. The pause keeps the deletions from crowding client
+/// writes out of the raft log.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The retry interval for a command that was proposed but not applied.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The maximum interval between two clock readings in the log. It applies while any key has a TTL.
+/// The maximum interval at which the leader writes a timestamp to the log to advance key expiry. The interval applies
+/// only while at least one key has a TTL.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A server's view of the expiry clock.
 #[derive(Debug, Default)]
 pub(super) struct KeyExpiry {
-    /// The reference point for converting between the expiry clock and this server's monotonic clock, as
-    /// `(reading, instant)`. At `instant`, the expiry clock was at `reading` or later.
+    /// A pair of matching times, `(expiry clock, monotonic clock)`, used to convert between the two clocks. The first
+    /// value is a lower bound: the expiry clock may already have been further ahead at that instant.
     anchor: (Duration, Instant),
     /// The value of [`Store::restored_at`] when the store was last observed.
     restored_at: Index,
-    /// The log index of the latest clock reading, as last observed in the store.
+    /// The log index at which the expiry clock was last updated. `observe` copies this index from the store.
     changed: Index,
     /// The permitted clock drift in percent.
     drift: u32,
-    /// Whether this server is the leader and has applied the readings of all earlier leaders.
+    /// Whether this server is the leader and has applied all expiry clock timestamps that earlier leaders wrote to the
+    /// log.
     is_running: bool,
-    /// The last proposed clock reading, and when it was proposed.
+    /// The last value that this leader proposed for the key expiry clock, and the time of that proposal.
     proposed: Option<(Duration, Instant)>,
     due: Option<Instant>,
 }
 
 impl KeyExpiry {
-    /// Stops the clock after a change of leadership.
+    /// Stops advancing the replicated clock that measures key TTLs. Called when leadership changes.
     pub(super) const fn stop(&mut self) {
         self.is_running = false;
         self.proposed = None;
         self.due = None;
     }
 
-    /// Observes the store after a batch. `leads` is true if this server is the leader and has applied all entries of
-    /// earlier terms.
+    /// Reads the store's expiry clock and key deadlines after a batch, and schedules the next expiry command. `leads`
+    /// is true once this server is the leader and has applied all entries of earlier terms.
     pub(super) fn observe(&mut self, now: Instant, store: &Store, leads: bool, drift: u32) {
         let clock = store.expiry_clock();
         // While the clock is running, all new readings come from this leader. Moving the anchor to such a reading would
@@ -86,8 +89,7 @@ impl KeyExpiry {
         Some(Stamp { clock: self.anchor.0.saturating_add(elapsed), restored_at: self.restored_at })
     }
 
-    /// Converts an expiry clock reading to local time. The expiry clock will have reached `reading` by the returned
-    /// time.
+    /// Returns the local time by which the key expiry clock will have reached `reading`.
     fn time_of(&self, reading: Duration) -> Instant {
         let wait = reading.saturating_sub(self.anchor.0).saturating_mul(100 + self.drift) / 100;
         // Add a microsecond because the divisions here and in `stamp` both round down.
@@ -99,7 +101,8 @@ impl KeyExpiry {
         self.due
     }
 
-    /// Returns a command that advances the clock, if a key or a checkpoint is due.
+    /// Returns a command that advances the replicated expiry clock. Returns `None` until a key is due to expire or the
+    /// clock is due for its periodic update.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.due.filter(|due| *due <= now)?;
         let stamp = self.stamp(now)?;

@@ -14,8 +14,8 @@ use crate::time::{Duration, Instant};
 /// The maximum number of delayed keys that one log entry releases.
 const MAX_KEYS_PER_COMMAND: usize = 256;
 
-/// The retry interval for a removal that had no effect. A removal can fail because the log has no space, or because the
-/// store is still applying a large change to the keys.
+/// How long the leader waits before it tries again to remove lock delays. An attempt can fail because the log has no
+/// space, or because the store is still applying a large change to the keys.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The lock delays and their end times. A key may be locked again once its delay ends. `due` holds the same pairs as
@@ -27,8 +27,8 @@ pub(crate) struct LockDelays {
     /// The store's visible index when it was last scanned for new lock delays. Timers have been started for all delays
     /// up to this index.
     observed: Index,
-    /// The earliest time of the next removal command. This keeps a second command from being proposed while one is in
-    /// flight.
+    /// The earliest time at which the leader may propose another command to remove lock delays. This prevents a second
+    /// proposal while the first is in flight.
     next_command: Instant,
 }
 
@@ -53,7 +53,8 @@ impl LockDelays {
         }
     }
 
-    /// Records that the last removal command was applied.
+    /// Records that the command to remove expired lock delays has been applied. The next such command may be proposed
+    /// immediately.
     pub(crate) fn note_ended(&mut self, now: Instant) {
         self.next_command = now;
     }
@@ -68,8 +69,8 @@ impl LockDelays {
         self.due.first().map(|(until, _)| (*until).max(self.next_command))
     }
 
-    /// Returns the leader's next command to remove expired delays. The commands are sent one at a time, because a
-    /// session may have held a very large number of keys.
+    /// Returns the next command for removing expired lock delays, if one is due. The leader sends these commands one at
+    /// a time, because a session may have held a very large number of keys.
     pub(crate) fn poll_command(&mut self, now: Instant, store: &Store) -> Option<Command> {
         if self.poll_timeout().is_none_or(|due| now < due) {
             return None;

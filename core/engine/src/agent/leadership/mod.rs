@@ -65,7 +65,7 @@ pub(super) struct Leadership {
     key_expiry: KeyExpiry,
 }
 
-/// The leader and term that the open calls rely on.
+/// The leader and term as this server last observed them. Pending calls assume that both are still current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KnownLeader {
     pub(super) term: Term,
@@ -108,11 +108,11 @@ impl Leadership {
         self.key_expiry.stop();
     }
 
-    /// Updates the lock delays and the tasks from the store. `protocol_of` returns the newest protocol version that a
-    /// server supports, if the server was heard from recently.
+    /// Updates the lock delays and the leader's tasks to match the store. `protocol_of` returns a server's newest
+    /// supported protocol version, or `None` if the server has not been heard from recently.
     ///
-    /// Returns any commands that upgrade the protocol or create the built-in tokens. These commands must not wait for
-    /// the next batch, because a new cluster's clients are waiting for them.
+    /// Returns any commands that upgrade the protocol or create the built-in tokens. The caller must propose them in
+    /// the current batch, because the clients of a new cluster are waiting for them.
     pub(super) fn observe(
         &mut self,
         cx: &Context,
@@ -165,7 +165,8 @@ impl Leadership {
         self.tasks.as_ref()?.commits.failure_of_pending(config)
     }
 
-    /// Returns whether this leader should step down so that a follower with a shorter log can serve reads.
+    /// Returns whether this new leader should step down because its followers' disks are too full to catch up with its
+    /// log. A follower with a shorter log can then become leader and serve reads.
     pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
         self.tasks.as_ref().is_some_and(|tasks| tasks.commits.should_step_aside(config, raft))
     }
@@ -175,8 +176,8 @@ impl Leadership {
         self.tasks.as_ref().is_some_and(|tasks| tasks.is_ready)
     }
 
-    /// Returns the next command that is due. It is safe to drop the command, because either its task or the next leader
-    /// will produce it again.
+    /// Returns the next command that a leader task wants to propose. The caller may safely drop the command: the task
+    /// will produce it again, on this leader or the next.
     pub(super) fn poll_command(&mut self, now: Instant, is_leader: bool, store: &Store) -> Option<Command> {
         let ended_delays = if is_leader { self.lock_delays.poll_command(now, store) } else { None };
         let expired_keys = || if is_leader { self.key_expiry.poll_command(now) } else { None };
@@ -284,8 +285,8 @@ impl Leadership {
         }
     }
 
-    /// Schedules an early reconciliation of the catalog if `command` registers the node of an agent that has already
-    /// left. Call this before the command is applied.
+    /// Detects a `command` that registers a node whose agent has already left the gossip pool. In that case, schedules
+    /// an early reconciliation of the catalog. Call this before the command is applied.
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command.as_unstamped(), &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {

@@ -19,9 +19,10 @@ const STEPS: u32 = 30;
 #[derive(Debug)]
 pub(super) struct Reaper {
     ttl: Duration,
-    /// The index of the newest deletion that has been scheduled.
+    /// The index of the newest tombstone that is already scheduled for reaping.
     seen: Index,
-    /// The reaping deadlines. Each value is the index of the newest deletion to reap at that deadline.
+    /// The schedule for reaping tombstones. Each deadline maps to an index, and the tombstones up to that index are
+    /// reaped at the deadline.
     due: BTreeMap<Instant, Index>,
 }
 

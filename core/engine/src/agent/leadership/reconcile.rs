@@ -31,17 +31,17 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// time to reconnect. There is no delay if this leader saw gossip reap the agent.
 const MISSING_FOR: Duration = Duration::from_secs(120);
 
-/// How soon all members are checked again after a correction to the catalog or the raft configuration could not be
-/// proposed.
+/// The retry delay after the leader fails to propose a correction to the catalog or the raft configuration. The retry
+/// checks all members again.
 const SOON: Duration = Duration::from_secs(5);
 
-/// How long the check of all members is postponed if earlier proposals have not been applied yet.
+/// How long to postpone a full reconciliation of all members while the store is still applying earlier proposals.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The maximum number of commands in one pass.
 const MAX_COMMANDS_PER_PASS: usize = 128;
 
-/// The action that resolves a difference between the pool and the replicated state.
+/// An action that the leader takes when the catalog or the raft configuration does not match the gossip pool.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Correction {
     /// Change the catalog.
@@ -78,7 +78,8 @@ pub(super) struct Reconcile {
     /// Members that were reaped in this term, with their IDs if they were servers.
     reaped: BTreeMap<String, Option<PeerId>>,
     reported: BTreeSet<String>,
-    /// The index of the last known restore. A restore replaces the catalog, so it triggers a full pass.
+    /// The index of the last snapshot restore that this task has seen. A restore replaces the catalog, so all members
+    /// must then be reconciled again.
     restored_at: Option<Index>,
 }
 
@@ -89,7 +90,7 @@ pub(super) struct ReconcileContext<'a> {
     pub(super) raft: &'a RaftView<'a>,
     pub(super) gossip: &'a Gossip,
     pub(super) store: &'a Store,
-    /// The protocol version that a server must support to be added.
+    /// The protocol version that a server must support before the leader adds it to the cluster.
     pub(super) needed: Protocol,
 }
 
@@ -108,7 +109,7 @@ impl Reconcile {
         }
     }
 
-    /// Schedules a check of a member that has changed.
+    /// Schedules a gossip member for reconciliation, because the member has changed.
     pub(super) fn note_member(&mut self, name: &str) {
         self.due.insert(name.to_owned());
         self.reaped.remove(name);
@@ -122,24 +123,25 @@ impl Reconcile {
         self.reaped.insert(name.to_owned(), server);
     }
 
-    /// Records that a correction was proposed at this log index.
+    /// Records that the leader has proposed a catalog correction at this log index.
     pub(super) fn note_proposed(&mut self, index: Index) {
         self.proposed = self.proposed.max(index);
     }
 
-    /// Schedules an early full pass because a correction could not be proposed.
+    /// Records that a reconciliation change could not be proposed to raft. Brings the next full reconciliation forward,
+    /// so that the change is retried soon.
     pub(super) fn note_not_proposed(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
 
-    /// Schedules an early check of all members, because a node was registered after its agent left. If the registration
-    /// merely arrived late, the check removes the node. If the agent has rejoined, gossip reports that before the check
-    /// runs.
+    /// Handles a catalog registration for a node whose agent has left, by bringing the next full reconciliation
+    /// forward. If the registration was merely delayed, the reconciliation removes the node. If the agent has rejoined
+    /// instead, gossip reports the rejoin first and the node stays.
     pub(super) fn note_stale_registration(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
 
-    /// Records that raft has rejected a membership change, and that waiting will not help.
+    /// Records that raft has rejected the membership change for the server `name` with a non-transient error.
     pub(super) fn note_refused(&mut self, name: String) {
         self.refused.insert(name);
     }
@@ -214,7 +216,8 @@ impl Reconcile {
         corrections
     }
 
-    /// Schedules a check of all members. Also includes every catalog node that appears to be a former member.
+    /// Queues every gossip member for reconciliation with the catalog. Also queues apparent former members: catalog
+    /// nodes that have a serf health check but are missing from the gossip pool.
     fn begin_full_pass(&mut self, now: Instant, cx: ReconcileContext<'_>) {
         self.tried.clear();
         self.refused.clear();
@@ -323,9 +326,11 @@ fn has_namesake(name: &str, gossip: &Gossip) -> bool {
     others.any(|other| other.name.as_str().to_lowercase() == lower)
 }
 
-/// Returns whether a node is missing from the pool but shares its ID with a live member. This has two possible causes.
-/// Either the node's agent runs on a copy of that member's data directory, or the member has been renamed and the node
-/// has its old name.
+/// Returns whether a catalog node is missing from the gossip pool while a live member with another name has the same
+/// ID. This can happen in two ways:
+///
+/// - The node's agent runs on a copy of that member's data directory.
+/// - The member has been renamed, and the catalog still has the old name.
 pub(super) fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
     let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
     gossip.member(&node.name).is_none() && gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
@@ -421,10 +426,10 @@ pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<Pee
 }
 
 /// Returns the command that removes a departed agent's node from the catalog. Returns `None` if the node does not
-/// belong to that agent, since another client may have reused the name.
+/// belong to that agent, which can happen if another client has reused the name.
 ///
-/// The node belongs to the agent if it has the gossip health check, or if its ID equals `id`. Comparing IDs covers an
-/// agent that registered its node again, without the check, just before it left.
+/// The node belongs to the agent if the node has the gossip health check or the ID `id`. The health check alone is not
+/// enough: just before leaving, the agent may have registered its node again without that check.
 fn deregister(store: &Store, name: &str, id: Option<&String>) -> Option<Command> {
     let is_by_id = id.is_some_and(|id| !id.is_empty() && store.node(name).is_some_and(|node| node.id == *id));
     let should_remove = is_by_id || serf_check(store, name).is_some();

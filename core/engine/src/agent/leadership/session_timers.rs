@@ -25,8 +25,10 @@ pub(super) struct SessionTimers {
 }
 
 impl SessionTimers {
-    /// Restarts the timers of all sessions. Call this once all entries of earlier terms are applied, and when the whole
-    /// store is replaced.
+    /// Restarts the timers of all sessions. Call this in two cases:
+    ///
+    /// - A new leader has applied all entries from earlier terms.
+    /// - The whole store has been replaced.
     pub(super) fn arm(&mut self, now: Instant, store: &Store) {
         *self = Self { armed: true, ..Self::default() };
         for session in store.sessions() {
@@ -34,12 +36,12 @@ impl SessionTimers {
         }
     }
 
-    /// Returns whether [`arm`](Self::arm) has not been called yet.
+    /// Returns `true` until [`arm`](Self::arm) has started the session timers.
     pub(super) fn is_unarmed(&self) -> bool {
         !self.armed
     }
 
-    /// Starts or stops the timer of a session that was created or destroyed.
+    /// Starts a session's timer if the session was created, or stops the timer if the session was destroyed.
     pub(super) fn note(&mut self, now: Instant, store: &Store, id: SessionId) {
         if !self.armed {
             return;

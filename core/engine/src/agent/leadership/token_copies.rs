@@ -25,46 +25,52 @@ use crate::time::{Duration, Instant};
 /// The maximum time for which a request blocks.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
 
-/// The pause after replication has caught up. It lets changes accumulate for the next page. When a full token list is
-/// written, the same pause separates the batches.
+/// How long token replication waits once it has caught up, so that more changes can be fetched together. This is also
+/// the delay between batches when a full token list is written.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The pause between two steps of replication, which lets other work run.
 const STEP: Duration = Duration::from_millis(1);
 
-/// The interval between two fetches of the full list, and the delay after a first failure.
+/// The interval between fetches of the primary datacenter's full token list. This is also the initial retry delay after
+/// a failure.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The maximum delay after a failure. This is also the timeout for committing a page.
+/// The maximum delay before token replication is retried after a failure. It also serves as the timeout for committing
+/// one page of replicated changes.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The minimum interval between two log messages about the same cause of failure. If the primary's token list is too
 /// large, the task also waits this long before it retries.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
-/// The maximum number of tokens per batch when a full list is written.
+/// The maximum number of tokens to write in one batch when replicating the primary datacenter's full token list.
 const BATCH: usize = 64;
 
 /// The number of consecutive page requests that must be rejected before the task falls back to fetching the full token
 /// list. One rejection is not enough, because it may only mean that a server's version is not known yet.
 const REFUSALS: u32 = 3;
 
-/// The size limit of a page in the log. A correct primary stays far below it.
+/// The maximum size of one page of replicated ACL records in the raft log. A well-behaved primary datacenter sends much
+/// smaller pages.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// The state of the task.
 #[derive(Debug, Default)]
 enum State {
-    /// There is nothing to replicate, or the leader has not applied the entries of earlier terms.
+    /// Replication is not running. Either there is nothing to replicate, or the leader is still applying entries from
+    /// earlier terms.
     #[default]
     Off,
-    /// The next request is due at this time.
+    /// No request is pending. The value is the time at which to send the next one.
     Idle(Instant),
     /// A request is pending.
     Requesting,
-    /// A page is being committed, and the store's cursor is still at `from`.
+    /// The task is waiting for raft to commit a page of replicated ACL changes. Until then, the store's replication
+    /// cursor stays at `from`.
     Committing { from: Cursor, deadline: Instant },
-    /// The task has fetched a full list and is proposing the differences.
+    /// Replication has fetched the primary datacenter's full token list, and is proposing log entries to update the
+    /// local copies.
     Writing,
 }
 
@@ -77,12 +83,12 @@ pub(super) struct TokenCopies {
     /// The active protocol version and the index of the last restore. If either changes, a pending request becomes
     /// invalid.
     basis: (Protocol, Index),
-    /// The commands to propose, and the time at which the next one is due.
+    /// The commands that are waiting to be proposed. The next command is due at `propose_at`.
     commands: VecDeque<Change>,
     propose_at: Option<Instant>,
-    /// The number of consecutive "unsupported" replies to page requests.
+    /// How many times in a row the primary datacenter has rejected a request for a page of ACL changes as unsupported.
     refusals: u32,
-    /// The primary datacenter's index when the replica was last up to date.
+    /// The index that the primary datacenter had reached when this replica last caught up with it.
     index: Index,
     /// Whether the replica was up to date after the last reply. If so, the next request is a blocking query.
     has_caught_up: bool,
@@ -98,10 +104,10 @@ struct Failures {
     /// The cause of the failure, if the latest attempt failed.
     cause: Option<String>,
     consecutive: u32,
-    /// The causes that have been logged in the current period. The period ends at `period_ends`.
+    /// The replication errors that have already been logged. They are not logged again before `period_ends`.
     logged: BTreeSet<String>,
     period_ends: Instant,
-    /// Whether a failure was logged since replication was last up to date.
+    /// Whether the current replication outage has already been logged. Cleared when replication catches up.
     is_logged: bool,
 }
 
@@ -116,7 +122,8 @@ impl TokenCopies {
         Self { source: source_of(config).map(|(primary, token)| (primary.clone(), token.clone())), ..Self::default() }
     }
 
-    /// Updates the task from the configuration and the store. The store must have applied all entries of earlier terms.
+    /// Updates the token replication state to match the current configuration and store. The store must already have
+    /// applied all log entries from earlier terms.
     pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
         if self.source.as_ref().map(|(primary, token)| (primary, token)) != source_of(config) {
             *self = Self::new(config);
@@ -250,8 +257,8 @@ impl TokenCopies {
         (self.commands, self.propose_at) = ([Change::Replicate(page)].into(), Some(now + STEP));
     }
 
-    /// Returns the next command that is due. If a command is dropped because the log has no space, the task fetches
-    /// that command's data again.
+    /// Returns the next token replication command that is due. The caller may drop the command if the log has no space.
+    /// This task then fetches the same data again.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.propose_at.filter(|due| *due <= now)?;
         let change = self.commands.pop_front()?;

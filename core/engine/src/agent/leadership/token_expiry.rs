@@ -15,7 +15,8 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 /// The state of the leader's token expiry task.
 #[derive(Debug, Default)]
 pub(super) struct TokenExpiry {
-    /// The time of the next command, on the agent's monotonic clock and as wall-clock time.
+    /// When to propose the next deletion of expired tokens. The pair gives that time on the agent's monotonic clock and
+    /// on the wall clock.
     due: Option<(Instant, Duration)>,
     not_before: Instant,
     /// Whether this is a secondary datacenter, which deletes only its local tokens.
@@ -23,8 +24,10 @@ pub(super) struct TokenExpiry {
 }
 
 impl TokenExpiry {
-    /// Schedules the next deletion. Called after each batch. Replicated tokens are skipped, because replication deletes
-    /// them when the originals are deleted.
+    /// Schedules the next deletion of expired tokens. Called after each batch.
+    ///
+    /// Ignores tokens that were replicated from the primary datacenter. Replication deletes those copies once the
+    /// primary has deleted the originals.
     pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
         self.is_secondary = !crate::state::authorize::keeps_tokens(config);
         let next = if self.is_secondary { store.next_local_expiry() } else { store.next_expiry() };

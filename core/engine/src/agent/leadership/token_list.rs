@@ -35,8 +35,8 @@ fn content(token: &Token) -> impl PartialEq {
     (&token.name, token.kind, &token.rules, token.syntax, &token.details)
 }
 
-/// Converts a token to the form that this protocol version can store. Returns `None` if the conversion could grant more
-/// permissions.
+/// Converts a token to a form that protocol `version` can store. Returns `None` if the converted token could grant more
+/// permissions than the original.
 fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
     if version >= Protocol::V9 {
         let mut token = Arc::clone(token);

@@ -14,7 +14,7 @@ use crate::protocol::Protocol;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The retry interval, in case the log has no space.
+/// The delay before an upgrade is proposed again. A proposal can fail if the log has no disk space.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The state of the leader's protocol upgrade task.
@@ -24,13 +24,13 @@ pub(super) struct Upgrade {
     wanted: Option<Protocol>,
     /// The time at which to propose the upgrade.
     due: Option<Instant>,
-    /// The newest protocol version that has been proposed. If a command in the log requires a version, that version
-    /// also counts as proposed.
+    /// The newest protocol version that has been proposed, either explicitly or through a log entry that requires it.
     proposed: Protocol,
-    /// The members that do not support the required version. Each entry holds the member's version and whether the
-    /// member has been reported.
+    /// The raft members that are too old for the required protocol version. Each value holds the member's newest
+    /// supported version, and whether the operator has been warned about it.
     too_old: BTreeMap<PeerId, (Protocol, bool)>,
-    /// The end of the grace period for servers that have not responded yet.
+    /// The deadline for all servers to report their protocol versions. After this time, the leader serves clients
+    /// without waiting for unresponsive servers.
     grace_until: Instant,
     /// The time of the next check.
     next_check: Option<Instant>,
@@ -41,9 +41,9 @@ pub(super) struct Upgrade {
 }
 
 impl Upgrade {
-    /// Creates the task for a newly elected leader. `needed_by_log` is the protocol version that the log's entries
-    /// require. It counts as already proposed, because entries from earlier terms may be committed along with this
-    /// leader's first entry.
+    /// Creates the protocol upgrade task for a newly elected leader. `needed_by_log` is the protocol version that the
+    /// existing log entries require. The task treats that version as already proposed, because this leader may commit
+    /// those entries along with its own first entry.
     pub(super) fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
         let grace_until = now + config.raft.heartbeat_interval * 3;
         Self {
@@ -57,8 +57,8 @@ impl Upgrade {
         }
     }
 
-    /// Finds the newest version that all servers support. `protocol_of` returns a server's version if the server was
-    /// heard from recently.
+    /// Finds the newest protocol version that all servers support. `protocol_of` returns a server's newest supported
+    /// version, or `None` if the server has not responded recently.
     pub(super) fn observe(
         &mut self,
         now: Instant,
@@ -89,8 +89,8 @@ impl Upgrade {
         self.next_check = Some(self.grace_until).filter(|until| !self.is_settled && *until > now);
     }
 
-    /// Records which raft members do not support the required protocol version, which happens when a member restarts
-    /// with an older build. The cluster may lack a quorum without these members.
+    /// Records which raft members are too old for the required protocol version. A member becomes too old if it
+    /// restarts with an older build. Without these members, the cluster may lose its quorum.
     pub(super) fn observe_members(
         &mut self,
         config: &Config,
@@ -134,7 +134,8 @@ impl Upgrade {
         Instant::earlier(self.due, self.next_check)
     }
 
-    /// Returns the command that activates the new version, if it is due.
+    /// Returns the command that activates the new protocol version, or `None` if it is not time to propose that
+    /// command.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
         self.due.filter(|due| *due <= now)?;
         self.due = Some(now + RETRY);

@@ -42,7 +42,8 @@ enum Target {
 pub(super) struct Binding {
     selector: Selector,
     target: Target,
-    /// The name to interpolate. It is empty for [`Target::Rules`].
+    /// The binding rule's bind name, before its variables are replaced with the JWT's claims. It is empty for
+    /// [`Target::Rules`].
     name: String,
 }
 
@@ -96,7 +97,8 @@ impl Binding {
         self.computed_name(config, |_| "fake").map(drop)
     }
 
-    /// Adds the rule's grant to `bound` if the selector matches. Fails if the computed name is invalid.
+    /// Applies this binding rule to a login. If the rule's selector matches `identity`, adds the granted permissions to
+    /// `bound`. Fails if the rule's name template expands to an invalid name.
     pub(super) fn apply(
         &self,
         config: &JwtConfig,

@@ -24,8 +24,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// withdrawn it.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
-/// The maximum number of cached URLs. It is higher than the maximum number of auth methods, to leave space for methods
-/// that are still being written.
+/// The maximum number of URLs whose keys are cached. It exceeds the limit on auth methods, to leave room for the URLs
+/// of methods that are not yet committed.
 const MAX_URLS: usize = 2 * MAX_METHODS;
 
 /// The keys from one URL.
@@ -113,8 +113,8 @@ impl KeyCache {
         idle.and_then(Entry::last_start).is_some_and(|started| now < started + PAUSE)
     }
 
-    /// Refetches the keys if they are too old. Returns a deadline if the login should wait for the new keys. While the
-    /// issuer is down, logins use the old keys without waiting.
+    /// Refetches an issuer's signing keys if the cached keys are too old. If the login should wait for the fetch,
+    /// returns the time to wait until. While the issuer is down, logins use the old keys without waiting.
     pub(super) fn renew(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Option<Instant> {
         let entry = self.entries.get(source)?;
         entry.keys.as_ref().filter(|keys| cx.now >= keys.fetched + MAX_AGE)?;

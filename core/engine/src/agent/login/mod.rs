@@ -36,7 +36,7 @@ use crate::time::Instant;
 /// The maximum size of a login's `Meta` in JSON.
 const MAX_META_BYTES: usize = 4 << 10;
 
-/// The reason why a request cannot be turned into a command.
+/// The reason why a request cannot be proposed to raft now: it was rejected, or it must wait for an auth method's keys.
 #[derive(Debug)]
 pub(super) enum Stop {
     /// The request fails.
@@ -122,13 +122,14 @@ impl Logins {
         Ok(Command::Auth { command: Box::new(command), stamp })
     }
 
-    /// Handles the result of a key fetch. Returns whether the requests that are waiting for keys should be prepared
-    /// again.
+    /// Handles the result of fetching an auth method's public keys. Returns `true` if the caller should retry the
+    /// requests that are waiting for keys.
     pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
         self.keys.handle_fetched(cx, id, body)
     }
 
-    /// Validates a method, and checks that its keys can be fetched. An update may omit the type.
+    /// Validates an auth method, and checks that its public keys can be fetched. If an update omits the method's type,
+    /// the stored type is kept.
     fn checked_method(
         &mut self,
         cx: &mut Context,
@@ -195,8 +196,8 @@ impl Logins {
         Ok(verified)
     }
 
-    /// Verifies a JWT with fetched keys. If no key matches, fetches the keys again. Returns the claims and the issuer
-    /// from the discovery document.
+    /// Verifies a JWT with the keys fetched from `source`. If no key matches, fetches the keys again. Returns the JWT's
+    /// claims, along with the discovery document's issuer if there is one.
     fn verify_remotely(
         &mut self,
         cx: &mut Context,
@@ -221,8 +222,9 @@ impl Logins {
         })
     }
 
-    /// Returns the result of a key fetch that is no older than the request, which arrived at `opened`. If there is no
-    /// such result yet, fails with `Stop::AwaitKeys` so that the request waits.
+    /// Returns the outcome of fetching the issuer's signing keys. The fetch must be no older than `opened`, the
+    /// request's arrival time. Until such a fetch has completed, fails with `Stop::AwaitKeys`, which makes the request
+    /// wait.
     fn await_keys(&mut self, cx: &mut Context, source: &KeyUrl, opened: Instant) -> Result<Result<(), String>, Stop> {
         match self.keys.refresh(cx, source, opened) {
             Refresh::Done(result) => Ok(result),

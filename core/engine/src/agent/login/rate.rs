@@ -25,8 +25,8 @@ const BUSY: Error = Error::Busy { what: Busy::Logins, limit: PER_SECOND as u64 }
 pub(in crate::agent) struct Waiters(BTreeSet<Ticket>);
 
 impl Waiters {
-    /// Adds a login to the waiters. Fails if too many other logins are waiting. `is_waiting` returns whether a login is
-    /// still waiting.
+    /// Adds a login to the set of waiting logins. If the set is full, first removes the logins for which `is_waiting`
+    /// returns false. Fails if the set is still full.
     pub(in crate::agent) fn admit(&mut self, ticket: Ticket, is_waiting: impl Fn(Ticket) -> bool) -> Result<(), Error> {
         self.0.remove(&ticket);
         if self.0.len() == MAX_WAITERS {
@@ -47,13 +47,13 @@ impl Waiters {
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
     full_at: Instant,
-    /// The time of each method's last invalid signature.
+    /// For each auth method, the last time that a JWT had an invalid signature.
     failed_at: BTreeMap<String, Instant>,
 }
 
 impl RateLimit {
-    /// Takes `checks` signature checks from the bucket. Fails without taking any if the auth method's share has too few
-    /// left.
+    /// Charges the rate limiter for `checks` signature verifications. Fails and charges nothing if that would exceed
+    /// the limit. An auth method with a recent failure may use only half of the burst capacity.
     pub(super) fn take(&mut self, now: Instant, method: &str, checks: usize) -> Result<(), Error> {
         let cost = (Duration::from_secs(1) / PER_SECOND).saturating_mul(u32::try_from(checks).unwrap_or(u32::MAX));
         let full_at = self.full_at.max(now) + cost;

@@ -76,12 +76,12 @@ struct Promise {
     is_durable: bool,
 }
 
-/// The reason why this server makes no proposal.
+/// The reason why this server does not yet propose to bootstrap a cluster.
 #[derive(Debug, PartialEq, Eq)]
 enum Wait {
-    /// A reason that needs no action and is not reported.
+    /// The server waits silently, because the operator does not need to do anything.
     Quietly,
-    /// A reason that is reported to the operator.
+    /// The server cannot propose a bootstrap yet, and reports the reason to the operator with this event.
     Report(ServerEvent),
 }
 
@@ -110,7 +110,8 @@ impl BootstrapContext<'_> {
 }
 
 impl Bootstrapper {
-    /// Restores the persisted promise, if there is one.
+    /// Restores the bootstrap state from disk. If this server had promised to take part in a bootstrap before it
+    /// restarted, that promise remains binding.
     pub(super) fn recovered(files: &BTreeMap<FileName, Bytes>) -> Self {
         let file = files.get(&format!("{FOLDER}{FILE}")).map(|bytes| state_file::open::<Promise>(bytes));
         let unreadable = Promise { proposer: PeerId::default(), name: String::new(), number: 0, is_durable: true };
@@ -151,7 +152,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Stops the protocol because this server belongs to a cluster.
+    /// Stops trying to bootstrap a cluster. Called once this server belongs to one.
     fn stop(&mut self, cx: &mut BootstrapContext<'_>) {
         self.next = None;
         self.proposal = None;
@@ -236,8 +237,9 @@ impl Bootstrapper {
         }
     }
 
-    /// Sends this server's proposal to the servers that have not promised yet. If this server has made a promise
-    /// instead, resends the promise to the proposer.
+    /// Sends any bootstrap messages that still await an answer. If this server has proposed a cluster, sends the
+    /// proposal to each server that has not promised to join. If this server has promised to join another server's
+    /// cluster, resends that promise.
     fn send_unanswered(&self, cx: &mut Context, gossip: &Gossip) {
         if let Some(Proposal { number, configuration, promised }) = &self.proposal {
             let proposed = BootstrapMessage::Proposed { number: *number, configuration: configuration.clone() };
@@ -332,7 +334,8 @@ impl Bootstrapper {
         }
     }
 
-    /// Returns the proposer's name if this server can accept the proposal.
+    /// Checks whether this server can accept a proposal to bootstrap the cluster. If so, returns the name of the
+    /// proposing server.
     fn acceptable(&self, cx: &BootstrapContext<'_>, proposer: PeerId, configuration: &Configuration) -> Option<String> {
         let config = &cx.agent.config;
         let expect = usize::try_from(config.gossip.bootstrap_expect).unwrap_or(usize::MAX);
@@ -350,7 +353,8 @@ impl Bootstrapper {
         here.into_iter().find(|server| all && server.id == proposer).map(|server| server.name.to_string())
     }
 
-    /// Handles the outcome of persisting a promise, and sends the promise if it is durable.
+    /// Handles the result of writing this server's bootstrap promise to disk. If the write succeeded, sends the promise
+    /// to the server that proposed the bootstrap.
     pub(super) fn handle_persisted(&mut self, cx: &mut Context, gossip: &Gossip, number: u64, outcome: JobOutcome) {
         match &mut self.promise {
             Some(promise) if promise.number == number && outcome == JobOutcome::Done => {
@@ -363,7 +367,8 @@ impl Bootstrapper {
         }
     }
 
-    /// Releases the promise if its proposer has left or lost its disk.
+    /// Cancels this server's promise to take part in a proposed bootstrap, if the proposing server has left or lost its
+    /// disk.
     fn release_if_proposer_is_gone(&mut self, cx: &mut BootstrapContext<'_>) {
         let Some(Promise { proposer, name, .. }) = &self.promise else { return };
         let is_gone = cx.gossip.member(name).is_some_and(|member| {
@@ -376,7 +381,8 @@ impl Bootstrapper {
         }
     }
 
-    /// Deletes the promise file and considers making a proposal.
+    /// Deletes this server's persisted promise to take part in a bootstrap. Then checks whether this server should
+    /// propose a bootstrap itself.
     fn release(&mut self, cx: &mut BootstrapContext<'_>) {
         cx.agent.delete_state(FILE);
         self.next = None;

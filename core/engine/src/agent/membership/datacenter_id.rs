@@ -65,7 +65,7 @@ impl DatacenterId {
 
 /// The datacenter IDs that the other raft members advertise.
 struct Others {
-    /// The ID of each server, or `None` for a server that advertises none.
+    /// The datacenter ID that each server advertises. The value is `None` if the server advertises no ID.
     shown: BTreeMap<PeerId, Option<DatacenterId>>,
     /// Whether all the other raft members are alive.
     are_live: bool,
@@ -101,7 +101,7 @@ impl Others {
 /// The state of this server's copy of the datacenter ID.
 #[derive(Debug, Default)]
 pub(super) struct OwnDatacenter {
-    /// The ID that is on disk and in this server's tags.
+    /// The datacenter ID that this server has saved to disk and advertises in its gossip tags.
     durable: Option<DatacenterId>,
     /// The ID that is being written.
     writing: Option<DatacenterId>,
@@ -109,7 +109,7 @@ pub(super) struct OwnDatacenter {
     retry_at: Option<Instant>,
     /// Whether the ID must be re-evaluated because its inputs may have changed.
     is_due: bool,
-    /// The leader and the raft configuration at the last evaluation.
+    /// The leader and the raft configuration, as they were when the datacenter ID was last evaluated.
     seen: (Option<PeerId>, Option<Arc<Configuration>>),
 }
 
@@ -125,7 +125,7 @@ impl OwnDatacenter {
         }
     }
 
-    /// Returns the agreed ID, if there is one.
+    /// Returns this datacenter's ID, or `None` if no ID has been agreed on and persisted yet.
     pub(super) fn agreed(&self) -> Option<Uuid> {
         self.durable.filter(|own| own.is_agreed).map(|own| own.id)
     }
@@ -139,7 +139,8 @@ impl OwnDatacenter {
         self.is_due = true;
     }
 
-    /// Generates or adopts an ID if necessary, and starts persisting it.
+    /// Updates the datacenter ID if necessary, by generating a new ID or adopting another server's. Starts writing a
+    /// changed ID to disk.
     pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) {
         self.is_due |= self.retry_at.take_if(|at| *at <= cx.now).is_some();
         let (leader, members) = (raft.leader, raft.members);
@@ -158,7 +159,7 @@ impl OwnDatacenter {
         }
     }
 
-    /// Returns the ID that this server should have.
+    /// Returns the datacenter ID that this server should adopt or keep.
     fn next(&self, cx: &Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) -> Option<DatacenterId> {
         if let Some(id) = cx.config.datacenter_id {
             return Some(DatacenterId { id, is_agreed: true });

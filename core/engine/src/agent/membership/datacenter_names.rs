@@ -37,33 +37,34 @@ const FILE: &str = "datacenters";
 /// The delay before reporting an unknown server that has no datacenter ID. Such a server may be about to join its
 /// datacenter.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
-/// The time after startup that diskless servers have to appear in the pool. A diskless server that is still missing
-/// after this time counts as gone.
+/// How long this agent waits after startup for diskless servers to appear in the gossip pool. A diskless server that is
+/// still missing after this time counts as gone.
 const MISSING_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of bound names.
 const MAX_NAMES: usize = 1024;
 /// The maximum number of servers that are recorded for one datacenter name.
 const MAX_SERVERS: usize = 256;
 
-/// Whether a known server of a datacenter can return to the pool.
+/// The status of a known server, which determines whether the server can return to the WAN pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Presence {
     /// The server is present or may return.
     Lasting,
-    /// The server has no disk, so it cannot return once it is gone.
+    /// The server keeps its state only in memory, so it cannot come back after it stops.
     InMemory,
     /// The server has left.
     Left,
 }
 
-/// The binding of a datacenter name. It holds the datacenter's ID and its known servers.
+/// The datacenter that a name is bound to: its ID and its known servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Binding {
     id: Uuid,
     servers: BTreeMap<PeerId, Presence>,
 }
 
-/// The bindings by datacenter name, as stored in `agent/datacenters`.
+/// A map from each datacenter name to the ID and servers that the name is bound to. The map is stored in
+/// `agent/datacenters`.
 type Bindings = BTreeMap<String, Binding>;
 
 /// The datacenter name and ID that each live server advertises.
@@ -92,11 +93,12 @@ impl<'m> Claimant<'m> {
 }
 
 impl Binding {
-    /// Binds a datacenter name to an ID. `claimants` are the servers that claim the name.
+    /// Chooses the ID to bind a datacenter name to. `claimants` are the servers that claim the name. Returns `None` if
+    /// no ID qualifies.
     ///
-    /// If other servers in the LAN pool have already bound the name, `told` holds the ID that they chose. That ID is
-    /// used, provided that a claimant advertises it. Without `told`, all live claimants must advertise the same ID.
-    /// Returns `None` if no ID qualifies.
+    /// - If other servers in the LAN pool have already bound the name, `told` is the ID that they chose. It qualifies
+    ///   if at least one claimant advertises it.
+    /// - If `told` is `None`, an ID qualifies only if all live claimants advertise it.
     fn of(claimants: &[Claimant<'_>], told: Option<Uuid>) -> Option<Self> {
         if let Some(id) = told {
             let mut binding = Self { id, servers: BTreeMap::new() };
@@ -130,7 +132,8 @@ impl Binding {
         }
     }
 
-    /// Returns whether none of the datacenter's servers can return.
+    /// Returns whether the datacenter name `name` can be reused. This is the case once none of the datacenter's servers
+    /// can rejoin under that name.
     fn is_free(&self, name: &str, live: &LiveServers<'_>, counts_missing: bool) -> bool {
         self.servers.iter().all(|(id, presence)| match (presence, live.get(id)) {
             (Presence::Left, _) => true,
@@ -151,16 +154,18 @@ pub(super) struct DatacenterNames {
     /// The bindings that were last written.
     written: Bindings,
     is_durable: bool,
-    /// The names of the datacenters that have not been seen since the restart. These names were restored from disk.
+    /// The datacenters that this server knows only from disk, by name. It has not seen them since it restarted.
     unmet: BTreeSet<String>,
     started: Instant,
     /// The names of the outsiders. An outsider is a pool member that wrongly claims to be in a datacenter.
     outsiders: BTreeSet<Name>,
     /// The outsiders that have been reported.
     reported: BTreeMap<Name, PeerId>,
-    /// The contested datacenter names, each with its bound ID. A name is contested if an outsider claims it.
+    /// The contested datacenter names, each with the ID of the datacenter that owns the name. A name is contested if a
+    /// server from outside that datacenter also claims it.
     taken: BTreeMap<String, Uuid>,
-    /// The last reported conflict for each unbound name. The value lists the conflicting servers.
+    /// The datacenter names that are not bound to an ID yet, and that servers claim with different IDs. Each name maps
+    /// to the last reported list of those servers, so that the same conflict is not reported twice.
     undecided: BTreeMap<String, String>,
 }
 
@@ -184,8 +189,8 @@ impl DatacenterNames {
         }
     }
 
-    /// Returns the datacenter that a pool member belongs to, or `None` for an outsider. Always use this method to
-    /// select servers by datacenter.
+    /// Returns the datacenter that a pool member belongs to. Returns `None` if the member falsely claims to be in a
+    /// datacenter. Always use this method to select servers by datacenter.
     pub(super) fn datacenter_of<'m>(&self, member: &'m Member) -> Option<&'m str> {
         claimed_datacenter(member).filter(|_| !self.outsiders.contains(&member.name))
     }
@@ -195,24 +200,26 @@ impl DatacenterNames {
         self.unmet.iter().any(|name| self.bound.contains_key(name))
     }
 
-    /// Returns whether a member has been reported as an outsider.
+    /// Returns whether a member has been reported for wrongly claiming a datacenter's name.
     pub(super) fn is_reported(&self, member: &Member) -> bool {
         self.reported.contains_key(&member.name)
     }
 
-    /// Returns the contested datacenter names, each with its bound ID. A name is contested if an outsider claims it.
+    /// Returns the contested datacenter names, each with the ID of the datacenter that owns the name. A name is
+    /// contested if a server from a different datacenter also claims it.
     pub(super) fn taken(&self) -> impl Iterator<Item = (&str, Uuid)> {
         self.taken.iter().map(|(name, id)| (name.as_str(), *id))
     }
 
-    /// Returns the bindings that are durable on disk.
+    /// Returns the `(datacenter name, datacenter ID)` pairs that have been durably written to disk.
     pub(super) fn durable(&self) -> impl Iterator<Item = (&str, Uuid)> {
         let written = self.written.iter().filter(|_| self.is_durable);
         written.map(|(name, binding)| (name.as_str(), binding.id))
     }
 
-    /// Updates the bindings from the members of the WAN pool. `own` is this datacenter's agreed ID, and `lan` is this
-    /// datacenter's LAN pool. Returns whether anything has changed.
+    /// Updates the mapping from datacenter names to datacenter IDs, based on the `members` of the WAN pool. Returns
+    /// whether anything has changed. `lan` is the local datacenter's LAN pool, and `own` is the ID that its servers
+    /// have agreed on.
     pub(super) fn update<'m>(
         &mut self,
         cx: &mut Context,
@@ -257,7 +264,8 @@ impl DatacenterNames {
         std::mem::replace(&mut self.outsiders, names) != self.outsiders || is_changed
     }
 
-    /// Binds new datacenter names. Also unbinds a name if its servers are permanently gone.
+    /// Updates which datacenter owns each name. Assigns each newly seen name to a datacenter that claims it, and frees
+    /// a name once its owner's servers are permanently gone.
     fn bind(
         &mut self,
         now: Instant,
@@ -286,11 +294,11 @@ impl DatacenterNames {
         }
     }
 
-    /// Notifies the driver of live outsiders, which are servers that wrongly claim a datacenter's name. Returns whether
-    /// the set of wrongly claimed names has changed.
+    /// Notifies the driver of live *outsiders*: servers that wrongly claim a datacenter's name. Returns whether the set
+    /// of wrongly claimed names has changed.
     ///
-    /// `outsiders` pairs each outsider with the ID of the name's real owner, or with `None` if the outsider claims this
-    /// datacenter's name.
+    /// Each item of `outsiders` includes the ID of the datacenter that really owns the name. The ID is `None` if the
+    /// owner is the local datacenter.
     fn report(&mut self, cx: &mut Context, outsiders: &[(&Claimant<'_>, Option<Uuid>)], own: Option<Uuid>) -> bool {
         let (mut reported, mut taken) = (BTreeMap::new(), BTreeMap::new());
         for (Claimant { member, id, status, datacenter_id, .. }, bound) in outsiders {
@@ -321,7 +329,8 @@ impl DatacenterNames {
         std::mem::replace(&mut self.taken, taken) != self.taken
     }
 
-    /// Reports servers that claim the same unbound name with different IDs.
+    /// Reports each datacenter name that cannot be bound to an ID yet, because the servers that claim the name disagree
+    /// on the ID.
     fn report_undecided(&mut self, cx: &mut Context, by_name: &BTreeMap<&str, Vec<Claimant<'_>>>) {
         let mut undecided = BTreeMap::new();
         for (name, claimants) in by_name.iter().filter(|(name, _)| !self.bound.contains_key(**name)) {
@@ -355,7 +364,8 @@ impl DatacenterNames {
         }
     }
 
-    /// Handles the outcome of persisting the bindings. After a failure, the next update writes them again.
+    /// Handles the outcome of writing the file that maps datacenter names to datacenter IDs. If the write failed, the
+    /// next update retries it.
     pub(super) fn handle_written(&mut self, outcome: JobOutcome) {
         self.is_durable = outcome == JobOutcome::Done;
         if !self.is_durable {
@@ -364,14 +374,15 @@ impl DatacenterNames {
     }
 }
 
-/// Returns the name of the LAN gossip tag for a contested datacenter name. Servers use the tag to share the ID that the
-/// name is bound to.
+/// Returns the name of the LAN gossip tag that holds the accepted ID of the datacenter `name`. Servers share the ID
+/// through this tag when more than one datacenter claims the name.
 pub(super) fn taken_name_tag(name: &str) -> String {
     format!("{DATACENTER_ID_TAG}:{name}")
 }
 
-/// Returns the ID to which the other servers in the LAN pool have bound the datacenter `name`. Servers advertise this
-/// ID only while the name is contested. Returns `None` if no server advertises it, or if the servers disagree.
+/// Returns the ID of the datacenter that owns `name`, according to the other servers in the LAN pool. Servers advertise
+/// this ID only while several datacenters claim the name. Returns `None` if no server advertises an ID, or if the
+/// servers disagree.
 fn bound_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
     let tag = taken_name_tag(name);
     let others = lan.members().filter(|member| member.status().is_live() && member.name != *lan.name());
@@ -411,7 +422,8 @@ mod tests {
             Self { cx: Context::new(Arc::new(config), Instant::ZERO), lan, names }
         }
 
-        /// Updates the bindings and returns the names of the members that are accepted as servers of `dc1`.
+        /// Updates the mapping from datacenter names to IDs, based on `members`. Returns the names of the members that
+        /// now count as servers of `dc1`.
         fn observe(&mut self, at_s: u64, members: &[Member]) -> Vec<String> {
             self.cx.now = Instant::from_millis(at_s * 1000);
             self.names.update(&mut self.cx, members.iter(), (&self.lan, None));
@@ -444,7 +456,8 @@ mod tests {
         config
     }
 
-    /// Returns a server of `dc1` that advertises this ID, or no ID if `id` is 0.
+    /// Returns a WAN member for server `n` of `dc1`. The member advertises `id` as its datacenter ID. If `id` is 0, it
+    /// advertises no ID.
     fn server(n: u64, id: u128, state: State) -> Member {
         let identity = config(n, "dc1").wan_identity().unwrap();
         let mut tags = identity.tags;

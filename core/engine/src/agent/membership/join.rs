@@ -33,7 +33,8 @@ const DISCOVER_TIMEOUT: Duration = discovery::TIMEOUT.saturating_add(Duration::f
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// The error message for a discovery command that does not come from the configuration.
 const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
-/// The fallback timeout for a join request. The join itself always ends sooner.
+/// The timeout of an API call that requests a join. It is only a safeguard, because a join always succeeds or fails
+/// before this timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One of the two gossip pools.
@@ -222,9 +223,11 @@ impl Joins {
         }
     }
 
-    /// Joins the configured addresses, unless the pool is complete and has a leader. If the pool is incomplete, its
-    /// lost servers may have been replaced at new addresses. If the pool has no leader, it may be one side of a
-    /// partition. Joining again can help in both cases.
+    /// Retries joining the configured addresses, if necessary. After a successful join, there are two reasons to join
+    /// again:
+    ///
+    /// - The pool is incomplete. Its lost servers may have been replaced by servers at new addresses.
+    /// - The pool has no leader. It may be one side of a partition.
     fn retry(&mut self, context: &mut JoinContext<'_>, is_served: bool) {
         let Retry { join, interval, .. } = self.pool.retry(&context.cx.config);
         if self.was_joined && is_served && self.pool.is_complete(&context.cx.config, context.gossip) {

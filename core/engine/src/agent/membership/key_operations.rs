@@ -49,9 +49,9 @@ enum Part {
 /// The phase of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyPhase {
-    /// All pools are listing or installing a key.
+    /// The operation is running in all gossip pools at once. This phase is used to list keys and to install a key.
     Everywhere,
-    /// This server's pools are agreeing to the change.
+    /// Waiting for the members of this server's own gossip pools to agree to the keyring change.
     Own,
     /// The other datacenters are applying the change.
     Elsewhere,
@@ -61,7 +61,8 @@ enum KeyPhase {
     TakeBack,
 }
 
-/// This server's LAN pool, and its WAN pool if the operation includes it.
+/// The gossip pools in which this server runs a keyring operation. `wan` is `None` unless the operation covers the WAN
+/// pool.
 pub(super) struct OwnPools<'a> {
     pub(super) lan: &'a mut Gossip,
     pub(super) wan: Option<&'a mut Gossip>,
@@ -104,8 +105,8 @@ impl Operation {
         }
     }
 
-    /// Returns whether another datacenter may have applied the change. If a datacenter has reported errors from its
-    /// members, it has already rolled the change back.
+    /// Returns whether the keyring change may be in effect in the remote `datacenter`. Returns `false` if that
+    /// datacenter reported errors from its members, because it has then rolled the change back.
     fn may_have_changed(&self, datacenter: &str) -> bool {
         let ring = self.rings.get(&Part::Elsewhere(datacenter.to_owned()));
         ring.is_some_and(|ring| ring.errors.is_empty())
@@ -120,10 +121,11 @@ pub(super) struct KeyOperations {
 }
 
 impl KeyOperations {
-    /// Starts a keyring operation in this server's pools. `elsewhere` lists the other datacenters that take part.
+    /// Starts a keyring operation in this server's gossip pools. `elsewhere` lists the other datacenters that take
+    /// part.
     ///
-    /// `unmet` holds one list for the WAN pool, followed by one for the LAN pool. Each list contains the previously
-    /// known members that have not been seen since the restart.
+    /// `unmet` holds the members that this server knew before its restart and has not seen since. The first list is for
+    /// the WAN pool, and the second is for the LAN pool.
     pub(super) fn begin(
         &mut self,
         cx: &mut Context,
@@ -318,7 +320,8 @@ fn ask_datacenters(
     }
 }
 
-/// Sends a decision about the change to this server's pools. Skips any pool that has rejected the change.
+/// Passes the `decision` on a pending keyring change to this server's gossip pools. Skips any pool that has rejected
+/// the change.
 fn decide(now: Instant, pools: &mut OwnPools<'_>, operation: &mut Operation, decision: KeyDecision) {
     for (part, query) in &operation.queries {
         let is_open = operation.rings.get(part).is_some_and(|ring| ring.error().is_none());

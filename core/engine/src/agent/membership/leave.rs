@@ -38,7 +38,8 @@ enum LeaveStep {
     Persisting,
 }
 
-/// A leave in progress, with the requests that are waiting for it.
+/// The state of an agent that is leaving the cluster: the current step, and the calls to answer once the agent has
+/// left.
 #[derive(Debug)]
 pub(super) struct Leaving {
     step: LeaveStep,
@@ -56,7 +57,8 @@ impl Membership {
         Served::Later(Some(now + CALL_TIMEOUT))
     }
 
-    /// Advances the leave to its next step if raft's state allows it.
+    /// Continues this agent's graceful leave if the current step is waiting for raft. Such a step waits for a
+    /// leadership transfer, or for this server's removal from the configuration.
     pub(super) fn advance_leaving(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         match self.leaving.as_ref().map(|leaving| leaving.step) {
             Some(LeaveStep::TransferringLeadership { give_up }) => self.transfer_or_announce(cx, raft, give_up),

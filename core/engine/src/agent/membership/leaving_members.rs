@@ -1,10 +1,11 @@
 //! Detects members that started to leave the pool but then stayed. For example, a member can refute a forced leave.
 //!
-//! Routes omit members with the status `leaving`. Gossip reports no event when such a member becomes `alive` again.
+//! The agent stops routing calls to a member whose status is `leaving`. The agent must check for itself whether that
+//! member is `alive` again, because gossip reports no event for this change.
 
 use crate::gossip::{Gossip, Name, Status};
 
-/// The members of a pool that were leaving when the routes were last computed.
+/// The pool members that had the status `leaving` when the agent last computed its routes to the servers.
 #[derive(Debug, Default)]
 pub(super) struct LeavingMembers(Vec<Name>);
 
@@ -15,7 +16,7 @@ impl LeavingMembers {
         Self(leaving.map(|member| member.name.clone()).collect())
     }
 
-    /// Returns whether any of the recorded members is alive again.
+    /// Returns whether any member that was leaving has the gossip status `Alive` again.
     pub(super) fn any_stays(&self, gossip: &Gossip) -> bool {
         self.0.iter().any(|name| gossip.member(name.as_str()).is_some_and(|member| member.status() == Status::Alive))
     }

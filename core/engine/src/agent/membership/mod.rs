@@ -86,8 +86,9 @@ const COORDINATES_PER_SECOND: u32 = 64;
 /// have lost it.
 const UNCHANGED_INTERVALS: u32 = 40;
 
-/// The number of ticks that the Lamport clock for events skips at startup. Consul's leader uses the first tick for an
-/// event of its own, and tools expect Lictor to number user events as Consul does.
+/// The number of ticks by which the Lamport clock for user events is advanced at startup. In Consul, the leader uses
+/// the first tick for an internal event. Lictor skips that tick because tools expect the same event numbers as in
+/// Consul.
 const FIRST_EVENTS: LamportTime = LamportTime(1);
 
 /// A membership timer.
@@ -126,7 +127,7 @@ pub(super) struct Membership {
     keyring: StoredKeyring,
     key_operations: KeyOperations,
     leaving: Option<Leaving>,
-    /// Whether the agent has left the pool. If so, the agent must notify the driver in this batch.
+    /// Whether the agent has just left the pool, and must report that to the driver after the current batch of inputs.
     has_left: bool,
     /// Whether the members have changed since the last call to [`take_changed`](Self::take_changed).
     is_changed: bool,
@@ -465,7 +466,7 @@ impl Membership {
         self.update_tags(cx);
     }
 
-    /// Handles the outcome of persisting the bindings of datacenter names.
+    /// Handles the outcome of writing the file that maps datacenter names to datacenter IDs.
     pub(super) fn handle_datacenter_names_written(&mut self, outcome: JobOutcome) {
         if let Some(wan) = &mut self.wan {
             wan.names.handle_written(outcome);
@@ -635,7 +636,8 @@ fn notify(cx: &mut Context, event: PoolEvent) {
     cx.notify(Notice::Pool(event));
 }
 
-/// Returns the WAN coordinates for an agent without a WAN pool. A server lists only its own coordinate.
+/// Returns the response to a WAN coordinate query when this agent has no WAN pool. A server lists only its own
+/// coordinate, and a client agent lists none.
 fn own_datacenter(config: &Config) -> Datacenter {
     // The node name has no datacenter suffix, because the datacenter is a separate field.
     let us = config

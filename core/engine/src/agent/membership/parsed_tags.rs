@@ -29,8 +29,8 @@ pub(super) struct ParsedTags {
 #[derive(Debug)]
 struct Entry {
     name: Name,
-    /// The tags that were parsed. Holding this reference prevents their memory address from being reused for other
-    /// tags.
+    /// The tags from which this entry was parsed. Changes are detected by comparing pointers, so the entry holds this
+    /// `Arc` to keep the address from being reused.
     tags: Arc<Tags>,
     is_server: bool,
     protocol: Option<(PeerId, Protocol)>,
@@ -55,8 +55,8 @@ impl ParsedTags {
         servers.filter_map(|(member, _)| ServerInfo::of(member, datacenter)).collect()
     }
 
-    /// Returns the newest protocol version that each live member supports, across both pools. The map is reused until
-    /// its contents change.
+    /// Maps each live member of the LAN and WAN pools to its newest supported protocol version. The map is cached, and
+    /// is rebuilt only if its contents change.
     pub(super) fn protocols(&mut self, lan: &Gossip, wan: Option<&Gossip>) -> Arc<BTreeMap<PeerId, Protocol>> {
         self.update(lan);
         let local = lan.members().zip(&self.entries).filter(|(member, _)| member.status().is_live());

@@ -33,7 +33,8 @@ const CLOCKS: &str = "clocks";
 
 /// The delay between a membership change and the write of the member list.
 const WRITE_AFTER: Duration = Duration::from_millis(500);
-/// The scaling factor for the write delay. The delay is `WRITE_AFTER` plus `members / MEMBERS_PER_SECOND` seconds.
+/// The number of members that adds one second to the delay before the member list is written. The base delay is
+/// `WRITE_AFTER`.
 const MEMBERS_PER_SECOND: usize = 500;
 /// The delay before retrying a write that failed because the disk was full.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -72,18 +73,19 @@ struct ClocksFile {
     events: LamportTime,
 }
 
-/// The persisted state of the LAN pool, and the events that are waiting for a write.
+/// The LAN pool's state that survives restarts. This struct also holds back user events until their Lamport time is on
+/// disk.
 #[derive(Debug, Default)]
 pub(super) struct PersistedPool {
     /// The members that were alive before the restart and have not been seen since.
     pub(super) former: Vec<PersistedMember>,
     /// The members that had failed before the restart and have not been seen since.
     pub(super) failed: Vec<PersistedMember>,
-    /// The time at which `former` and `failed` are cleared.
+    /// The time at which the agent forgets the members that it has not seen since its restart (`former` and `failed`).
     former_until: Instant,
-    /// The value of the event clock that is durable on disk.
+    /// The last value of the user event clock (a Lamport clock) that was durably written to disk.
     durable: LamportTime,
-    /// The value of the event clock that is being written.
+    /// The Lamport time of the user event clock in the pending disk write, or `None` if no write is pending.
     writing: Option<LamportTime>,
     /// The last written value of the Lamport clock for join and leave intents.
     intents: LamportTime,
@@ -215,7 +217,8 @@ impl Membership {
         MembersFile { left, members: members.chain(unmet).collect() }
     }
 
-    /// Holds a user event until its Lamport time is durable, so that it is not delivered again after a restart.
+    /// Delays the delivery of a user event until the event's Lamport time is on disk. This prevents a second delivery
+    /// after a restart.
     pub(super) fn hold_event(&mut self, cx: &mut Context, event: TimedEvent) {
         if event.time <= self.persisted.durable {
             return cx.act(Action::Deliver(event));

@@ -14,7 +14,7 @@ const MAX_CONCURRENT_REJOINS: usize = 3;
 /// The state of the attempts to reach previously known members.
 #[derive(Debug, Default)]
 pub(super) struct Rejoining {
-    /// The addresses that have not been tried yet.
+    /// The addresses of previously known members that the agent has not yet tried to rejoin.
     former: Vec<SocketAddr>,
     /// The addresses that are being tried.
     trying: BTreeSet<SocketAddr>,

@@ -29,13 +29,15 @@ use crate::time::{Duration, Instant};
 /// The minimum interval between two shuffles of the server list. The maximum interval is 1.5 times as long.
 const SHUFFLE_AFTER: Duration = Duration::from_secs(120);
 
-/// The maximum number of agents per second that shuffling may move to one server.
+/// The maximum rate at which client agents switch to any one server, in agents per second. Agents switch when they
+/// reshuffle their server lists.
 const SHUFFLES_PER_SERVER: usize = 64;
 
 /// The maximum number of servers that the agent queries at once to find the leader.
 const MAX_QUERIED_SERVERS: usize = 8;
 
-/// How long a confirmed run ID is trusted. A server cannot restart within this time.
+/// How long a server's run ID is trusted after the server has confirmed it. A run ID changes when the server restarts,
+/// and a restart takes longer than this.
 const RUN_TTL: Duration = Duration::from_millis(100);
 
 /// A server to which calls can be sent.
@@ -45,9 +47,9 @@ struct KnownServer {
     address: SocketAddr,
     /// The time of the server's last message.
     heard: Instant,
-    /// The server's run ID, or 0 if unknown.
+    /// The ID of the server's current run, which changes at each restart. 0 if unknown.
     run: u64,
-    /// The time at which the server last confirmed its run ID.
+    /// The time at which the server last confirmed that `run` is still its run ID, meaning that it has not restarted.
     run_confirmed: Instant,
 }
 
@@ -62,9 +64,9 @@ pub(crate) struct ServerRouter {
     /// The suspect leader, and the time at which it became suspect. A leader becomes suspect when it leaves a call
     /// unanswered. It stays suspect even if it disappears from gossip and returns.
     suspect: Option<(LeaderInfo, Instant)>,
-    /// The server that relays calls to the suspect leader.
+    /// The server that relays calls to the leader while this agent suspects that it cannot reach the leader directly.
     relay: Option<PeerId>,
-    /// The most recent leader to announce that it has stepped down. Other servers may still report it as the leader.
+    /// The last leader that announced its own step-down. Other servers may still report it as the leader.
     former: Option<LeaderInfo>,
     /// The time of the last leader query.
     asked: Option<Instant>,
@@ -136,7 +138,8 @@ impl ServerRouter {
         self.list.iter().find(|server| server.id == id).map(|server| server.heard)
     }
 
-    /// Returns a server's run ID if it was confirmed within `RUN_TTL`, or 0 otherwise.
+    /// Returns a server's run ID, which identifies one lifetime of its process. Returns 0 if the run ID has not been
+    /// confirmed within the last `RUN_TTL`.
     pub(crate) fn run(&self, now: Instant, id: PeerId) -> u64 {
         let known = self.list.iter().find(|server| server.id == id && now.since(server.run_confirmed) < RUN_TTL);
         known.map_or(0, |server| server.run)
@@ -149,7 +152,8 @@ impl ServerRouter {
         }
     }
 
-    /// Returns whether the leader has confirmed its term within `fresh`.
+    /// Returns whether the known leader has recently confirmed that it still leads its term. `fresh` is the age limit
+    /// for that confirmation.
     pub(crate) fn is_leader_confirmed(&self, now: Instant, fresh: Duration) -> bool {
         let is_current = |leader: LeaderInfo| {
             self.confirmed.is_some_and(|(id, term, at)| (id, term) == (leader.id, leader.term) && now.since(at) < fresh)
@@ -157,8 +161,8 @@ impl ServerRouter {
         self.leader.is_some_and(is_current)
     }
 
-    /// Records a server's confirmation that it is the current leader in `term`. Returns whether calls may be waiting
-    /// for this confirmation.
+    /// Records that the server `id` has confirmed being the leader in `term`. Returns true if a confirmation was
+    /// pending, in which case calls may be waiting for it.
     pub(crate) fn confirm_leader(&mut self, now: Instant, id: PeerId, term: Term) -> bool {
         if self.confirmed.is_some_and(|(_, known, _)| known > term)
             && self.leader.is_none_or(|leader| leader.term != term)
@@ -169,9 +173,10 @@ impl ServerRouter {
         self.confirming.take().is_some()
     }
 
-    /// Returns the leader's ID if the caller should now ask the leader to confirm its term. This happens at most once
-    /// per `interval`. Marks the leader as suspect if no confirmation has arrived within `timeout` of the first
-    /// request.
+    /// Returns the leader's ID if it is time to ask the leader to confirm its term. A request is due at most once per
+    /// `interval`.
+    ///
+    /// If the requests stay unanswered for `timeout`, this method also marks the leader as suspect.
     pub(crate) fn poll_confirmation(&mut self, now: Instant, interval: Duration, timeout: Duration) -> Option<PeerId> {
         let first = match self.confirming {
             Some((_, last)) if now.since(last) < interval => return None,
@@ -186,8 +191,8 @@ impl ServerRouter {
         self.leader.map(|leader| leader.id)
     }
 
-    /// Handles a closed connection: discards the confirmations of the server at this address, and moves that server to
-    /// the end of the list.
+    /// Handles a closed connection to the server at `address`. Forgets the server's run ID and any leadership
+    /// confirmation from it, and moves the server to the end of the list.
     pub(crate) fn handle_disconnected(&mut self, address: SocketAddr) {
         if self.leader.is_some_and(|leader| leader.address == address) {
             self.confirmed = None;
@@ -281,8 +286,12 @@ impl ServerRouter {
         is_new && !self.is_leader_suspect()
     }
 
-    /// Tries to make the server `from` the relay for calls to an unresponsive leader, and returns whether it succeeded.
-    /// The leader must have been suspect for at least `timeout`, and `from` must still report it as the leader.
+    /// Tries to relay calls through the server `from`, because the leader does not respond to this agent. Returns
+    /// whether `from` became the relay. This requires that:
+    ///
+    /// - the leader has been suspect for at least `timeout`;
+    /// - `from` is another server, and still reports the same leader;
+    /// - there is no relay yet.
     fn find_relay(&mut self, now: Instant, from: PeerId, reported: LeaderInfo, timeout: Duration) -> bool {
         let is_leader_still_reported =
             self.suspect.is_some_and(|(suspect, since)| suspect == reported && now.since(since) >= timeout);
@@ -302,7 +311,7 @@ impl ServerRouter {
         gone
     }
 
-    /// Shuffles the list if a shuffle is due.
+    /// Shuffles the server list if the shuffle timer has expired.
     pub(crate) fn handle_timeout(&mut self, now: Instant, members: usize) {
         if self.next_shuffle.is_some_and(|due| due <= now) {
             self.shuffle();
@@ -310,8 +319,8 @@ impl ServerRouter {
         }
     }
 
-    /// Records that a message has arrived from a server. Returns `true` if the message came from the suspect leader and
-    /// cleared the suspicion.
+    /// Records that a message has arrived from a server. If that server is a leader that was suspected of being
+    /// unreachable, clears the suspicion and returns `true`.
     pub(crate) fn handle_sign_of_life(&mut self, now: Instant, from: PeerId) -> bool {
         if let Some(known) = self.list.iter_mut().find(|known| known.id == from) {
             known.heard = now;
@@ -323,8 +332,8 @@ impl ServerRouter {
         is_cleared
     }
 
-    /// Returns the servers to query for the leader. Returns an empty list if the last query was less than `interval`
-    /// ago.
+    /// Returns the servers that the agent should ask who the leader is. Returns an empty list if the agent last asked
+    /// less than `interval` ago.
     pub(crate) fn poll_leader_query(&mut self, now: Instant, interval: Duration) -> Vec<PeerId> {
         if self.asked.is_some_and(|asked| now < asked + interval) {
             return Vec::new();

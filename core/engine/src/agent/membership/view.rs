@@ -26,7 +26,7 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
     }
 }
 
-/// Builds a view of the pools. This takes time linear in the number of members.
+/// Captures the current state of the LAN and WAN gossip pools. The cost is linear in the number of members.
 pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: &mut ParsedTags) -> PoolView {
     let us = gossip.member(gossip.name().as_str()).expect("the local agent is always a member of its gossip pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);

@@ -42,8 +42,8 @@ use uuid::Uuid;
 const FILE: &str = "wan";
 /// The interval between checks for servers that are missing from the pool.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay between a change in the LAN pool and the next check for missing servers. The delay coalesces bursts of
-/// changes.
+/// How long to wait after a change in the LAN pool before checking for missing servers. The wait lets one check cover a
+/// burst of changes.
 const CHECK_AFTER: Duration = Duration::from_millis(100);
 /// The maximum number of previously known servers that are tried concurrently.
 const MAX_CONCURRENT_REJOINS: usize = 8;
@@ -72,7 +72,7 @@ pub(super) struct Wan {
     rng: Rng,
     /// The addresses of the remote servers that were known before the restart.
     former: Vec<SocketAddr>,
-    /// The content that was last written, or `None` after a failed write.
+    /// The content last written to the file `agent/wan`, or `None` if that write failed.
     written: Option<WanFile>,
     next_check: Instant,
     /// Whether the pool's members have changed since the routes were last computed.
@@ -138,7 +138,8 @@ impl Wan {
         self.gossip.handle_received(now, received);
     }
 
-    /// Runs the timers that are due. `own` holds the LAN pool and this datacenter's agreed ID.
+    /// Runs the timers that are due. `own` describes the local datacenter: its LAN pool, and its ID if the servers have
+    /// agreed on one.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>), is_leaving: bool) {
         if self.gossip.poll_timeout().is_some_and(|due| due <= cx.now) {
             self.gossip.handle_timeout(cx.now);
@@ -157,13 +158,13 @@ impl Wan {
         }
     }
 
-    /// Schedules a check for missing servers after a change in the LAN pool.
+    /// Schedules an early check for servers that are missing from the WAN pool. Call this when the LAN pool changes.
     pub(super) fn check_soon(&mut self, now: Instant) {
         self.next_check = self.next_check.min(now + CHECK_AFTER);
     }
 
-    /// Joins the other servers of this datacenter over the WAN. A server is joined only if the WAN pool lacks it or
-    /// lists it at an old address.
+    /// Joins this datacenter's other servers in the WAN gossip pool. Skips the servers that are already live members of
+    /// that pool at their current address.
     fn join_neighbours(&mut self, cx: &Context, lan: &Gossip) {
         let mut missing = Vec::new();
         for member in lan.members().filter(|member| member.status() == Status::Alive && member.name != *lan.name()) {
@@ -190,12 +191,14 @@ impl Wan {
         ours.chain(remote).map(|(name, address)| (Name::from(name.as_str()), address)).collect()
     }
 
-    /// Forgets a server that was known before the restart. This is called when an operator forces the server to leave.
+    /// Removes a server from the addresses that this agent remembers from before its restart. Called when an operator
+    /// forces that server to leave.
     pub(super) fn forget(&mut self, name: &str) {
         self.former.retain(|address| address.to_string() != name);
     }
 
-    /// Joins the previously known remote servers until each of their datacenters has been reached.
+    /// Tries to rejoin the WAN pool through remote servers that were known before the restart. The attempts stop once
+    /// every previously known datacenter has been reached.
     fn rejoin(&mut self, cx: &Context) {
         if !self.routes.is_empty() {
             // The servers reached so far may also have restarted, and may not know a third datacenter yet.
@@ -210,7 +213,8 @@ impl Wan {
         self.gossip.join(cx.now, chosen);
     }
 
-    /// Updates the bindings of datacenter names. Returns whether they have changed.
+    /// Updates the mapping from datacenter names to datacenter IDs, using the WAN pool's members. Returns whether the
+    /// mapping changed.
     fn update_names(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> bool {
         let (us, has_lost_conflict) = (self.gossip.name(), self.has_lost_conflict);
         let members = self.gossip.members().filter(|member| !has_lost_conflict || member.name == *us);
@@ -271,7 +275,8 @@ impl Wan {
         answers
     }
 
-    /// Returns the members of the pool, or only this server if it has lost a name or ID conflict.
+    /// Returns the members of the WAN pool. If this server has lost a conflict over its name or ID, returns only this
+    /// server.
     fn pool(&self) -> impl Iterator<Item = &Member> {
         let us = self.gossip.name();
         self.gossip.members().filter(move |member| !self.has_lost_conflict || member.name == *us)

@@ -111,7 +111,8 @@ pub(crate) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    /// Returns the listing for a request, or `None` if the request does not list events.
+    /// Extracts the filters and the blocking index from a request to list user events. Returns `None` for any other
+    /// request.
     pub(crate) fn of(request: &'a Request) -> Option<Self> {
         let Request::Event(api::Request::List { name, node_filter, service_filter, tag_filter, index, .. }) = request
         else {
@@ -120,12 +121,12 @@ impl<'a> Listing<'a> {
         Some(Self { selection: Selection { name, node_filter, service_filter, tag_filter }, index: *index })
     }
 
-    /// Returns whether the caller already has this result.
+    /// Returns whether the caller has already seen the event list in `response`, judging by the list's index.
     pub(crate) fn knows(self, response: &Response) -> bool {
         matches!(response, Response::Events(list) if list.index == self.index)
     }
 
-    /// Returns whether a delivered event may have changed the listing's result.
+    /// Returns whether the delivery of a user event may have changed the result of this list request.
     pub(crate) fn is_affected_by(self, delivery: &Delivery) -> bool {
         delivery.is_listed && delivery.evicted.iter().chain([&delivery.event]).any(|event| self.selection.has(event))
     }

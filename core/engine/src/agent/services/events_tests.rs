@@ -125,8 +125,8 @@ fn fired_event_is_delivered_and_listed() {
     assert_eq!(lone.list("nosuch"), EventList { index: 1, events: Vec::new() });
 }
 
-/// Checks that a request to fire an event is answered only once the event appears in listings. An event appears only
-/// after its Lamport time is durable, so that a restart cannot deliver it again.
+/// Checks that the agent replies to a `Fire` request only after the event appears in the event list. The agent lists an
+/// event only after saving its Lamport time to disk, which prevents a second delivery after a restart.
 #[test]
 fn firing_is_answered_once_the_event_is_listed() {
     let mut lone = Lone::new(9);

@@ -101,7 +101,8 @@ impl Services {
         Served::Now(reply)
     }
 
-    /// Ends a collect request that has timed out without output, and returns its empty response.
+    /// Ends a request for a job's output, after the request has timed out with no output to return. Returns an empty
+    /// response.
     pub(crate) fn end_collecting(&mut self, ticket: Ticket, request: &Collecting) -> Response {
         self.collector.give_up(&JobPath::new(request.prefix(), request.session()), ticket);
         Response::Collected(Vec::new())

@@ -33,8 +33,8 @@ fn feed(agent: &mut Agent, input: Input) -> Vec<Job> {
         .collect()
 }
 
-/// The agent must not start the job before the event's Lamport time is durable. If the agent crashed before that point,
-/// it could receive the event again.
+/// Checks that an agent starts a job only after it has saved the Lamport time of the job's event to disk. Until then, a
+/// crash could make the agent receive the event a second time.
 #[test]
 fn job_begins_only_once_its_event_is_durable() {
     let mut files = BTreeMap::new();

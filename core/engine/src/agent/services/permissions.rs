@@ -22,15 +22,16 @@ use crate::state::authorize::{lacks, rule};
 /// The prefix of the generated IDs of service checks.
 const SERVICE_CHECK: &str = "service:";
 
-/// The number of leading characters of an ID that are searched for a service name.
+/// How many characters of an ID are examined when checking whether the ID starts with a service name, as `web-1` does.
 const NAME_CHARS: usize = 256;
 
-/// The result of an authorized lookup of an object by its ID.
+/// Whether the object that a request names by ID exists and is visible to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     /// The request may proceed.
     Accessible,
-    /// The object is absent or unreadable. The request reports it as absent and has no effect.
+    /// The service or check does not exist, or the caller may not read it. In both cases, the request has no effect and
+    /// reports that the object does not exist.
     Unknown,
 }
 
@@ -148,14 +149,16 @@ impl Permissions<'_> {
         if is_readable { Ok(()) } else { Err(self.lacks_for("the aliased service", Access::Read)) }
     }
 
-    /// Checks that the caller may write every service that has this ID. IDs are compared as in the catalog.
+    /// Checks that the caller may write every existing service with this ID. The comparison of IDs ignores case, as the
+    /// catalog does.
     fn replace_services(&self, id: &str) -> Result<(), Error> {
         let of_server = is_same_id(id, SERVER_SERVICE).then_some(SERVER_SERVICE);
         let mut names = self.registrations.services_like(id).map(|service| service.name.as_str()).chain(of_server);
         names.try_for_each(|name| self.require(name, Access::Write))
     }
 
-    /// Checks that the caller may write every check that has this ID. IDs are compared as in the catalog.
+    /// Fails unless the caller has write access to every registered health check with this ID. IDs are compared
+    /// case-insensitively, as in the catalog.
     fn replace_checks(&self, id: &str) -> Result<(), Error> {
         self.registrations.checks_like(id).try_for_each(|check| self.require(&check.service_name, Access::Write))
     }
@@ -207,8 +210,8 @@ impl Permissions<'_> {
         }
     }
 
-    /// Fails unless the caller has `access` to `owner`, which is a service name, or an empty string for this node. The
-    /// error reveals the name of the service or node only if the caller may read it.
+    /// Checks that the caller has `access` to the service named `owner`. An empty `owner` means this agent's node. The
+    /// error names the service or node only if the caller has read access to it.
     fn require(&self, owner: &str, access: Access) -> Result<(), Error> {
         match owner {
             _ if self.allows(owner, access) => Ok(()),

@@ -117,8 +117,8 @@ impl Services {
 
     /// Returns each service in `found` with its own checks and the node's checks.
     ///
-    /// The node's checks affect a service's health even if the caller may not read those checks. In that case, the
-    /// result omits the passing node checks. For each failing node check, it shows the status but not the ID.
+    /// If the caller may not read the node, the node's passing checks are omitted. Its failing checks still affect the
+    /// service's health, so they are included with their status but without their IDs.
     fn health(
         &self,
         authority: &Authority,
@@ -227,7 +227,8 @@ fn unknown(config: &Config, request: agent::Request) -> Reply {
     })
 }
 
-/// Marks the script checks in a registration as unprivileged. The mark records that the caller lacks `agent:write`.
+/// Marks the script checks in `request` as unprivileged, which means that they were registered by a caller without
+/// `agent:write`.
 fn mark_scripts(config: &Config, request: &mut agent::Request) {
     let checks = match request {
         agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) => &mut service.checks[..],

@@ -1,5 +1,5 @@
-//! The single path through which every call advances. `next_step` decides what to do and has no side effects, and
-//! `advance` carries out the step.
+//! Moves a call from one stage to the next. Every call goes through this module. `next_step` chooses the next step
+//! without side effects, and `advance` carries it out.
 
 use super::local_tokens::Elsewhere;
 use super::resolution::{Relay, is_about_one_token};
@@ -18,7 +18,7 @@ use crate::time::{Duration, Instant};
 
 /// The next step of a call.
 enum Step {
-    /// Forward the call to the leader of this term, or to any server if there is no term.
+    /// Forward the call to this server. If a term is given, the server must be the leader of that term.
     Forward(PeerId, Option<Term>),
     /// Forward the call to a server, which relays it to the leader. This client agent cannot reach the leader directly.
     Relay(PeerId),
@@ -26,7 +26,7 @@ enum Step {
     Refuse,
     /// Wait until this client agent knows a server to forward to.
     AwaitServer,
-    /// Wait until the leader has confirmed its term to this client agent.
+    /// Wait until this client agent receives confirmation that the known leader is still in the same term.
     AwaitConfirmation,
     /// Wait for a leader that is ready to serve. Retry after this delay even if no leader has appeared.
     AwaitLeader(Duration),
@@ -47,22 +47,23 @@ enum Step {
     Local(Authority),
     /// Look the call up in the cache. The field holds the result of resolving the call's token.
     Cached(Result<Authority, Error>),
-    /// Answer the read without writing to the log, or block it.
+    /// Serve the call as a read, without writing to the log. A blocking query may first wait for a change.
     Read(Authority),
     /// Propose the write, or perform the operation on the leader.
     Write(Authority),
 }
 
 impl Step {
-    /// Returns the step for an authorization result. `authorization` is `None` if the token has not been resolved yet.
+    /// Chooses a call's next step based on its authorization. An allowed call continues with `step`, and a denied call
+    /// fails. If `authorization` is `None`, the call waits for its token to be resolved.
     fn if_allowed(authorization: Option<Result<Authority, Error>>, step: fn(Authority) -> Self) -> Self {
         authorization.map_or(Self::AwaitToken, |result| result.map_or_else(Self::Fail, step))
     }
 }
 
 impl Agent {
-    /// Opens a call and advances it. A forwarded call is addressed to the leader of a specific term, and `asked_in`
-    /// holds that term.
+    /// Accepts a new call and starts processing it. If the call was forwarded to the leader of a specific term,
+    /// `asked_in` is that term.
     pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, asked_in: Option<Term>) {
         if let Some(datacenter) = &mut call.datacenter {
             // Datacenter names are always lowercase in the configuration.
@@ -219,8 +220,8 @@ impl Agent {
         }
     }
 
-    /// Returns the next step of a call that needs the leader. This method applies when this server is not certain that
-    /// it is the leader.
+    /// Decides how to route a call that needs the leader. Used whenever this server is not certain of being the leader
+    /// itself.
     fn route_to_leader(&self, open: &OpenCall) -> Step {
         let options = &self.cx.config.raft;
         match self.raft.leader_address() {
@@ -295,8 +296,8 @@ impl Agent {
         }
     }
 
-    /// Returns an immediate reply if the agent can answer without opening the call. This is the case if the view can
-    /// answer the call, or if the call would be invalid on any agent.
+    /// Returns a reply if the call can be answered at once, without being tracked as an open call. This applies to
+    /// calls that the agent's local `View` can answer, and to calls that every agent would reject as invalid.
     fn answer_immediately(&self, caller: Caller, call: &Call) -> Option<Reply> {
         let config = &self.cx.config;
         if let Some(datacenter) = self.remote_datacenter(call) {

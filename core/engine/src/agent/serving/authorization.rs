@@ -42,7 +42,7 @@ impl Agent {
         Some(authority.and_then(|authority| authorize::check(config, &self.store, &call.request, authority)))
     }
 
-    /// Returns whether this datacenter itself stores the token that authorizes a call.
+    /// Returns whether a call's ACL token is a local token, which only this datacenter stores.
     fn has_own_token(&self, call: &Call) -> bool {
         let secret = match authorize::Need::of(&call.request) {
             authorize::Need::OwnToken(secret) => Some(secret),
@@ -130,9 +130,11 @@ impl Agent {
     }
 }
 
-/// Returns the secret of a call's token. If a request about this agent has no token, the agent's default token is used.
-/// Any other call without a token is anonymous: only the agent that first receives a call may add a default token, and
-/// that agent has already had the chance.
+/// Returns the secret of the token that authorizes a call. If the call has no token, the result depends on the request:
+///
+/// - A request about this agent uses the agent's default token.
+/// - Any other request is anonymous. Only the first agent to receive a call may add a default token, and the call is
+///   already past that step.
 pub(super) fn caller_token<'a>(config: &'a Config, call: &'a Call) -> &'a str {
     let own = call.token.as_deref().filter(|token| !token.is_empty());
     let default = config.acl.token.as_deref().filter(|_| matches!(call.request, Request::Agent(_)));

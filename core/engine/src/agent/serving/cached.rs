@@ -28,8 +28,8 @@ impl Agent {
         self.authority_of(stored.as_deref().unwrap_or_else(|| caller_token(config, call)))
     }
 
-    /// Serves a cached read. Returns `true` if the call bypasses the cache. In that case, advance the call again as an
-    /// uncached request.
+    /// Tries to serve a read from the agent's cache. Returns `true` if the read must bypass the cache. The caller must
+    /// then process it again as an uncached request.
     pub(super) fn serve_cached(&mut self, ticket: Ticket, authority: Result<Authority, Error>) -> bool {
         let Some(open) = self.calls.get(ticket) else { return false };
         let Request::Cached(request) = &open.call.request else { return false };
@@ -49,7 +49,8 @@ impl Agent {
         }
     }
 
-    /// Applies the cache's outcome to a call. Returns `true` if the call bypasses the cache and must be advanced again.
+    /// Carries out the read cache's decision for a call. Returns `true` if the call must bypass the cache. The caller
+    /// must then process it again as an ordinary read.
     pub(super) fn settle_cached(&mut self, ticket: Ticket, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Reply(reply) => self.calls.reply(ticket, reply),

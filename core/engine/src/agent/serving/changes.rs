@@ -22,7 +22,8 @@ use crate::time::Instant;
 const SMALL_BATCH_BYTES: usize = 700;
 
 impl Agent {
-    /// Answers or blocks an authorized read of a change stream. A read that must scan the store is queued.
+    /// Serves a change stream read that has passed authorization. The call either gets an answer or waits for a change.
+    /// If the read needs a scan of the store, it is queued first.
     pub(super) fn serve_changes(&mut self, ticket: Ticket, authority: &Authority, meta: ReadMeta) {
         let (now, index) = (self.cx.now, self.store.visible_index());
         let until = self.block_until(ticket).unwrap_or(now);
@@ -47,9 +48,11 @@ impl Agent {
         }
     }
 
-    /// Answers, blocks or queues a stream read after its evaluation. The read never blocks if its batch comes from an
-    /// earlier state of the store, because blocking could miss a change. `authority` is `None` if the caller's
-    /// permissions are already being watched. `read_at` is the index of the state that was read.
+    /// Decides what to do with an evaluated read of a change stream: answer it, let it block, or queue it.
+    ///
+    /// `read_at` is the store's index at the time of the evaluation. If `batch` is behind the current store, the read
+    /// does not block, because it could miss a change. `authority` is `None` if the agent is already watching the
+    /// caller's permissions.
     pub(super) fn settle_changes(
         &mut self,
         ticket: Ticket,

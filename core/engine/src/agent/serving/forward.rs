@@ -97,13 +97,13 @@ impl Agent {
         call.datacenter.as_deref().filter(|datacenter| *datacenter != self.cx.config.datacenter)
     }
 
-    /// Returns the initial timeout of an attempt to forward the call.
+    /// Returns how long to wait for a reply before a forwarded call is first resent.
     pub(super) fn first_resend(&self, call: &Call) -> Duration {
         if self.cx.config.server && self.remote_datacenter(call).is_some() { RESEND_REMOTE_AFTER } else { RESEND_AFTER }
     }
 
-    /// Returns the deadline of a blocking query, or `None` if the call is not a blocking query. The deadline is chosen
-    /// the first time that it is needed.
+    /// Returns the deadline of a blocking query, or `None` for any other call. The deadline is computed on first use
+    /// and then stays fixed.
     pub(super) fn block_until(&mut self, ticket: Ticket) -> Option<Instant> {
         let open = self.calls.get_mut(ticket).filter(|open| open.call.request.is_blocking())?;
         let wait = open.call.request.read_options()?.wait;
@@ -185,7 +185,7 @@ impl Agent {
         Error::NotYet { behind }
     }
 
-    /// Returns the error for a call that could not be delivered. No server that could execute the call has received it.
+    /// Returns the error for a call that never reached a server able to execute it.
     pub(super) fn unreached(&self, call: &Call) -> Error {
         self.remote_datacenter(call).map_or(Error::NoLeader, |name| Error::DatacenterUnreachable(name.to_owned()))
     }

@@ -131,8 +131,8 @@ impl Agent {
         }
     }
 
-    /// Answers a request to list events. If the caller already has the current result, blocks the request instead.
-    /// `wait` is `None` once the query's deadline has passed.
+    /// Answers a request to list user events, or blocks the request if the caller already has the current list. Pass
+    /// `None` for `wait` after the query's deadline, to force an answer.
     fn list_events_or_block(&mut self, ticket: Ticket, authority: &Authority, wait: Option<Option<Duration>>) {
         let Some(listing) = self.calls.get(ticket).and_then(|open| Listing::of(&open.call.request)) else { return };
         let mut response = self.services.list_events(listing);
@@ -143,7 +143,8 @@ impl Agent {
         }
     }
 
-    /// Blocks a call about this agent. The deadline is chosen when the call first blocks.
+    /// Blocks a query that watches this agent's local state. If the query has blocked before, it keeps its original
+    /// deadline.
     pub(super) fn block_locally(&mut self, ticket: Ticket, wait: Option<Duration>) {
         let chosen_deadline = self.calls.get(ticket).and_then(|open| open.block_until);
         let until = chosen_deadline.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
@@ -177,7 +178,7 @@ impl Agent {
         }
     }
 
-    /// Answers a call with the event that it fired.
+    /// Answers a request to fire a user event. The response contains the fired event.
     pub(super) fn answer_firing(&mut self, ticket: Ticket) {
         if let Some(Stage::Firing(event)) = self.calls.get(ticket).map(|open| open.stage.clone()) {
             self.calls.reply(ticket, Ok(Response::Fired(*event)));

@@ -49,7 +49,8 @@ impl Agent {
         self.store.has_replicated_policies() && self.cx.config.acl.replication_token.is_some()
     }
 
-    /// Chooses the datacenter that receives a token request first. Also fills in the defaults that the caller omitted.
+    /// Decides which datacenter to try first for a request about an ACL token. Also fills in defaults for any values
+    /// that the caller omitted.
     pub(super) fn locate_token(&self, caller: Caller, call: &mut Call) {
         let config = &self.cx.config;
         if !matches!(call.request, Request::Acl(_)) || caller.is_remote() {
@@ -91,8 +92,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether this datacenter may store a token. `found` is the result of a lookup in this server's store,
-    /// which may be lagging.
+    /// Returns whether the requested token might be a local token of this datacenter. `found` is the token as found in
+    /// this server's store. `None` is not conclusive, because the store may be lagging.
     fn may_be_stored_here(&self, call: &Call, found: Option<&acl::Token>) -> bool {
         match found {
             Some(token) => token.is_stored_locally(),
@@ -102,7 +103,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether this secondary datacenter may be able to serve an ACL request itself.
+    /// Returns whether an agent in a secondary datacenter should try to serve an ACL request within that datacenter.
+    /// The request may still turn out to need the primary datacenter.
     pub(super) fn considers_locally(&self, request: &acl::Request) -> bool {
         self.cx.config.acl.is_on()
             && match request.subject() {
@@ -158,7 +160,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether another secondary datacenter has replied that it does not store the token.
+    /// Returns whether `reply` means that the call's target datacenter does not store the token. This applies only to
+    /// calls that were forwarded to a remote secondary datacenter.
     pub(super) fn is_stored_elsewhere(&self, call: &Call, reply: &Reply) -> bool {
         let config = &self.cx.config;
         matches!(reply, Err(Error::NoPathToDatacenter))
@@ -169,7 +172,8 @@ impl Agent {
             && call.datacenter != config.acl.datacenter
     }
 
-    /// Redirects a call to the primary datacenter. Restart the call afterwards.
+    /// Sets a call's destination to the primary datacenter. The call must then be restarted for the new destination to
+    /// take effect.
     pub(super) fn direct_to_primary(&mut self, ticket: Ticket) {
         let Some(OpenCall { call, stage, .. }) = self.calls.get_mut(ticket) else { return };
         call.datacenter.clone_from(&self.cx.config.acl.datacenter);
@@ -180,9 +184,9 @@ impl Agent {
         }
     }
 
-    /// Sets the datacenter name of each local token in `reply` that lacks one, such as a token restored from a Consul
-    /// archive. This applies only in a secondary datacenter. Without the name, other agents would assume that the token
-    /// belongs to the primary datacenter.
+    /// Fills in this datacenter's name on the local tokens in `reply`, where the name is missing. For example, tokens
+    /// restored from a Consul archive lack the name, so other agents would attribute them to the primary datacenter.
+    /// Does nothing outside a secondary datacenter.
     pub(super) fn name_token_datacenter(&self, reply: &mut Reply) {
         let Ok(Response::Tokens(read)) = reply else { return };
         for token in read.value.iter_mut().filter(|token| token.is_stored_locally() && self.is_secondary_server()) {

@@ -22,7 +22,7 @@ use crate::state::watch::Interest;
 use crate::time::Instant;
 
 impl Agent {
-    /// Answers or blocks an authorized request that writes nothing.
+    /// Serves a read-only request that has passed authorization. The call either gets an answer now or starts to wait.
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(OpenCall { call, caller, .. }) = self.calls.get(ticket) else { return };
         let served = match (&call.request, call.request.kind()) {
@@ -100,8 +100,8 @@ impl Agent {
         self.settle_read(ticket, evaluation, until, Some(authority));
     }
 
-    /// Acts on the evaluation of a read by answering, blocking or queueing the call. If the call blocks, the agent
-    /// starts watching `authority` for permission changes. Pass `None` if that watch already exists.
+    /// Answers, blocks or queues a read, depending on `evaluation`. If the read blocks, the agent starts watching for
+    /// changes to the caller's permissions, given in `authority`. Pass `None` if the agent is already watching them.
     fn settle_read(&mut self, ticket: Ticket, evaluation: Evaluation, until: Instant, authority: Option<&Authority>) {
         let Some(open) = self.calls.get(ticket) else { return };
         let has_turn = matches!(open.stage, Stage::Queued(_));
@@ -128,8 +128,8 @@ impl Agent {
         }
     }
 
-    /// Resumes a call after a background task has evaluated it. The call's checks are not repeated, because they
-    /// already passed on the state that the task read.
+    /// Resumes a read after its background task has finished. The read's preconditions are not checked again, because
+    /// they already held for the state that the task used.
     pub(in crate::agent) fn handle_read_done(&mut self, ReadOutcome(outcome): ReadOutcome) {
         let waiting = self.calls.finish_offloaded();
         match *outcome {

@@ -1,7 +1,7 @@
-//! Resolves tokens through the primary datacenter's servers. During an outage of those servers, this module answers in
-//! their place.
+//! Resolves tokens by querying the primary datacenter's servers. While those servers are unreachable, this agent
+//! answers token lookups itself.
 //!
-//! The cache and its rules are in [`tokens`](crate::agent::calls::tokens).
+//! The token cache and its rules are in [`tokens`](crate::agent::calls::tokens).
 
 use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall};
@@ -17,7 +17,8 @@ use crate::state::store::Store;
 
 /// The way in which a secondary datacenter's server handles a request about a single token.
 pub(super) enum Relay {
-    /// The server resolves this token first. That attempt also shows whether the primary datacenter is reachable.
+    /// The server must resolve this token before it answers. Resolving the token also shows whether the primary
+    /// datacenter is reachable.
     Resolve(String),
     /// The server answers with this reply.
     Answer(Reply),
@@ -55,8 +56,11 @@ impl Agent {
         self.cx.act(Action::Call(InternalCall::Token(question), call));
     }
 
-    /// Probes whether token resolution works again after an outage, if a probe is due. Also records how much of the log
-    /// this server must apply after a restart before it may use its replicated tokens.
+    /// Performs two background steps of ACL token resolution:
+    ///
+    /// - During an outage, periodically sends a test lookup to find out whether tokens can be resolved again.
+    /// - Records the log index from which the replicated tokens are valid. A restarted server must apply its log up to
+    ///   that index before it uses them.
     pub(in crate::agent) fn poll_tokens(&mut self) {
         if self.raft.leader().is_some() {
             let (last, valid_from) = (self.raft.log().last().index, &mut self.calls.tokens.replica_valid_from);
@@ -90,9 +94,11 @@ impl Agent {
         }
     }
 
-    /// Makes a lagging server answer a resolve request with the full token, even if the caller's cached copy matches.
-    /// It does so by removing the cached copy's fingerprint from the request. Only a full reply tells the caller how
-    /// stale the data is.
+    /// Forces a full reply to a token lookup if this server has not heard from the leader recently. Only a full reply
+    /// tells the caller how stale the data is.
+    ///
+    /// The server normally omits the token if it matches the fingerprint of the caller's cached copy, so this method
+    /// removes that fingerprint from the request.
     pub(super) fn reveal_lag(&self, call: &mut Call) {
         if let Request::Acl(acl::Request::Resolve { id, known, .. }) = &mut call.request
             && self.cx.config.server
@@ -103,8 +109,8 @@ impl Agent {
         }
     }
 
-    /// Returns how this server handles a token request that is meant for the primary datacenter. Returns `None` if the
-    /// server simply forwards the call.
+    /// Decides whether this server handles a token lookup on behalf of the primary datacenter, and how. Returns `None`
+    /// if the call should simply be forwarded.
     pub(super) fn relay_token_request(&self, open: &OpenCall) -> Option<Relay> {
         let (id, read, is_own) = match &open.call.request {
             _ if matches!(open.caller, Caller::Internal(_)) => return None,

@@ -89,9 +89,11 @@ impl Agent {
         }
     }
 
-    /// Handles a closed connection. The server may be restarting, so it must confirm its term or run ID before this
-    /// agent sends it another write. The writes in `unsent` never reached the server. They wait for that confirmation
-    /// or for another server.
+    /// Handles the loss of the connection to a server. The server may be restarting, so this agent sends it no more
+    /// writes until the server has confirmed its term or run ID.
+    ///
+    /// `unsent` lists the writes that never reached the server. These writes are held until the confirmation arrives or
+    /// another server is available.
     pub(in crate::agent) fn handle_disconnected(&mut self, address: SocketAddr, unsent: &[SentCall]) {
         self.membership.handle_disconnected(address);
         if self.raft.leader_address().is_some_and(|(_, leader)| leader == address) {
@@ -218,8 +220,8 @@ impl Agent {
         self.calls.reply(ticket, Err(error));
     }
 
-    /// Gives a blocked query a new deadline for finding a leader. The query may have been open for a long time, but the
-    /// leader was lost only just now.
+    /// Gives a blocking query more time to find a new leader. The query may have been blocked for so long that its
+    /// original deadline passed before the leader was lost.
     fn renew_leader_deadline(&mut self, ticket: Ticket) {
         let (now, deadline) = (self.cx.now, self.leader_deadline());
         let blocks = |open: &OpenCall| open.call.request.is_blocking();
@@ -243,8 +245,8 @@ impl Agent {
         }
     }
 
-    /// Sends calls to the new leader. This covers the calls that are waiting for a leader, and the calls that were sent
-    /// to an earlier leader.
+    /// Handles a leader change. Calls that were waiting for a leader, or were sent to an earlier leader, now go to the
+    /// new one.
     pub(in crate::agent) fn handle_new_leader(&mut self) {
         self.advance_held();
         let leader = match self.cx.config.server {

@@ -1,5 +1,5 @@
-//! Applies token changes to calls that are already waiting: blocking queries, event listings, streams and reads of job
-//! output.
+//! Re-evaluates a waiting call when its ACL token is changed or revoked. This applies to blocking queries, event
+//! listings, streams and reads of job output.
 
 use super::authorization::caller_token;
 use crate::agent::Agent;
@@ -11,8 +11,8 @@ use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::time::{Duration, Instant};
 
-/// The minimum and maximum interval at which a waiting call's token is resolved again. The agent polls in this way if
-/// the local store cannot report changes to the token.
+/// The minimum and maximum interval for polling the permissions of a waiting call's token. Polling is needed only if
+/// the local store cannot report changes to that token.
 const RECHECK_PERIOD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 impl Agent {
@@ -26,8 +26,8 @@ impl Agent {
         }
     }
 
-    /// Resolves a watched token again, and wakes its calls if its permissions have changed. Returns `false` if a server
-    /// must be queried first.
+    /// Resolves a token again on behalf of the blocked calls that use it. Wakes those calls if the token's permissions
+    /// have changed. Returns `false` if the token cannot be resolved without querying a server.
     pub(super) fn recheck_token(&mut self, secret: &str) -> bool {
         if !self.calls.permissions.contains(secret) {
             return true;
@@ -55,8 +55,8 @@ impl Agent {
         Some(error)
     }
 
-    /// Returns the time at which a token must be resolved again. Returns `None` if the store reports all changes to the
-    /// token.
+    /// Returns when a token must be resolved again. Returns `None` if no polling is needed, because the local store
+    /// reports every change to the token.
     fn next_recheck(&self, authority: &Authority) -> Option<Instant> {
         let (config, now) = (&self.cx.config, self.cx.now);
         let period = (config.acl.ttl.unwrap_or(Acl::TTL) / 8).clamp(RECHECK_PERIOD.0, RECHECK_PERIOD.1);

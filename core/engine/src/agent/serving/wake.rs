@@ -1,4 +1,5 @@
-//! Handles the events that end a call's wait. A woken call is advanced, and goes through all checks again.
+//! Wakes waiting calls when the event that they wait for occurs. A woken call resumes processing, and must pass all
+//! checks again.
 
 use bytes::Bytes;
 
@@ -57,7 +58,7 @@ impl Agent {
                 .is_some_and(|question| self.store.may_have_changed(question, read.index))
     }
 
-    /// Advances one queued read. Other work gets to run before the next one.
+    /// Processes the next queued read. Each call handles only one read, so that other work can run between reads.
     pub(in crate::agent) fn advance_queued(&mut self) {
         if let Some(ticket) = self.calls.next_queued() {
             self.advance(ticket);
@@ -78,7 +79,7 @@ impl Agent {
         }
     }
 
-    /// Advances the calls that were waiting for the store to apply an index, once the store has applied it.
+    /// Resumes the calls that were waiting for a log index that the store has now applied.
     pub(in crate::agent) fn advance_caught_up(&mut self) {
         for ticket in self.calls.caught_up_by(self.store.index()) {
             self.advance(ticket);
@@ -103,7 +104,7 @@ impl Agent {
         self.handle_token(id);
     }
 
-    /// Advances the calls that are waiting for a token, now that `authority_of` can resolve it.
+    /// Resumes the calls that were waiting for the token `id`. Call this once `authority_of` can resolve the token.
     fn handle_token(&mut self, id: &str) {
         self.recheck_token(id);
         let waiting =
@@ -113,7 +114,7 @@ impl Agent {
         }
     }
 
-    /// Resolves the token of each waiting call again, if the token is due for a recheck.
+    /// Rechecks the tokens of waiting calls. Each token is resolved again when its recheck is due.
     pub(in crate::agent) fn recheck_tokens(&mut self) {
         while let Some(secret) = self.calls.permissions.pop_due(self.cx.now) {
             if self.recheck_token(&secret) {
@@ -136,8 +137,8 @@ impl Agent {
         }
     }
 
-    /// Advances the calls that are waiting for the ACL reset file. If the file allows a bootstrap, the agent deletes
-    /// the file so that it works only once.
+    /// Handles the contents of the ACL reset file, and resumes the calls that were waiting for it to be read. If the
+    /// file authorizes another ACL bootstrap, deletes the file to prevent its reuse.
     pub(in crate::agent) fn handle_reset_file(&mut self, content: &[u8]) {
         let index = reset_index_in(content);
         for ticket in self.calls.in_stage(|open| open.stage == Stage::ReadingReset) {

@@ -42,8 +42,9 @@ impl Agent {
         ControlFlow::Continue(command)
     }
 
-    /// Runs `propose` for a call that enables key history. `propose` either appends a log entry or rejects the call.
-    /// Once the entry is appended, the leader stamps later writes with their time and author.
+    /// Wraps the proposal of a command that enables key history. `propose` either appends the command to the log or
+    /// rejects the call. If the command is appended, the leader starts adding a timestamp and an author to later
+    /// writes.
     pub(super) fn enabling_history(&mut self, propose: impl FnOnce(&mut Self)) {
         let last = self.raft.log().last().index;
         propose(self);
@@ -53,7 +54,8 @@ impl Agent {
         }
     }
 
-    /// Adds the time and the caller's accessor to a command, if the command may change keys.
+    /// Stamps a command with the current time and the accessor ID of the caller's token. Commands that cannot change
+    /// keys are not stamped.
     pub(in crate::agent) fn stamp(&self, command: Command, caller: Option<&Authority>) -> Command {
         let accessor = caller.and_then(Authority::holder).map(|holder| holder.accessor);
         command.stamped(self.cx.config.time_of_day(self.cx.now), accessor)

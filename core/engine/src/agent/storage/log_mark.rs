@@ -16,14 +16,14 @@ use crate::id::WriteSeq;
 use crate::recovery::{LOG_MARK, LogMark, Recovered};
 use crate::time::{Duration, Instant};
 
-/// The minimum interval between the starts of two updates. The mark may lag behind the log by at most 100 ms, and
-/// syncing the mark uses part of that time.
+/// The minimum interval between two writes of the log mark, measured from start to start. The mark must stay within 100
+/// ms of the log, so the interval leaves time for the sync.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The delay before retrying an update that failed because the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 
-/// Keeps the log mark on disk in step with the log.
+/// The writer of the log mark, a separate file that records where the log ends. It updates the file as the log grows.
 #[derive(Debug)]
 pub(super) struct LogMarker {
     wanted: LogMark,
@@ -43,8 +43,8 @@ impl LogMarker {
         Self { wanted: LogMark::default(), on_disk, pending: None, next: Instant::ZERO }
     }
 
-    /// Starts an update of the mark if one is due. `extent` is the new durable end of the log, or `None` if it has not
-    /// changed.
+    /// Starts rewriting the log mark if an update is due. The mark is a state file that records how far the log
+    /// reaches. `extent` is the new durable end of the log, or `None` if the end has not moved.
     pub(super) fn poll(&mut self, cx: &mut Context, extent: Option<Extent>, has_peers: bool) {
         self.wanted = LogMark { extent: extent.unwrap_or(self.wanted.extent), has_peers };
         if self.pending.is_some() || !self.is_behind() || cx.now < self.next {
@@ -71,12 +71,12 @@ impl LogMarker {
         (self.pending.is_none() && self.is_behind()).then_some(self.next)
     }
 
-    /// Returns whether the mark on disk covers the write `seq`.
+    /// Returns whether the log mark on disk shows that the log has reached the write `seq`.
     pub(super) fn covers(&self, seq: WriteSeq) -> bool {
         self.on_disk.map_or(WriteSeq(0), |(mark, _)| mark.extent.seq) >= seq
     }
 
-    /// Returns whether a valid mark for this log is on disk.
+    /// Returns whether a valid log mark is on disk. The mark is a separate record of how far this log has reached.
     pub(super) fn is_on_disk(&self) -> bool {
         self.on_disk.is_some()
     }

@@ -130,8 +130,8 @@ impl Storage {
 
     /// Returns whether the disk is full, stalled, or too slow for the write rate.
     ///
-    /// If the followers are faster, clients do not notice that the leader's disk is slow. However, the leader's memory
-    /// fills with entries that are not yet durable.
+    /// A slow disk on the leader matters even when faster followers hide it from clients, because entries that are not
+    /// yet durable pile up in the leader's memory.
     pub(super) fn assess_disk(&mut self, cx: &Context, raft: &RaftView<'_>) -> bool {
         if raft.persisted_seq >= self.measured.0 {
             self.measured = (self.writer.last_seq(), cx.now);
@@ -162,12 +162,14 @@ impl Storage {
         self.marker.poll(cx, extent, raft.members.servers.len() > 1);
     }
 
-    /// Handles the result of writing the log mark, which can fail if the disk is full.
+    /// Handles the result of writing the log mark, the file that records where the log ends. The write can fail if the
+    /// disk is full.
     pub(super) fn handle_log_marked(&mut self, cx: &Context, outcome: JobOutcome) {
         self.marker.handle_written(cx.now, outcome);
     }
 
-    /// Returns whether the log mark covers the write `seq`, so that recovery would detect the loss of that write.
+    /// Returns whether recovery would detect the loss of the write `seq`. Detection relies on the log mark, a separate
+    /// record of how far the log has reached.
     pub(super) fn has_marked(&self, seq: WriteSeq) -> bool {
         self.marker.covers(seq)
     }

@@ -11,7 +11,7 @@ use crate::io::Input;
 
 const KEYS: usize = 8;
 
-/// Returns an agent that offloads the reads of the prefix `a/`.
+/// Returns an agent with so many keys under `a/` that it offloads reads of that prefix.
 fn agent() -> Lone {
     let mut lone = Lone::new();
     for n in 0..KEYS {

@@ -83,7 +83,7 @@ impl Server {
         self.receive_first_chunks(2, at, pieces, pieces.len());
     }
 
-    /// Delivers the first `count` chunks in the given term.
+    /// Delivers the first `count` chunks of a snapshot to the server, as if the leader of `term` had sent them.
     fn receive_first_chunks(&mut self, term: u64, at: Position, pieces: &[Bytes], count: usize) {
         for (number, bytes) in (0..).zip(&pieces[..count]) {
             let last = usize::try_from(number).unwrap() + 1 == pieces.len();
@@ -102,8 +102,8 @@ impl Server {
         self.input(Input::Call { id: crate::id::CallId(key), call: crate::api::Call::new(request) });
     }
 
-    /// Completes the next job with `outcome`. Then asserts that every file with a final snapshot name contains a valid
-    /// snapshot.
+    /// Completes the next disk job with `outcome`. Then asserts that all snapshot files are valid, apart from temporary
+    /// ones.
     fn finish_job(&mut self, outcome: JobOutcome) {
         let job = self.jobs.pop_front().expect("there is a job");
         if outcome == JobOutcome::Done {
@@ -256,9 +256,9 @@ fn snapshot_that_differs_from_its_announcement_is_not_installed() {
     assert_eq!(server.snapshots(), [at]);
 }
 
-/// Checks that a follower confirms an installed snapshot again when the leader resends chunks. The follower never
-/// acknowledges the last chunk, so the leader keeps resending. Otherwise the leader could not recover from a lost
-/// confirmation.
+/// Checks that the leader recovers if a follower's confirmation of an installed snapshot is lost. The follower never
+/// acknowledges the last chunk, so the leader keeps resending. The follower must answer the resent chunks by repeating
+/// its confirmation.
 #[test]
 fn lost_installation_reply_is_repeated_when_chunks_are_resent() {
     let (at, mut server) = (position(20), follower());
@@ -373,8 +373,8 @@ fn transfer_to_a_silent_follower_is_dropped() {
     assert_eq!(server.agent.storage.snapshots.sending(), 1);
 }
 
-/// A snapshot must not be taken while committed entries are still unapplied, because those entries may contain a
-/// different raft configuration.
+/// Checks that a snapshot is taken only after all committed entries have been applied. Otherwise the snapshot could
+/// miss a committed change to the raft configuration.
 #[test]
 fn snapshot_saved_during_a_membership_change_has_the_new_members() {
     let mut server = Server::of(3);

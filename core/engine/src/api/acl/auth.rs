@@ -90,7 +90,8 @@ pub struct BindingRule {
     pub selector: String,
     /// The type of the granted object: `service`, `node`, `role`, `policy` or `templated-policy`.
     pub bind_type: String,
-    /// The name of the granted object. The name may contain `${value.NAME}`.
+    /// The name of the role, policy or identity that the rule grants. The name may refer to a claim with
+    /// `${value.NAME}`.
     pub bind_name: String,
     /// The value of the `Name` variable of a templated policy. The value may contain `${value.NAME}`.
     pub bind_vars_name: String,

@@ -62,9 +62,9 @@ pub(crate) struct JwtConfig {
     pub(crate) algorithms: Vec<Algorithm>,
     issuer: String,
     audiences: Vec<String>,
-    /// The `ClaimMappings`, which map each claim to the name of a value.
+    /// The `ClaimMappings` setting. It maps a JWT claim to the `NAME` that binding rules use in `value.NAME`.
     values: BTreeMap<String, String>,
-    /// The `ListClaimMappings`, which map each claim to the name of a list.
+    /// The `ListClaimMappings` setting. It maps each list-valued JWT claim to the name that binding rules use for it.
     lists: BTreeMap<String, String>,
     /// The leeway for a JWT's expiration time, in nanoseconds. [`Expectations`] uses this unit for all three leeways.
     expiration_leeway: i64,

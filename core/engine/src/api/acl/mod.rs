@@ -180,11 +180,12 @@ pub enum Request {
         /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Reads one token, unless the requesting agent's cached copy is still current.
+    /// Looks up one token for an agent's token cache. The response omits the token if the cached copy is still current.
     Resolve {
         /// The token's ID.
         id: String,
-        /// The [`Token::fingerprint`] of the cached copy, if there is one.
+        /// The [`Token::fingerprint`] of the token in the caller's cache, or `None` if the caller has not cached the
+        /// token.
         known: Option<u64>,
         /// The consistency mode and blocking options.
         read: ReadOptions,
@@ -215,8 +216,8 @@ pub enum Request {
         /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Blocks while the caller's token grants a permission, and fails once the token no longer grants it. A front end,
-    /// such as the HTTP server, uses this call to end a stream when access is revoked.
+    /// Blocks until the caller's token loses this permission, and then fails. A front end, such as the HTTP server,
+    /// uses this call to end a stream when access is revoked.
     Hold(Permission),
     /// Changes an auth method or a binding rule, logs in, or logs out.
     Auth(Box<AuthChange>),
@@ -237,7 +238,7 @@ pub struct Replication {
     pub error: Option<String>,
 }
 
-/// A permission that is checked separately, rather than as part of a request.
+/// A permission that a caller can ask the agent to check, without performing the operation that needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Permission {
     /// Permission to list the remote execution jobs that an agent has coordinated on behalf of its clients.

@@ -23,8 +23,8 @@ pub struct TokenDetails {
     pub accessor: Uuid,
     /// The token's policies, roles and identities.
     pub grants: Grants,
-    /// The datacenter of a local token, or `None` for a global token. A local token is valid only in that datacenter.
-    /// An empty name means the datacenter that stores the original token, as opposed to a replica.
+    /// The only datacenter in which the token is valid, or `None` for a global token. An empty string stands for the
+    /// datacenter that stores the original token rather than a replica.
     pub local_to: Option<String>,
     /// The wall-clock time at which the token was created, or zero if it is unknown.
     pub created: Duration,
@@ -34,7 +34,7 @@ pub struct TokenDetails {
     /// agents. It takes precedence over the token's own `rules`. Older agents do not know this field and use `rules`
     /// instead.
     pub resolved: Option<Vec<RuleSet>>,
-    /// The client's original spelling of the accessor and the expiration time.
+    /// The accessor ID and the expiration time, formatted exactly as the client sent them.
     pub spelling: Spelling,
     /// The auth method that created the token. It is empty unless the token comes from a login.
     pub auth_method: String,
@@ -50,10 +50,11 @@ pub struct TokenDetails {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Spelling {
-    /// The accessor as the client wrote it. This is an empty string unless the accessor contained uppercase letters.
+    /// The accessor ID as the client wrote it, if it contained uppercase letters. Empty otherwise.
     pub accessor: String,
-    /// The RFC 3339 expiration time as the client wrote it. This is an empty string unless the time had a time zone
-    /// offset or a shortened fraction of a second.
+    /// The RFC 3339 expiration time, exactly as the client wrote it. The text is kept only if it differs from the
+    /// format that Lictor prints, for example by a time zone offset or fewer fractional digits. Otherwise this field is
+    /// empty.
     pub expires: String,
 }
 

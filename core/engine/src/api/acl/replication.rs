@@ -34,7 +34,7 @@ pub struct Cursor {
     pub roles: Index,
     /// The index up to which token writes have been replicated.
     pub tokens: Index,
-    /// The last key that the full copy has reached so far, or `None` if no full copy is in progress.
+    /// The key of the last record copied so far in a full sync, or `None` if no full sync is in progress.
     pub scan: Option<RecordKey>,
 }
 
@@ -54,9 +54,8 @@ pub struct Page {
     pub roles: Vec<Arc<Role>>,
     /// The tokens to write, with links to their policies and roles.
     pub tokens: Vec<Arc<Token>>,
-    /// The start of the key range that this page covers during a full copy. The bound is exclusive, and the page
-    /// contains every record in the range. The range ends at the `scan` key of [`to`](Self::to), or is unbounded if
-    /// that key is `None`.
+    /// The exclusive start of this page's key range during a full copy. The page contains every record in the range.
+    /// The range ends at the `scan` field of [`to`](Self::to). If `scan` is `None`, the range has no end.
     pub scanned_after: Option<RecordKey>,
     /// The checksum of all of the primary's records. It is present only if the replica is up to date after this page.
     pub digest: Option<u64>,

@@ -40,7 +40,7 @@ pub enum Change {
 /// A token definition from a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TokenSpec {
-    /// The accessor. If it is nil, an accessor is generated.
+    /// The token's accessor ID. Pass the nil UUID to have an ID generated.
     pub accessor: Uuid,
     /// The secret. If it is empty, a secret is generated.
     pub secret: String,
@@ -55,10 +55,10 @@ pub struct TokenSpec {
     pub expires: Option<Duration>,
     /// The token's lifetime, as an alternative to `expires`.
     pub ttl: Option<Duration>,
-    /// The client's original spelling of the accessor and the expiration time.
+    /// The accessor ID and the expiration time, exactly as the client wrote them.
     pub spelling: Spelling,
-    /// The auth method that created the token. A client must leave this field empty. In an update, the client may also
-    /// repeat the existing value.
+    /// The auth method that created the token. Clients cannot set this field. It must be empty or, in an update, equal
+    /// to the stored value.
     pub auth_method: String,
 }
 
@@ -66,7 +66,8 @@ pub struct TokenSpec {
 /// list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// The token with this secret, or the caller's token if the secret is empty. This query requires no permission.
+    /// Reads the token with this secret. An empty secret selects the caller's own token. This query requires no
+    /// permission.
     Own(String),
     /// The token with this accessor.
     Token(Uuid),
@@ -99,7 +100,7 @@ pub enum Query {
         /// Selects only the rules of this auth method. An empty name selects all rules.
         method: String,
     },
-    /// The tokens that an auth method has created, without their secrets.
+    /// Lists the tokens that an auth method has created. The tokens' secrets are omitted.
     MethodTokens {
         /// The name of the auth method.
         method: String,
@@ -123,7 +124,6 @@ pub enum AgentToken {
     Replication,
     /// The token for DNS queries.
     Dns,
-    /// The default token for the services and checks that configuration files define. It applies if a definition has no
-    /// token.
+    /// The token for services and checks from configuration files. It is used if a definition has no token of its own.
     ConfigFileRegistration,
 }

@@ -7,11 +7,11 @@ use super::{AuthChange, Change, Query, Request, TokenSpec};
 /// The records that a request accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject<'a> {
-    /// No records. The request concerns the caller's permissions or the replication status.
+    /// The request is about the caller's permissions or the replication status, rather than about stored ACL records.
     Agent,
     /// Records that only the primary datacenter manages.
     Global,
-    /// The auth methods and binding rules of the call's datacenter.
+    /// The auth methods and binding rules in the datacenter that the call targets.
     Methods,
     /// A list of tokens.
     List,

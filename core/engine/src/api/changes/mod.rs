@@ -28,8 +28,8 @@ pub struct Request {
     pub selection: Arc<Selection>,
     /// The state that the client already has, or `None` for a new stream.
     pub position: Option<Position>,
-    /// The consistency mode and blocking options. The index in these options has only one effect: it determines whether
-    /// the read may block.
+    /// The consistency mode and blocking options. `read.index` controls only whether the read may block. `position`
+    /// determines which changes are returned.
     pub read: ReadOptions,
 }
 
@@ -62,19 +62,20 @@ pub struct Position {
     pub(crate) index: Index,
     /// The digests of the stream's selection, permissions and cluster, or `None` if the client supplied only an index.
     pub(crate) scope: Option<Scope>,
-    /// The progress within an update that spans several batches. This field is not part of the cursor.
+    /// How much of a large update the client has received, if the update is split across several batches. This field is
+    /// not encoded in the cursor string.
     pub(crate) partial: Option<Partial>,
 }
 
 impl Position {
-    /// Creates a position from an index alone. With such a position, the server cannot detect a change of selectors or
-    /// token.
+    /// Creates a stream position that holds only an index. If a client resumes from this position, the server cannot
+    /// tell whether the client's selectors or token have changed.
     #[must_use]
     pub const fn of_index(index: Index) -> Self {
         Self { index, scope: None, partial: None }
     }
 
-    /// Returns the position of the same stream at another index.
+    /// Returns a position at `index` in the same change stream as `self`.
     #[must_use]
     pub const fn at(&self, index: Index) -> Self {
         Self { index, scope: self.scope, partial: None }
@@ -121,11 +122,12 @@ impl FromStr for Position {
     }
 }
 
-/// The digests that tie a cursor to one selection, one set of permissions and one cluster. If any of the three differs,
-/// the same index no longer describes the data that the client has.
+/// Digests of the context in which a stream cursor was issued: the selectors, the caller's permissions and the cluster.
+/// The cursor is valid only in that context. In any other context, its index would not describe the data that the
+/// client has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scope {
-    /// The digest of the selection and the datacenter.
+    /// A hash of the stream's datacenter and its selected keys and services.
     pub(crate) selectors: u64,
     /// The digest of the token's read rules.
     pub(crate) permissions: u64,
@@ -134,10 +136,10 @@ pub(crate) struct Scope {
 }
 
 /// The progress of an update that spans several batches. The keys and services up to `last` have been sent, so the
-/// client has them as of [`Position::index`]. The client still has the remaining ones as of `base`.
+/// client's copies of them are current at [`Position::index`]. The client's other copies are still at the index `base`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Partial {
-    /// The index before the update, or 0 if the update is a full state.
+    /// The index of the state that the update applies to, or 0 if the update contains the full state.
     pub(crate) base: Index,
     pub(crate) last: Mark,
 }
@@ -211,7 +213,7 @@ pub enum EventKind {
     Reset(ResetReason),
     /// The changes of one log entry.
     Change,
-    /// The net changes of any number of log entries.
+    /// An event that merges any number of log entries and reports only their net changes.
     Merged,
     /// The continuation of the previous event.
     Part,
@@ -221,23 +223,24 @@ pub enum EventKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ResetReason {
-    /// Keys were deleted after the position, and their tombstones have already been reaped.
+    /// The stream's position is too old. Keys have been deleted since then, and their tombstones have already been
+    /// reaped.
     Expired,
     /// A snapshot was restored after the position.
     Restored,
     /// The token's read rules have changed.
     Permissions,
-    /// The position belongs to another selection or datacenter.
+    /// The client's stream position was issued for different selectors or for a different datacenter.
     Selectors,
     /// The client's position comes from another cluster. The position has either a different datacenter ID, or an index
     /// that is ahead of the leader's.
     UnknownIndex,
-    /// Too much data changed between two parts of an update.
+    /// The client was reading an update in several parts, and too much data changed before it read the next part.
     Lagging,
 }
 
 impl ResetReason {
-    /// Returns the name of the reason in the HTTP API.
+    /// Returns the string that represents this reason in the HTTP API, such as `expired`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

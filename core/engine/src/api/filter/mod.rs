@@ -167,7 +167,8 @@ impl Filter {
     /// record's `Datacenter` field.
     ///
     /// # Errors
-    /// Fails in the same cases as [`validate`](Self::validate), but never if the response has no records.
+    /// Fails in the same cases as [`validate`](Self::validate). An empty response always succeeds, even with an invalid
+    /// filter.
     pub(crate) fn apply(&self, response: &mut Response, datacenter: &str) -> Result<(), Error> {
         if response.rows() == Some(0) {
             return Ok(());
@@ -263,8 +264,8 @@ impl Expression {
 }
 
 impl Test {
-    /// Follows the rest of the field path from `value`, and evaluates the condition on the field at its end. `depth` is
-    /// the number of path segments that have already been followed.
+    /// Returns whether the condition holds for the field that the path selects. The function is recursive: `value` is
+    /// the result of following the first `depth` path segments.
     fn holds(&self, value: Value<'_>, depth: usize) -> bool {
         let Some(part) = self.path.get(depth) else { return self.is_true_of(value) != self.negated };
         match value {

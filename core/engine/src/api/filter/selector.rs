@@ -17,9 +17,9 @@ impl Selector {
         if text.is_empty() { Ok(Expression::All(Vec::new())) } else { parse(CLAIMS, text) }.map(Self)
     }
 
-    /// Returns whether the selector matches the identity. The match fails if the selector reads a claim that the JWT
-    /// lacks. Filter expressions have no such rule, but without it `value.team != "guests"` would grant access to a JWT
-    /// that has no team.
+    /// Returns whether the selector matches the identity. Unlike an ordinary filter expression, a selector never
+    /// matches if it reads a missing claim. Otherwise `value.team != "guests"` would grant access to a JWT without a
+    /// `team` claim.
     pub(crate) fn matches(&self, identity: &Identity) -> bool {
         evaluate(&self.0, identity) == Some(true)
     }

@@ -53,9 +53,10 @@ pub enum Problem {
     Lost {
         /// The lost write.
         missing: WriteSeq,
-        /// The segment file with the evidence of the loss: a later frame that records the missing write as durable.
+        /// The segment file that proves the loss. It contains a later frame, which records the missing write as
+        /// durable.
         file: FileName,
-        /// The byte offset of the later frame that records the lost write as durable.
+        /// The byte offset of a later frame in `file`. That frame shows that the missing write had been synced to disk.
         offset: u64,
     },
     /// The log ends too early. A later segment exists, which proves that the log once extended past this point.
@@ -84,7 +85,7 @@ pub enum Problem {
         index: Index,
         /// The term of the entry.
         found: Term,
-        /// The term of the previous entry, or of the hard state.
+        /// The term that `found` conflicts with: either the previous entry's term or the term in the hard state.
         other: Term,
     },
     /// The log refers to snapshots in the wrong order: an older snapshot follows a newer one.

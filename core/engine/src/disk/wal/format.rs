@@ -24,11 +24,12 @@ const SECTOR_BYTES: usize = 512;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"LICTORWL";
 const FRAME_MAGIC: [u8; 4] = *b"LWRT";
-/// The format version of segments that need only the base protocol version. A segment that needs a later protocol
-/// version uses that protocol's number as its format version.
+/// The segment format version for the base protocol. If a segment needs a later protocol, its format version is that
+/// protocol's version number.
 const VERSION: u32 = 2;
 
-/// The last byte of every body. It is nonzero, so that a missing last sector is always detected.
+/// The marker byte that ends every frame body. An unwritten sector reads as zeros, so a nonzero marker always reveals
+/// that the last sector is missing.
 const BODY_END: u8 = 0xff;
 
 const PREFIX: &str = "raft/wal-";
@@ -171,7 +172,7 @@ pub(super) struct Preface {
     pub(super) hard_state: Option<HardState>,
     /// The position of a snapshot. The snapshot covers all entries up to this position.
     pub(super) base: Option<Position>,
-    /// The end of the log before this frame's entries. It is always present in a segment's first frame.
+    /// The last log position before this frame's entries were appended. Always present in a segment's first frame.
     pub(super) end: Option<Position>,
 }
 

@@ -111,8 +111,8 @@ use crate::raft::{Entry, HardState, Position};
 pub struct Recovered {
     /// The last written term, vote and commit index.
     pub hard_state: HardState,
-    /// The position just before the entries. It is the snapshot's position, or the start of the log if there is no
-    /// snapshot.
+    /// The log position that precedes the first recovered entry. This is the snapshot's position, or the start of the
+    /// log if there is no snapshot.
     pub base: Position,
     /// The entries after `base`, in order.
     pub entries: Vec<Entry>,
@@ -161,13 +161,13 @@ impl LogEnd {
     }
 }
 
-/// How far a log extends on disk. The log's files never shrink while they are needed, so a decrease in the extent means
-/// that data was lost.
+/// The position of the log's end on disk. Log files never shrink while they are in use, so data was lost if this
+/// position moves backward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     /// The number of the segment that is being written.
     pub segment: u64,
-    /// The size of that segment's file, including preallocated space.
+    /// The file size of the current segment, including preallocated space.
     pub bytes: u64,
     /// The sequence number of the last write.
     pub seq: WriteSeq,
@@ -181,19 +181,19 @@ impl Extent {
     }
 }
 
-/// The state of a log without its entries.
+/// A log's metadata: the hard state, and the positions at which the log starts and ends.
 #[derive(Clone, Copy, Debug, Default)]
 struct LogState {
     hard_state: HardState,
-    /// The most recent base (the position of a snapshot) that the log records.
+    /// The most recent snapshot position that is recorded in the log.
     base: Position,
     /// The position of the last entry.
     end: Position,
 }
 
 impl LogState {
-    /// Records that a snapshot covers everything up to `base`. If the log is shorter than the snapshot or ends in an
-    /// older term, the end of the log moves to `base`.
+    /// Records that a snapshot covers the log up to `base`. If the log's last entry has a lower index or term than
+    /// `base`, then `base` becomes the end of the log.
     fn cover(&mut self, base: Position) {
         self.base = base;
         if self.end.index < base.index || self.end.term < base.term {
@@ -234,8 +234,10 @@ impl Segment {
     }
 }
 
-/// A full segment. It can be removed once a snapshot covers its entries and the first write of the next segment is
-/// durable.
+/// A full log segment. It can be removed once both of these conditions hold:
+///
+/// - A snapshot covers its entries.
+/// - The first write to the next segment is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OldSegment {
     /// The segment's number.

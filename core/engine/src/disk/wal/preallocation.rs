@@ -17,14 +17,16 @@ pub struct Options {
     pub segment_bytes: u64,
     /// The initial reservation size (the *quantum*), in bytes.
     pub first_quantum: u64,
-    /// The smallest quantum to request when the disk refuses larger ones, in bytes.
+    /// The smallest reservation size in bytes. If the disk refuses a reservation, the log requests smaller ones, down
+    /// to this size.
     pub min_quantum: u64,
-    /// The maximum quantum in bytes. It is capped at a quarter of a segment.
+    /// The largest step in which disk space is reserved, in bytes. A step is also limited to a quarter of the segment
+    /// size.
     pub max_quantum: u64,
     /// The size of the emergency reserve, in bytes. The reserve is for terms, votes and no-op entries, which must be
     /// written even if the disk is full.
     pub emergency_bytes: u64,
-    /// How long to wait before a refused reservation is retried.
+    /// The delay before retrying a failed attempt to preallocate disk space.
     pub retry_after: Duration,
 }
 
@@ -54,15 +56,16 @@ pub(super) struct PreallocationPolicy {
     min_quantum: u64,
     max_quantum: u64,
     retry_after: Duration,
-    /// The desired quantum (the size of a reservation).
+    /// The target size of one disk space reservation, in bytes.
     goal: u64,
-    /// The size of the next reservation to request.
+    /// How many bytes of disk space to preallocate in the next request.
     step: u64,
-    /// Whether the disk has refused a request and has not granted a full-size reservation since.
+    /// Whether the disk has recently refused to reserve space. The flag stays set until the disk grants a full-size
+    /// reservation.
     cautious: bool,
     /// Whether even the smallest quantum was refused.
     full: bool,
-    /// The time at which to request the full quantum again.
+    /// The time at which to retry a full-size reservation of disk space, after a reservation was refused.
     retry_at: Option<Instant>,
 }
 
@@ -82,7 +85,8 @@ impl PreallocationPolicy {
         }
     }
 
-    /// Returns how many unused bytes should be reserved, or `None` if no request is due.
+    /// Returns how many bytes should be reserved past the end of the log, or `None` if no reservation should be
+    /// requested now. `ahead` is the number of bytes already reserved there.
     pub(super) fn wanted(&mut self, now: Instant, ahead: u64) -> Option<u64> {
         if !self.cautious {
             return (ahead < self.goal / 2).then_some(2 * self.goal);
@@ -101,7 +105,8 @@ impl PreallocationPolicy {
         Some(2 * self.step)
     }
 
-    /// Handles a granted request. `whole` is `false` if the request was reduced to fit into the rest of the segment.
+    /// Records that a request to preallocate disk space succeeded. `whole` is `false` if the requested size had been
+    /// reduced to fit into the rest of the segment.
     pub(super) fn granted(&mut self, now: Instant, whole: bool) {
         self.full = false;
         if whole {
@@ -120,7 +125,8 @@ impl PreallocationPolicy {
         }
     }
 
-    /// Handles a refused request. `ahead` is the number of reserved bytes that remain.
+    /// Handles a failed attempt to reserve disk space. `ahead` is the number of bytes that are already reserved but not
+    /// yet used.
     pub(super) fn refused(&mut self, now: Instant, ahead: u64) {
         self.cautious = true;
         let half = (self.step / 2).max(self.min_quantum);
@@ -142,7 +148,7 @@ impl PreallocationPolicy {
         self.cautious
     }
 
-    /// Returns whether even the smallest quantum was refused.
+    /// Returns whether the disk is full, which means that it refused even the smallest reservation.
     pub(super) fn is_full(&self) -> bool {
         self.full
     }

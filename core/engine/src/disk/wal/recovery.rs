@@ -20,8 +20,8 @@ pub struct Recovery {
     covered: Index,
     /// The contents of the log replayed so far.
     replay: Replay,
-    /// The end of the log so far. Its `current` field is the last segment with a valid write, or the first segment if
-    /// there is no such write.
+    /// The end of the log, as far as it has been read. `end.current` is the last segment that has a valid write. If no
+    /// segment has one, it is the first segment.
     end: LogEnd,
     /// The number of the first segment that was read, or 0 if none has been read.
     first_read: u64,
@@ -33,14 +33,16 @@ pub struct Recovery {
     tail: Tail,
     /// Whether recovery has read a segment that lies past the end of the log. No further segment may follow that one.
     past_end: bool,
-    /// The segments that contain only data from an unfinished group of writes.
+    /// The segment files left over from an interrupted batch of writes. They contain no other data.
     leftovers: Vec<FileName>,
-    /// The last write that is proven to be durable, because a later frame's `stable` field covers it.
+    /// The last write that is known to be durable. The proof is a later frame, whose `stable` field records that the
+    /// write had reached the disk.
     proven: WriteSeq,
-    /// The valid writes after `proven`, with their offsets in the current segment.
+    /// The valid writes that no later frame has confirmed as durable. Each is paired with its offset in the current
+    /// segment.
     unproven: VecDeque<(WriteSeq, usize)>,
-    /// The operations that write the end of a segment again, because no later frame proves that this data reached the
-    /// disk. Each operation is paired with the sequence number of the last frame that it rewrites.
+    /// The file operations that rewrite the end of a segment. That data must be written again because no later frame
+    /// proves that it is durable. Each operation comes with the sequence number of its last frame.
     rewrites: Vec<(WriteSeq, FileOp)>,
 }
 
@@ -48,11 +50,12 @@ pub struct Recovery {
 struct Tail {
     /// Whether an incomplete frame follows the last valid one.
     torn: bool,
-    /// The end of any leftover data after the last valid frame. It is the offset just past the last nonzero byte.
+    /// The offset just past the segment's last nonzero byte. It is set only if leftover data follows the last valid
+    /// frame.
     dirty_until: Option<usize>,
 }
 
-/// The result of reading at the offset of the next frame.
+/// The outcome of trying to read the next frame: the end of the data, a torn frame, or a complete frame.
 enum NextFrame<'a> {
     End,
     Torn { end: usize },
@@ -60,14 +63,14 @@ enum NextFrame<'a> {
 }
 
 impl Recovery {
-    /// Creates a recovery that has not read any segments.
+    /// Creates the initial state for recovering the log. No segment has been read yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Creates a recovery for a log that continues from `snapshot`. The recovery discards the payloads of the entries
-    /// that the snapshot covers. Pass the same `snapshot` to [`finish`](Self::finish).
+    /// Starts recovering a log that continues from `snapshot`. If the snapshot already covers an entry, the entry's
+    /// payload is discarded. Pass the same `snapshot` to [`finish`](Self::finish).
     pub(crate) fn behind(snapshot: Option<Position>) -> Self {
         Self { covered: snapshot.unwrap_or(Position::START).index, ..Self::default() }
     }
@@ -196,7 +199,7 @@ impl Recovery {
         Ok(last_index)
     }
 
-    /// Records that a valid frame ends at `used`.
+    /// Moves the end of the recovered log past a valid frame. The frame ends at byte offset `used` in segment `number`.
     fn advance(&mut self, number: u64, header: &FrameHeader, used: usize, last_index: Index) {
         let end = &mut self.end;
         if end.current.number != number {
@@ -210,7 +213,8 @@ impl Recovery {
         end.current.last_index = end.current.last_index.max(last_index);
     }
 
-    /// Scans past the apparent end of the log, and fails if a later frame proves that the missing write was durable.
+    /// Checks that no durable write is missing at the point where the log appears to end. Scans the rest of the
+    /// segment, and fails if a later frame records the next expected write as durable.
     fn check_for_lost_write(&self, number: u64, name: &str, bytes: &[u8], from: usize) -> Result<(), Corrupt> {
         let missing = self.next_seq();
         if bytes.get(from..).is_none_or(format::is_zero) {
@@ -244,7 +248,8 @@ impl Recovery {
         }
     }
 
-    /// Schedules a rewrite of the segment's tail, starting at the first write that is not proven to be durable.
+    /// Schedules a repair that writes the tail of the segment to disk again. The tail starts at the first write that
+    /// might not be durable.
     fn record_rewrite(&mut self, name: &str, valid: &[u8]) {
         self.rewrites.retain(|(last, _)| *last > self.proven);
         let Some((_, first)) = self.unproven.front().copied() else { return };
@@ -361,8 +366,8 @@ mod tests {
         Entry { index: Index(index), term: Term(term), payload: Payload::Command(vec![7; bytes].into()) }
     }
 
-    /// Builds a log with one frame for each element of `stable`. The element becomes the frame's `stable` field, which
-    /// names the last durable write. Each frame has one entry of 300 bytes, so three frames fit in a segment.
+    /// Builds a log with `stable.len()` frames. Frame `i` records `stable[i]` as the sequence number of the last
+    /// durable write. Each frame has one entry of 300 bytes, so three frames fit in a segment.
     fn log(stable: &[u64]) -> (Files, Vec<(FileName, usize)>) {
         let (mut files, mut places) = (Files::new(), Vec::new());
         let mut writer =

@@ -1,4 +1,4 @@
-//! Replays the log's frames during recovery, and joins the resulting log to a snapshot.
+//! Rebuilds the raft log from its frames during recovery, and then lines up the log with a snapshot.
 
 use super::Problem;
 use super::format::Preface;
@@ -40,19 +40,20 @@ impl Default for Replay {
 pub(super) enum Fit {
     /// The entries continue from the snapshot.
     Follows,
-    /// The snapshot replaced the log, and the log does not record that yet.
+    /// The snapshot supersedes the whole log, but the log files do not yet record the snapshot's installation.
     Replaced,
 }
 
 impl Replay {
-    /// Returns the position of the end of the log, or `None` if the log has no entries and `before_term` is unknown.
+    /// Returns the position of the log's last entry. If the log is empty, returns the position just before its start,
+    /// or `None` if the term of that position is unknown.
     pub(super) fn last(&self) -> Option<Position> {
         let before = || self.before_term.map(|term| Position { index: self.before, term });
         self.entries.last().map(Entry::position).or_else(before)
     }
 
-    /// Initializes the replay of a log whose leading segments were removed. `preface` comes from the first remaining
-    /// frame. Returns whether the preface is valid for a segment's first frame.
+    /// Starts replaying a log whose oldest segments have been deleted. `preface` comes from the first frame of the
+    /// oldest remaining segment. Returns false if `preface` is incomplete or inconsistent.
     pub(super) fn begin(&mut self, preface: &Preface) -> bool {
         let (Some(_), Some(base), Some(end)) = (preface.hard_state, preface.base, preface.end) else { return false };
         self.base = base;
@@ -156,7 +157,8 @@ impl Replay {
         Ok(if self.continue_from(snapshot) { Fit::Follows } else { Fit::Replaced })
     }
 
-    /// Checks that the log is complete without a snapshot. Such a log must start at the first index.
+    /// Checks that the log starts at the first index. This is required when there is no snapshot to cover earlier
+    /// entries.
     pub(super) fn check_complete(&self) -> Result<(), Problem> {
         if self.base == Position::START && self.before == Index(0) { Ok(()) } else { Err(self.gap()) }
     }
@@ -202,7 +204,8 @@ mod tests {
         Preface { hard_state: Some(hard_state), base, end: None }
     }
 
-    /// Returns a log whose leading segments have been removed. The removed part ended at `end`.
+    /// Creates the replay state for a log whose oldest segments have been deleted. `end` is the last position in the
+    /// deleted segments.
     fn compacted_log(base: Position, end: Position) -> Replay {
         let mut replay = Replay::default();
         assert!(replay.begin(&Preface { end: Some(end), ..preface_with(Some(base)) }));

@@ -45,12 +45,12 @@ pub struct Writer {
     policy: PreallocationPolicy,
     /// The outstanding reservation request.
     pending: Option<PendingReservation>,
-    /// The recent sizes of the log on disk, oldest first. Each write that grows the last file or starts a new file adds
-    /// an element. All elements after the first are not yet known to be durable.
+    /// The recent sizes of the log on disk, oldest first. A size is recorded whenever a write grows the last file or
+    /// starts a new file. Only the first size is known to be durable.
     extents: VecDeque<Extent>,
     /// The extent that `poll_extent` last returned.
     last_extent: Extent,
-    /// The newest protocol version that may be needed to read the log.
+    /// The protocol version that a build must support to be sure that it can read the log.
     protocol: Protocol,
 }
 
@@ -58,8 +58,8 @@ pub struct Writer {
 struct PendingReservation {
     file: FileName,
     size: u64,
-    /// Whether the request is for the full desired amount. It is `false` if the request was reduced to fit into the
-    /// segment.
+    /// Whether the reservation asks for all the space that the writer wanted. This is `false` if the reservation was
+    /// capped at the segment size.
     whole: bool,
 }
 
@@ -202,8 +202,8 @@ impl Writer {
         write
     }
 
-    /// Returns the durable extent of the log, if the extent has grown since the last call. `stable` is the highest
-    /// write that is known to be durable.
+    /// Returns how far the durable part of the log extends on disk, or `None` if that has not changed since the last
+    /// call. `stable` is the sequence number of the latest write known to be durable.
     pub fn poll_extent(&mut self, stable: WriteSeq) -> Option<Extent> {
         // A sync makes a file's length durable together with its data.
         while self.extents.get(1).is_some_and(|next| next.seq <= stable) {
@@ -214,9 +214,8 @@ impl Writer {
         (std::mem::replace(&mut self.last_extent, extent) != extent).then_some(extent)
     }
 
-    /// Updates the log's state for a write, and returns two versions of the fields that precede the frame's entries.
-    /// The first version holds the full state, and is for a frame that starts a segment. The second holds only the
-    /// changes, and is for any other frame.
+    /// Updates the log's state for a write, and returns two alternative prefaces for the write's frame. Use the first
+    /// if the frame starts a segment: it holds the full state. Otherwise use the second, which holds only the changes.
     fn record(
         &mut self,
         hard_state: Option<HardState>,
@@ -237,12 +236,13 @@ impl Writer {
         (first, Preface { hard_state, base: base.or(missing_base), end: None })
     }
 
-    /// Returns the operations that remove obsolete segments. `up_to` is the last index of a durable snapshot. A full
-    /// segment is obsolete if it has no entries after `up_to`. The removals must be performed in the returned order,
-    /// which is oldest first.
+    /// Returns the operations that remove obsolete segments, oldest first. The caller must perform them in that order.
     ///
-    /// A later call may return more removals, because a segment is kept until the first write of the next segment is
-    /// known to be durable.
+    /// `up_to` is the last index covered by a durable snapshot. A full segment is obsolete if it has no entries after
+    /// that index.
+    ///
+    /// An obsolete segment is still kept until the next segment's first write is known to be durable. A later call may
+    /// therefore return more removals.
     #[must_use]
     pub fn discard(&mut self, up_to: Index) -> Vec<FileOp> {
         let is_next_durable = self.current.used > 0 && self.stable >= self.current.first_seq;
@@ -280,8 +280,8 @@ impl Writer {
         !self.policy.is_cautious() || needed <= self.ahead_in_current() || needed <= self.ahead_in_next()
     }
 
-    /// Returns whether the disk refused even the smallest reservation. [`has_room`](Self::has_room) can reject a large
-    /// write even while this method returns `false`.
+    /// Returns whether the disk is full, meaning that it refused the smallest possible reservation. A disk that is not
+    /// full may still be too small for a large write, which [`has_room`](Self::has_room) checks.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.policy.is_full()
@@ -366,9 +366,10 @@ impl Writer {
     }
 }
 
-/// Encodes a frame's body, leaving space in front for a segment header and a frame header. A new segment's header can
-/// then share one write with its first frame, so a crash keeps both headers or neither. For any later frame, the caller
-/// drops the space for the segment header.
+/// Encodes a frame's body, and leaves room in front of it for a segment header and a frame header.
+///
+/// The first frame of a segment uses both headers. They go to disk in one write, so a crash keeps both or neither. For
+/// all other frames, the caller strips the unused room for the segment header.
 fn encode(preface: &Preface, entries: &[Entry]) -> Vec<u8> {
     let size: usize = entries.iter().map(Entry::size).sum();
     let mut bytes = Vec::with_capacity(size + OVERHEAD_BYTES as usize);
@@ -399,7 +400,8 @@ mod tests {
         entries.iter().map(Entry::size).sum()
     }
 
-    /// Answers the writer's reservation requests with `disk` until there are no more requests.
+    /// Answers all of the writer's requests to reserve disk space. The callback `disk` decides whether to grant each
+    /// request.
     fn answer(writer: &mut Writer, now: Instant, mut disk: impl FnMut(&str, u64) -> bool) {
         while let Some((file, size)) = writer.poll_reserve(now) {
             let granted = disk(&file, size);

@@ -1,4 +1,4 @@
-//! The layout of change stream requests and results.
+//! The wire encoding of the change stream's requests and results.
 
 use super::{enums, structs};
 use crate::api::changes::{

@@ -57,12 +57,13 @@ pub(crate) trait Layout: Sized {
 pub(crate) struct Writer {
     bytes: Vec<u8>,
     version: Protocol,
-    /// The oldest protocol version that can encode all data written so far. It is set only if `version` is too old for
-    /// some of that data.
+    /// The minimum protocol version needed for the data written so far, or `None` if `version` is sufficient.
     lacks: Option<Protocol>,
-    /// Whether an unsupported variant was written, which makes the output unusable.
+    /// Whether the data contains an enum variant that the chosen protocol version cannot encode. If so, the output is
+    /// unusable.
     is_broken: bool,
-    /// Whether this is a dry run, which discards the output and only computes `lacks`.
+    /// Whether this is a dry run. A dry run discards the output, and only determines whether the data needs a newer
+    /// protocol version (see `lacks`).
     is_dry: bool,
 }
 
@@ -70,8 +71,8 @@ pub(crate) struct Writer {
 #[derive(Debug)]
 pub(crate) struct Written {
     pub(crate) bytes: Vec<u8>,
-    /// The oldest protocol version that can encode the whole value. It is set only if data was omitted because the
-    /// chosen version is too old.
+    /// The minimum protocol version needed to encode the value without omitting data. `None` if the chosen version
+    /// omitted nothing.
     pub(crate) lacks: Option<Protocol>,
     /// Whether the chosen protocol version cannot represent the value at all.
     pub(crate) is_broken: bool,
@@ -114,7 +115,7 @@ impl Writer {
         number.write(self);
     }
 
-    /// Marks the output as unusable, because the value contains a variant that is never sent.
+    /// Marks the encoding as failed. Called for an enum variant that is local to an agent and has no wire format.
     pub(crate) const fn local_variant(&mut self) {
         self.is_broken = true;
     }
@@ -181,8 +182,8 @@ pub(crate) fn read<T: Layout>(bytes: &[u8], version: Protocol) -> Result<T, Inva
     reader.rest.is_empty().then_some(value).ok_or(Invalid)
 }
 
-/// Implements [`Layout`] for structs. Each row first lists the original fields. It then lists each later version with
-/// the fields added in that version.
+/// Implements [`Layout`] for structs. In `Type { a, b; V9: c }`, the fields `a` and `b` exist in all protocol versions,
+/// and `c` was added in version 9.
 macro_rules! structs {
     ($($type:ty { $($field:tt),* $(,)? $(; $version:ident: $($later:ident),+)* })+) => {$(
         impl $crate::peers::layout::Layout for $type {

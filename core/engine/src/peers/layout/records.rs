@@ -101,8 +101,8 @@ impl Flag {
     }
 }
 
-/// Implements [`Layout`] for service types. Each row lists the fields that are encoded before `Flag`, and then those
-/// that are encoded after it.
+/// Implements [`Layout`] for service types. The syntax is `Type { a, b } flag { c, d }`, which encodes the fields `a`
+/// and `b`, then a `Flag`, and then `c` and `d`.
 macro_rules! services {
     ($($type:ty { $($before:ident),+ } flag { $($after:ident),+ })+) => {$(
         impl Layout for $type {

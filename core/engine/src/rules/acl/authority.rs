@@ -126,8 +126,8 @@ impl Authority {
         self.access(|policy| &policy.keys, key) >= Access::Read || self.grants_keys_of_command(key, Access::Read)
     }
 
-    /// Returns whether the caller may write a key. The key that holds a named command's job definition requires a
-    /// `command` rule; a `key` rule is not enough.
+    /// Returns whether the caller may write a key. If the key defines a job for a named command, the caller needs a
+    /// `command` rule. A `key` rule is not enough in that case.
     #[must_use]
     pub fn may_write_key(&self, key: &[u8]) -> bool {
         self.access(|policy| &policy.keys, key) >= Access::Write && command_of_job_key(key).is_none()
@@ -168,8 +168,8 @@ impl Authority {
             .unwrap_or_else(|| if self.acl_access() == Access::Write { Access::Write } else { Access::Deny })
     }
 
-    /// Returns whether a `command` permission gives the caller the `wanted` access to a key or key prefix. Only the
-    /// keys of named commands, below `_rexec/named/`, can be granted this way.
+    /// Returns whether an ACL `command` rule gives the caller the `wanted` access to a key or key prefix. Such a rule
+    /// covers only the named command's own keys under `_rexec/named/`.
     fn grants_keys_of_command(&self, key: &[u8], wanted: Access) -> bool {
         command_of_key(key).is_some_and(|command| self.command_access(command) >= wanted)
     }
@@ -179,7 +179,7 @@ impl Authority {
         self.grants_all(|policy| &policy.services, b"", Access::Read)
     }
 
-    /// Returns whether the caller may read every possible node.
+    /// Returns whether the caller may read any node, whatever its name.
     pub(crate) fn may_read_all_nodes(&self) -> bool {
         !self.has_version_8() || self.grants_all(|policy| &policy.nodes, b"", Access::Read)
     }
@@ -313,8 +313,8 @@ impl Authority {
         }
     }
 
-    /// Returns the caller's access for a kind of rule that Consul 0.7 does not enforce. Returns full access unless
-    /// `version_8` is set.
+    /// Returns the caller's access to `name`, for the rule kinds that Consul 0.7 does not enforce. These rules apply
+    /// only if `version_8` is set. Without that setting, every caller has write access.
     fn version_8_access(&self, rules: impl Fn(&Policy) -> &Prefixes, name: &str) -> Access {
         if self.has_version_8() { self.access(rules, without_case(name).as_bytes()) } else { Access::Write }
     }

@@ -9,10 +9,11 @@ pub const NAMED_KEY_PREFIX: &str = "_rexec/named/";
 /// The name prefix of events that announce a named command. The command's name follows the prefix.
 pub const NAMED_EVENT_PREFIX: &str = "_lictor-run:";
 
-/// The name prefix of sessions that belong to a named command's jobs. The command's name follows the prefix.
+/// The session name prefix for jobs that run a named command. The command's name follows the prefix.
 pub const NAMED_SESSION_PREFIX: &str = "Remote Exec command ";
 
-/// Returns the named command that a key, or a prefix of keys, belongs to.
+/// Extracts `NAME` from a key or key prefix that starts with `_rexec/named/NAME/`. Such keys belong to the named
+/// command `NAME`.
 pub(super) fn command_of_key(key: &[u8]) -> Option<&[u8]> {
     let rest = key.strip_prefix(NAMED_KEY_PREFIX.as_bytes())?;
     rest.iter().position(|byte| *byte == b'/').map(|end| &rest[..end])

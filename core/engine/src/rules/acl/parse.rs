@@ -27,8 +27,8 @@ pub const MAX_RULES_BYTES: usize = 64 << 10;
 pub struct Syntax(pub u8);
 
 impl Syntax {
-    /// The syntax of rules that are embedded in a token. `key` rules match by prefix, but match exact names if the text
-    /// contains any `_prefix` rule. `acl` rules are ignored.
+    /// The syntax of rules that are embedded in a token. `key` rules normally match by prefix. If the token has any
+    /// `_prefix` rule, its `key` rules match exact names instead. `acl` rules are ignored.
     pub const TOKEN: Self = Self(0);
     /// Consul's syntax for rules that are embedded in a token. `key` matches a prefix. `_prefix`, `acl` and `exec`
     /// rules are ignored.
@@ -62,7 +62,7 @@ impl Syntax {
             .is_ok_and(|tree| meaningful(tree, self).0.iter().any(|(name, _)| kind_of(name) == COMMAND.name))
     }
 
-    /// Returns whether this is one of the syntax versions for policies.
+    /// Returns whether this version of the rule syntax is used for ACL policies.
     #[must_use]
     pub const fn is_of_policy(self) -> bool {
         matches!(self, Self::POLICY | Self::POLICY_LAST_WINS)
@@ -154,7 +154,8 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Adds a rule. If `is_later` is set, a rule without `_prefix` matches an exact name, as in Consul 1.4 and later.
+    /// Adds a rule. `is_later` selects the syntax of Consul 1.4 and later, in which a rule matches an exact name unless
+    /// its kind ends in `_prefix`.
     pub(super) fn add(&mut self, name: &str, rule: Tree, is_later: bool) -> Result<(), BadRules> {
         let (kind, is_single) = name.strip_suffix(PREFIX).map_or((name, is_later), |kind| (kind, false));
         if let Some((kind, into)) = self.prefixes(kind) {
@@ -185,8 +186,8 @@ impl Policy {
     }
 }
 
-/// Returns the rules that `syntax` does not ignore, in their original order. Also returns whether rules without
-/// `_prefix` match exact names.
+/// Drops the rules that `syntax` ignores, and returns the rest in their original order. The returned flag is true if
+/// rules without the `_prefix` suffix match only exact names.
 pub(super) fn meaningful(tree: Tree, syntax: Syntax) -> (Vec<(String, Tree)>, bool) {
     let Tree::Fields(mut rules) = tree else { return (Vec::new(), false) };
     rules.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
@@ -221,8 +222,8 @@ fn kind_of(name: &str) -> &str {
     name.strip_suffix(PREFIX).unwrap_or(name)
 }
 
-/// Splits a block or list of rules into single rules, so that two rules for the same name are merged wherever they
-/// appear.
+/// Flattens a block or list of ACL rules into individual rules. The parser can then merge rules for the same name,
+/// regardless of how they were grouped.
 fn ungroup(rules: Tree) -> Vec<Tree> {
     match rules {
         Tree::List(items) => items.into_iter().flat_map(ungroup).collect(),

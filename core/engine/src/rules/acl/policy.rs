@@ -174,7 +174,8 @@ pub struct Policy {
     pub events: Prefixes,
     /// Rules for prepared queries by name.
     pub queries: Prefixes,
-    /// Rules for the named commands of remote execution. The default policy never grants access to them.
+    /// The rules that control which named commands `lictor exec` may run. Access needs an explicit rule, even if the
+    /// default policy is `allow`.
     pub commands: Prefixes,
     /// The rule for the gossip encryption keys.
     pub keyring: Option<Access>,
@@ -243,8 +244,8 @@ impl Policy {
 
     /// Returns a deny-only version of this policy. Write rules are dropped, and every other rule becomes a denial.
     ///
-    /// Merging the result into other policies is always safe. The merge never grants more than those policies do alone,
-    /// or more than they would together with the original policy.
+    /// It is always safe to merge the result into other policies. The merge never adds a permission to those policies.
+    /// It also never grants more than merging the original policy would.
     pub(crate) fn restrictions(mut self) -> Self {
         let Self { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
             &mut self;
@@ -292,7 +293,8 @@ impl Policy {
         all
     }
 
-    /// Returns the rules that have no name or prefix, each with its kind.
+    /// Returns the kind and access level of the policy's `keyring`, `operator`, `exec` and `acl` rules. These rules
+    /// take no name or prefix.
     pub(super) fn general_rules(&self) -> impl Iterator<Item = (&'static str, Access)> {
         let all = [("keyring", self.keyring), ("operator", self.operator), ("exec", self.exec), ("acl", self.acl)];
         all.into_iter().filter_map(|(kind, rule)| Some((kind, rule?)))

@@ -19,7 +19,8 @@ const IGNORED_KINDS: [&str; 2] = ["mesh", "peering"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Unknown<'t> {
     name: &'t str,
-    /// The kind of the enclosing rule, or `None` if the unknown name appears in place of a rule kind.
+    /// The kind of rule that contains the unknown name, such as `key`. `None` if the rule kind itself is the unknown
+    /// name.
     kind: Option<String>,
     /// The position of this name among all names in the text, starting at 0.
     number: usize,
@@ -36,7 +37,7 @@ impl Policy {
         Self::check_words_as(rules, Syntax::TOKEN)
     }
 
-    /// Checks that every word in `rules` is known in the given syntax version.
+    /// Checks that `rules` uses only the rule kinds and field names that exist in the given syntax version.
     ///
     /// # Errors
     /// Fails in the same cases as [`check_words`](Self::check_words).

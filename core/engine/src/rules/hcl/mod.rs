@@ -55,7 +55,7 @@ impl Malformed {
 /// The subset of HCL that the parser accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Language {
-    /// The fixed subset for token rules, which every server can parse.
+    /// The subset of HCL for the ACL rules of tokens. This subset never changes, so every server can parse it.
     Rules,
     /// All of HCL version 1.
     Whole,

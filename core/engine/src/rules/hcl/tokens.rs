@@ -49,7 +49,7 @@ impl fmt::Display for Token<'_> {
 pub(super) struct Tokens<'a> {
     text: &'a str,
     chars: Peekable<CharIndices<'a>>,
-    /// Whether a quote inside `${}` is part of the enclosing string instead of ending it.
+    /// Whether strings may contain `${}` interpolations. If so, a quote between the braces does not end the string.
     pub(super) has_interpolation: bool,
 }
 

@@ -28,7 +28,8 @@ pub struct Expectations<'a> {
     pub allow_unbound_audience: bool,
     /// The assumed lifetime of a JWT that has no `exp` claim. The default is 150 s.
     pub expiration_leeway: i64,
-    /// How long before `exp` a JWT becomes valid if it has neither an `nbf` nor an `iat` claim. The default is 150 s.
+    /// The assumed validity period of a JWT that has neither an `nbf` nor an `iat` claim. Such a JWT becomes valid this
+    /// long before its `exp` time. The default is 150 s.
     pub not_before_leeway: i64,
     /// The tolerated difference between the clocks of the issuer and the server. The default is 60 s.
     pub clock_skew_leeway: i64,

@@ -43,8 +43,8 @@ pub enum Error {
     /// The JWT is not valid yet.
     #[error("the JWT is not valid for another {0} s: check the clocks of the issuer and the servers")]
     NotYetValid(u64),
-    /// The JWT has no start time (`iat` or `nbf`) and expires too far in the future. Such a JWT is valid only for the
-    /// last `NotBeforeLeeway` before it expires.
+    /// The JWT has no start time (`iat` or `nbf`) and is not valid yet. The start time of such a JWT is taken to be its
+    /// expiration time minus `NotBeforeLeeway`.
     #[error(
         "the JWT is not valid for another {0} s, because a JWT without an iat or nbf claim is valid only shortly \
          before it expires: issue it with iat or nbf, or raise the auth method's NotBeforeLeeway"

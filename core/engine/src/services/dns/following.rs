@@ -15,7 +15,7 @@ pub struct Following {
     answer: Answer,
     /// The names that have already been queried, in lowercase.
     asked: BTreeSet<String>,
-    /// The number of follow-up questions that may still be asked.
+    /// The remaining budget of follow-up DNS lookups for this answer.
     left: usize,
 }
 

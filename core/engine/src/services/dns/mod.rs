@@ -103,7 +103,7 @@ pub enum Kind {
     Srv,
     /// Text records.
     Txt,
-    /// The names of an address, for reverse lookups.
+    /// A reverse lookup, which maps an IP address to its names.
     Ptr,
     /// The zone's start of authority.
     Soa,
@@ -282,7 +282,8 @@ pub struct Query {
     most: usize,
 }
 
-/// Parses a question, and either answers it directly or returns the query to send to the agent.
+/// Parses a DNS question. Returns the answer if it is known immediately. Otherwise returns the query to send to the
+/// agent.
 #[must_use]
 pub fn look_up(options: &Options, question: Question) -> Lookup {
     let Some((subject, datacenter)) = name::parse(options, &question) else {
@@ -439,9 +440,13 @@ impl Query {
         Lookup::Answer(answer)
     }
 
-    /// Avoids an `NXDOMAIN` answer for a name that has subdomains (RFC 8020). If a node or service tag was not found,
-    /// returns a follow-up query that searches for subdomains. Otherwise returns `answer`, with `NXDOMAIN` changed to
-    /// `NOERROR` if the name always has subdomains.
+    /// Prevents an `NXDOMAIN` answer for a name that has subdomains (RFC 8020). The result depends on the name that was
+    /// not found:
+    ///
+    /// - For a node or a service tag, returns a follow-up query that searches for subdomains.
+    /// - For a name that always has subdomains, returns `answer` with the code `NOERROR`.
+    ///
+    /// In all other cases, returns `answer` unchanged.
     fn or_check_descendants(self, mut answer: Answer) -> Lookup {
         let subject = match &self.subject {
             _ if answer.code != Code::NoSuchName => return Lookup::Answer(answer),
@@ -463,7 +468,7 @@ impl Query {
     }
 }
 
-/// Returns whether a reply is so large that converting it would delay other queries.
+/// Returns whether a reply has so many rows that converting it to DNS records would delay other queries.
 #[must_use]
 pub fn is_large(reply: &Reply) -> bool {
     let rows = match reply {

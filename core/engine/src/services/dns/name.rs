@@ -49,10 +49,11 @@ pub(super) enum Subject {
     /// A name that matches no node but may be a suffix of a node's name. For example, `example.com` is a suffix of
     /// `n1.example.com`.
     AboveNodes(String),
-    /// A name that matches no prepared query but may be a suffix of a query's name.
+    /// A DNS name that matches no prepared query, but may be a parent domain of one. For example, `b` is a parent of
+    /// the query name `a.b`.
     AboveQueries(String),
-    /// A tag that matches no instance of the service but may be a suffix of another tag. For example, `2` is a suffix
-    /// of `v1.2`.
+    /// A name whose tag matches no instance of the service. The name may still be the parent domain of a tag with dots,
+    /// as `2` is for the tag `v1.2`.
     AboveTags { service: String, tag: String },
     /// A name that cannot refer to anything.
     Nothing,
@@ -114,7 +115,8 @@ pub(super) fn parse(options: &Options, question: &Question) -> Option<(Subject, 
     Some(found.unwrap_or((Subject::Nothing, None)))
 }
 
-/// Returns the subject that `labels` refers to, or `None` if the last label does not select a kind of lookup.
+/// Parses the labels of a DNS name into the object to look up. Returns `None` if the last label is not a known lookup
+/// type, such as `service` or `node`.
 fn subject(labels: &[&str]) -> Option<Subject> {
     let Some((last, labels)) = labels.split_last() else { return Some(Subject::Between) };
     // Names and tags may contain dots.
@@ -199,10 +201,10 @@ fn reverse(name: &str) -> Option<IpAddr> {
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole).map(|bits| Ipv6Addr::from_bits(bits).into())
 }
 
-/// Returns the response code for a name outside the cluster's domain when there is no recursor.
+/// Returns the response code for a name outside the cluster's domain. It applies when no recursor is configured.
 ///
-/// A partial reverse name, such as `10.in-addr.arpa`, is reported as existing. Some resolvers query one label at a time
-/// (RFC 9156), and would otherwise never reach the full name.
+/// A partial reverse-lookup name, such as `10.in-addr.arpa`, gets a success code. Some resolvers query one label at a
+/// time (RFC 9156), and an NXDOMAIN response would stop them before they reach the full name.
 pub(super) fn code_outside(name: &str) -> Code {
     let is_part = |labels: &str, is_label: fn(&str) -> bool| labels.is_empty() || labels.split('.').all(is_label);
     let is_above = if let Some(labels) = strip_domain(name, REVERSE_V4) {

@@ -39,12 +39,13 @@ impl<'a> Records<'a> {
         Self { options, question, domain, datacenter: &options.datacenter, tagged: LAN_ADDRESSES }
     }
 
-    /// Returns a copy that builds names in `datacenter`, if one is given.
+    /// Returns a copy of `self` that uses `datacenter` in the DNS names that it builds. `None` keeps the current
+    /// datacenter.
     pub(super) fn of(&self, datacenter: Option<&'a str>) -> Self {
         Self { datacenter: datacenter.unwrap_or(self.datacenter), ..*self }
     }
 
-    /// Returns a copy that uses the WAN tagged addresses.
+    /// Returns a copy of `self` that builds DNS records from the addresses that are tagged for the WAN.
     pub(super) fn outer(self) -> Self {
         Self { tagged: WAN_ADDRESSES, ..self }
     }
@@ -73,8 +74,8 @@ impl<'a> Records<'a> {
         Answer { code: Code::NoSuchName, ..self.found(Vec::new()) }
     }
 
-    /// Returns the answer for a name without records: `NOERROR` if `exists` is set, and `NXDOMAIN` otherwise. Such a
-    /// name counts as existing if it has subdomains (RFC 8020).
+    /// Returns the answer for a name that has no records: `NOERROR` if `exists` is set, and `NXDOMAIN` otherwise. Set
+    /// `exists` if the name has subdomains, because RFC 8020 then treats the name as existing.
     pub(super) fn between(&self, exists: bool) -> Answer {
         if exists { self.found(Vec::new()) } else { self.no_such_name() }
     }
@@ -88,7 +89,7 @@ impl<'a> Records<'a> {
         host.data(kind).map(|data| self.record(name, ttl, data)).collect()
     }
 
-    /// Returns the answer for an address that is encoded in the name.
+    /// Answers a DNS query whose name encodes an IP address. `address` is the decoded address.
     pub(super) fn address(&self, address: IpAddr) -> Answer {
         let Question { name, kind, .. } = self.question;
         self.found(self.of_host(name, &Host::from(address), self.options.node_ttl, *kind))
@@ -205,7 +206,7 @@ impl<'a> Records<'a> {
         Answer { additionals, ..self.found(answers) }
     }
 
-    /// Returns an answer that lists the servers as the zone's name servers.
+    /// Returns an answer with NS records, which name the cluster's servers as the zone's name servers.
     pub(super) fn servers(&self, servers: &[catalog::Instance]) -> Answer {
         let ttl = self.options.node_ttl;
         let servers =
@@ -227,7 +228,8 @@ impl<'a> Records<'a> {
         self.names(nodes.map(|node| self.name_of(&node.name)))
     }
 
-    /// Returns the answer to a reverse lookup, listing the services of `instances`. Returns `None` if there are none.
+    /// Returns the answer to a reverse lookup, with one PTR record for each distinct service in `instances`. Returns
+    /// `None` if `instances` is empty.
     pub(super) fn services_at(&self, instances: &[catalog::Instance]) -> Option<Answer> {
         let services: BTreeSet<&str> = instances.iter().map(|instance| &*instance.service.name).collect();
         let domain = self.domain();
@@ -274,7 +276,7 @@ impl<'a> Host<'a> {
         *self = self.or(address.parse::<IpAddr>().map_or(Self { name, ..Self::default() }, Self::from));
     }
 
-    /// Returns this host, with any missing addresses taken from `other`.
+    /// Merges two hosts. Each field comes from `self` if it is set there, and from `other` otherwise.
     fn or(self, other: Self) -> Self {
         Self { v4: self.v4.or(other.v4), v6: self.v6.or(other.v6), name: self.name.or(other.name) }
     }

@@ -16,11 +16,12 @@ pub const EMPTY_INDEX: u64 = 1;
 pub struct Selection<'a> {
     /// The name that the events must have.
     pub name: &'a str,
-    /// The node filter that the events must have. Filters are compared as text, not applied.
+    /// Selects the events that were fired with exactly this node filter. The filter is compared as a string, and is not
+    /// evaluated.
     pub node_filter: &'a str,
-    /// The service filter that the events must have.
+    /// Selects the events that were fired with this service filter.
     pub service_filter: &'a str,
-    /// The tag filter that the events must have.
+    /// Selects only the events whose tag filter equals this string. An empty string matches all events.
     pub tag_filter: &'a str,
 }
 

@@ -32,8 +32,8 @@ const VERSION: u8 = 1;
 
 /// Returns the encoding version for an event with this name.
 ///
-/// Events that start a named command have their own version, which older agents ignore and cannot produce. Older
-/// servers do not check the `command` ACL rule, so they must be unable to fire such an event.
+/// Events that start a named command use a higher version. Older agents ignore that version and cannot produce it. This
+/// prevents older servers, which do not check the `command` ACL rule, from firing such events.
 fn version_of(name: &str) -> u8 {
     VERSION + u8::from(name.starts_with(NAMED_EVENT_PREFIX))
 }

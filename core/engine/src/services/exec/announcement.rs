@@ -36,13 +36,13 @@ pub struct Announcement {
 pub enum JobKind {
     /// A job that Consul agents can also run.
     Plain,
-    /// A shell job with a timeout or a health gate.
+    /// A shell job that has a timeout, or that waits for a service to become healthy after the command.
     Extended,
     /// A job that runs a named command.
     Named {
         /// The name of the command. The servers checked the permission for this command when they authorized the event.
         command: String,
-        /// The SHA-256 hash of the job's value, in base64.
+        /// The SHA-256 hash of the job as stored in the key-value store, in base64.
         digest: String,
     },
 }
@@ -139,8 +139,9 @@ impl Announcement {
 }
 
 impl JobKind {
-    /// Checks that a stored job matches its announcement. A named command must be announced as such, with the same name
-    /// and the job's hash. `job` is the value from the store, and `command` must have been decoded from it.
+    /// Checks that a stored job matches the event that announced it. If either refers to a named command, both must
+    /// give the same name, and the event must contain the job's hash. `job` is the raw value from the store, and
+    /// `command` must be decoded from `job`.
     pub(super) fn verify(&self, job: &[u8], command: &CommandSpec) -> Result<(), Malformed> {
         let is_authorized = match (self, command) {
             (Self::Named { command, digest }, CommandSpec::Named { name, .. }) => {

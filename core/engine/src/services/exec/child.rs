@@ -28,11 +28,11 @@ pub enum Action {
         /// Additional environment variables for the command, which also inherits the agent's environment.
         env: Vec<(String, String)>,
     },
-    /// Allows the driver to report more output of a command.
+    /// Grants flow control credit: the driver may deliver up to `bytes` more bytes of the command's output.
     Read {
         /// The command.
         id: RunId,
-        /// The number of additional bytes that the driver may report.
+        /// How many more bytes of the command's output the driver may pass to the agent.
         bytes: usize,
     },
     /// Makes the driver read and discard all further output of a command.

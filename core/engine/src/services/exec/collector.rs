@@ -31,7 +31,7 @@ use crate::time::{Duration, Instant};
 /// The maximum number of open inboxes.
 pub const MAX_INBOXES: usize = 64;
 
-/// The minimum and maximum size of a node's window, in bytes.
+/// The minimum size of a node's flow-control window, in bytes. `MAX_WINDOW` is the maximum.
 const MIN_WINDOW: usize = 4 << 10;
 const MAX_WINDOW: usize = 512 << 10;
 
@@ -41,8 +41,8 @@ pub(super) const MAX_PIECES: u32 = 64;
 /// The size limit of a response in bytes. The last chunk of a response may take it over this limit.
 const MAX_ANSWER_BYTES: usize = 512 << 10;
 
-/// The idle timeout of an inbox. The inbox closes if it gets no request for this long. A coordinator sends at least two
-/// requests in this period.
+/// How long an inbox stays open without receiving a request. A live coordinator sends at least two requests in this
+/// time, so its inbox does not time out.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// An action that the collector asks the agent to perform.
@@ -64,7 +64,7 @@ pub enum CollectorOutput {
         /// The new chunks. Empty if a later request has superseded this one.
         pieces: Vec<Piece>,
     },
-    /// Rejects a pending request because its inbox has closed.
+    /// Rejects a pending request for a job's output, because the inbox that collects the output has closed.
     Refuse(Ticket),
 }
 
@@ -153,11 +153,11 @@ impl Collector {
         Ok(id)
     }
 
-    /// Returns the output chunks that the coordinator has not received yet, and frees the acknowledged chunks.
-    /// `progress` gives both positions for each node.
+    /// Returns the job's new output chunks, and frees the acknowledged ones. For each node, `progress` tells which
+    /// chunks the coordinator has received and which it has acknowledged.
     ///
-    /// Returns `None` if there are no new chunks. The request then waits for a [`CollectorOutput::Answer`], with
-    /// `until` as its deadline. Each request supersedes any earlier request that is still waiting.
+    /// Returns `None` if there are no new chunks. The request then blocks until the deadline `until` at the latest, and
+    /// is answered through [`CollectorOutput::Answer`]. A new request replaces any request that is still blocked.
     ///
     /// # Errors
     /// Returns [`Error::NotCollected`] if the job has no inbox, or [`Error::PermissionDenied`] if another token opened
@@ -299,8 +299,8 @@ impl JobInbox {
         if self.owner.as_deref() == owner { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Returns whether the node may send to this inbox. A new node is admitted if the inbox has space for another
-    /// window. Once a node is admitted, no other agent or command can send under its name.
+    /// Returns whether the node may send output to this inbox. A new node is admitted only if the inbox can still give
+    /// every node `MIN_WINDOW` bytes. From then on, only the same agent and command may send under that node's name.
     fn admit(&mut self, peer: PeerId, address: SocketAddr, source: &OutputSource) -> bool {
         if let Some(node) = self.nodes.get_mut(&source.node) {
             let is_same_source = (node.peer, node.run) == (peer, source.run);
@@ -412,7 +412,8 @@ impl JobInbox {
         Some(CollectorOutput::Answer { ticket, pieces })
     }
 
-    /// Returns the window size of each node, which is its share of the inbox.
+    /// Returns the flow control window of each node, in bytes. The inbox's capacity is divided equally among the nodes,
+    /// within fixed bounds.
     fn window(&self) -> usize {
         (self.limit / self.nodes.len().max(1)).clamp(MIN_WINDOW, MAX_WINDOW)
     }

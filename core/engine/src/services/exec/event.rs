@@ -22,7 +22,7 @@ pub enum JobEvent {
         /// The maximum number of running and queued jobs.
         limit: usize,
     },
-    /// The agent skipped a job that it had already accepted, possibly before a restart.
+    /// The agent ignored a duplicate announcement. It had already accepted this job, possibly before a restart.
     Known {
         /// The job.
         place: JobPath,

@@ -102,14 +102,15 @@ enum PendingWork {
 enum Watch {
     Off,
     InFlight,
-    /// The next query is due at this time, and will wait for a change after this index.
+    /// The next blocking query is scheduled. The fields are the time to send the query and the index to block on.
     Due(Instant, Index),
 }
 
 /// The state of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProcessState {
-    /// The command has not started, because the job is unacknowledged or queued.
+    /// The command has not started. Either this agent has not acknowledged the job yet, or the job is waiting in the
+    /// queue.
     NotStarted,
     /// The agent is verifying that the job's service has health checks, before it starts the command. This state
     /// applies only to jobs that wait for a service to become healthy.
@@ -132,8 +133,7 @@ pub(super) struct Job {
     extensions: Extensions,
     stage: JobStage,
     work: PendingWork,
-    /// The retry state while writes are failing. It holds the time at which the failures began, and the backoff before
-    /// the next attempt.
+    /// The retry state of the job's writes, as `(first_failure_time, next_backoff)`. `None` unless writes are failing.
     failing: Option<(Instant, Duration)>,
     watch: Watch,
     process: ProcessState,
@@ -323,7 +323,7 @@ impl Job {
         self.waiting.is_some() && matches!(self.process, ProcessState::NotStarted)
     }
 
-    /// Queues the command, and starts the heartbeats and the watch on the acknowledgement key.
+    /// Queues the job's command to run. Also starts sending heartbeats and watching the job's acknowledgement key.
     fn enqueue_command(&mut self, spec: Spec, context: &mut JobContext<'_>) {
         let Spec { order, wait, inbox } = spec;
         let inbox = inbox.map(|inbox| {

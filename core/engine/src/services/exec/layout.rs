@@ -245,8 +245,8 @@ pub struct Spec {
     /// The heartbeat interval (`-wait`). An agent sends a heartbeat when the command has written no output for this
     /// long. Decoded values are clamped to between zero and about 292 years.
     pub wait: Duration,
-    /// The inbox that receives output over the direct stream. The first part of the output still goes through the
-    /// store. Consul agents ignore this field.
+    /// The inbox to which agents stream the job's output, bypassing the store. The first part of the output still goes
+    /// through the store. Consul agents ignore this field.
     pub inbox: Option<Inbox>,
 }
 
@@ -271,7 +271,7 @@ pub enum CommandSpec {
 /// The fields of a job that Consul and Lictor 0.2.0 ignore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Extensions {
-    /// Whether the coordinator understands result details. An agent writes these details after the exit code.
+    /// Whether the coordinator can parse the extra result details that an agent may write after the exit code.
     pub(super) details: bool,
     /// The maximum time for which the command may run.
     pub(super) timeout: Option<Duration>,
@@ -283,7 +283,7 @@ pub(super) struct Extensions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HealthGate {
     pub(super) service: String,
-    /// The maximum time to wait, measured from the end of the command.
+    /// How long to wait for the service to become healthy after the command has ended.
     pub(super) limit: Duration,
 }
 

@@ -78,7 +78,7 @@ const MAX_WAITING_JOBS: usize = 256;
 pub enum RunnerOutput {
     /// Sends a request to the cluster. The reply goes to [`Runner::handle_answer`].
     Request {
-        /// The ID that matches the reply to this request. No two open requests have the same ID.
+        /// The request's ID, which must be passed back with the reply. It is unique among the open requests.
         id: PendingRequest,
         /// The request.
         request: kv::Request,
@@ -200,7 +200,7 @@ impl Runner {
         }
     }
 
-    /// Parses an announcement and checks whether this agent accepts the job.
+    /// Parses the user event that announces a job. Fails if the event is invalid or this agent declines the job.
     fn check_event(&self, name: &str, payload: &[u8]) -> Result<Announcement, JobEvent> {
         if !self.options.enabled || self.stopping {
             return Err(JobEvent::Disabled);

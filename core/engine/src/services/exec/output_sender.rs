@@ -34,7 +34,7 @@ pub(super) const DIRECT_CREDIT: usize = 256 << 10;
 /// The burst size in bytes. This much output can be written to the store before [`config::Exec::output_rate`] applies.
 const BURST: u64 = 1 << 20;
 
-/// The default heartbeat interval (as in Consul), and the bounds for an interval that a job specifies.
+/// The default heartbeat interval, as in Consul. A job may choose its own interval between `MIN_WAIT` and `MAX_WAIT`.
 const DEFAULT_WAIT: Duration = Duration::from_secs(2);
 const MIN_WAIT: Duration = Duration::from_millis(100);
 const MAX_WAIT: Duration = Duration::from_secs(24 * 3600);
@@ -61,8 +61,11 @@ pub(super) enum PushResult {
 
 /// The sender of one command's output.
 ///
-/// Invariants: `allowance` is the command's undelivered output plus its remaining credit, both in bytes. No two chunks
-/// have the same sequence number.
+/// Invariants:
+///
+/// - `allowance` is the number of undelivered output bytes, plus the number of bytes that the command may still write
+///   (its credit).
+/// - No two chunks have the same sequence number.
 #[derive(Debug)]
 pub(super) struct OutputSender {
     options: config::Exec,
@@ -140,8 +143,9 @@ impl OutputSender {
         PushResult::Truncated
     }
 
-    /// Returns the next delivery that is due. `ended` indicates that the command will write no more output. Call this
-    /// until it returns `None`. Do not call it while a chunk is being written to the store.
+    /// Returns the next output to send or store, if any is due. Set `ended` if the command will produce no more output.
+    ///
+    /// Call this method repeatedly until it returns `None`, but never while a chunk is being written to the store.
     pub(super) fn next_delivery(&mut self, now: Instant, ended: bool) -> Option<Delivery> {
         self.choose_route(now, ended);
         match &mut self.route {
@@ -156,8 +160,8 @@ impl OutputSender {
         }
     }
 
-    /// Switches to the direct stream when the output is large enough, and back to the store when the stream has timed
-    /// out.
+    /// Chooses whether to send output through the key-value store or directly to the collecting agent. Switches to the
+    /// direct stream after `direct_after` bytes of output. Falls back to the store if the stream times out.
     fn choose_route(&mut self, now: Instant, ended: bool) {
         match &mut self.route {
             Route::Store { inbox, backlog, .. } => {
@@ -188,7 +192,8 @@ impl OutputSender {
         }
     }
 
-    /// Returns whether the direct stream has failed since the last call.
+    /// Returns whether direct streaming has failed and the sender has fallen back to the store. Calling this method
+    /// clears the flag.
     pub(super) const fn take_fallback(&mut self) -> bool {
         std::mem::replace(&mut self.fell_back_to_store, false)
     }
@@ -251,7 +256,8 @@ impl OutputSender {
         }
     }
 
-    /// Tops up the command's output credit and returns the number of bytes added.
+    /// Refills the command's flow-control credit, which limits how much more output it may produce. Returns the number
+    /// of bytes added.
     pub(super) fn grant(&mut self) -> usize {
         let credit = match self.route {
             Route::Store { .. } => CREDIT,

@@ -84,14 +84,14 @@ fn byte(at: usize) -> u8 {
 #[derive(Clone, Debug)]
 enum Step {
     Writes(usize, usize),
-    /// Delivers the message at this position in the queue. The second field selects loss (0), duplication (1) or normal
-    /// delivery.
+    /// Takes a message from the queue, at the position given by the first field. The message is dropped if the second
+    /// field is 0, duplicated if it is 1, and delivered normally otherwise.
     Arrives(usize, u8),
     Stores(usize),
     Collects,
     Takes,
     Passes(u16),
-    /// Drops all messages in flight. If `true`, the collecting agent also fails permanently.
+    /// Drops all messages in flight. If the flag is `true`, the agent that collects the output also fails permanently.
     Gone(bool),
 }
 

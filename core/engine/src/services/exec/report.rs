@@ -10,7 +10,7 @@ use crate::time::Duration;
 
 /// The maximum length of a reason in bytes. A longer reason is truncated.
 const MAX_REASON_BYTES: usize = 2048;
-/// The maximum length of the details in bytes.
+/// The maximum size, in bytes, of the JSON details that follow a command's exit code.
 const MAX_DETAILS_BYTES: usize = 16 << 10;
 
 /// The outcome of a job on one node.
@@ -48,7 +48,7 @@ impl NodeStatus {
         }
     }
 
-    /// Returns the status for an exit code that has no details.
+    /// Derives the status from the exit code alone. Used when the node has reported no further details.
     pub(super) const fn of_code(code: i32) -> Self {
         if code == 0 { Self::Succeeded } else { Self::Failed }
     }

@@ -15,8 +15,8 @@ use crate::api::exec::Inbox;
 use crate::peers::rpc::{ExecMessage, MAX_PIECE_BYTES, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
-/// The retransmission interval for missing chunks. If all chunks have arrived, the sender requests an acknowledgement
-/// at this interval instead.
+/// The interval at which the sender resends missing chunks. If no chunk is missing, the sender requests an
+/// acknowledgement at the same interval.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum time to wait for a response from the agent that collects the output. The timeout is capped at the job's

@@ -126,7 +126,8 @@ impl Harness {
         self.answer(RequestKind::Work, Ok(entries(value)))
     }
 
-    /// Answers the read of the job. The job exists only if `wait` is `Some`.
+    /// Answers the pending KV read for the job's specification. The reply contains a job with the given `wait` time. If
+    /// `wait` is `None`, the reply says that the job does not exist.
     fn answer_job(&mut self, wait: Option<Duration>) -> kv::Request {
         let value = wait.map(|wait| (Spec { order: order(), wait, inbox: self.inbox }.encode(), Some(session())));
         self.answer_read(value)

@@ -11,8 +11,8 @@ use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::time::Instant;
 
-/// The placeholder for details that an alias check must not reveal. It replaces the name and output of checks outside
-/// the alias's own service, including node checks.
+/// The placeholder for details that an alias check must not reveal. If another check does not belong to the alias's own
+/// service, its name and output are replaced with this text. That includes node checks.
 const HIDDEN: &str = "<hidden>";
 
 /// The target of an alias check.

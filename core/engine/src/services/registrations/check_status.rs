@@ -5,7 +5,8 @@ use crate::log_text::redact;
 use crate::services::check_run::{CheckKind, CheckResult};
 use crate::time::Duration;
 
-/// Returns the status and output for a result. `limit` is the maximum number of output bytes to keep.
+/// Converts the result of a health check run to the check's status and output text. `limit` is the maximum number of
+/// output bytes to keep.
 pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: CheckResult) -> (&'static str, String) {
     let kind = kind.plain();
     match result {

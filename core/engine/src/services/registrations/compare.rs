@@ -132,8 +132,8 @@ impl Registrations {
 
     /// Returns the next service or check to sync to the catalog.
     ///
-    /// Catalog IDs are case-insensitive, so deregistering `web` would also remove a newly registered `Web`. In that
-    /// case the deregistration is dropped, and the new item is written instead.
+    /// Skips a deregistration if a registered item has the same ID apart from case, and writes that item instead.
+    /// Catalog IDs are case-insensitive, so deregistering `web` would also remove a newly registered `Web`.
     fn item_to_write(&mut self) -> Option<Item> {
         loop {
             let item = self.sync.dirty().map(|(item, _)| item).find(|item| self.may_write(item))?.clone();
@@ -294,9 +294,9 @@ impl Registrations {
         }
     }
 
-    /// Finds the rejected services and checks whose ID belongs to a different service in the catalog. This can happen
-    /// after a snapshot restore, for example. The rejected item's token may lack permission to replace the other
-    /// service's row.
+    /// Finds ID conflicts among the `refused` services and checks. An item conflicts if the catalog uses its ID for a
+    /// different service, for example after a snapshot restore. The item's token may then lack permission to overwrite
+    /// that catalog row.
     fn find_displaced(
         &mut self,
         refused: Vec<Item>,

@@ -27,8 +27,8 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout of script and Docker checks.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum size of a definition. A definition must fit in one catalog registration, together with check output and
-/// other definitions.
+/// The maximum size of a service or check definition. The limit leaves room for check output and other definitions,
+/// which must fit in the same catalog registration.
 const DEFINITION_BYTES: usize = 128 << 10;
 
 const META_PAIRS: usize = 64;
@@ -41,8 +41,8 @@ const NO_SCRIPTS: &str = "Scripts are disabled on this agent; to enable, configu
 const NO_API_SCRIPTS: &str =
     "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true";
 
-/// A marker for a script check whose client lacked `agent:write` when it registered the check. The marker is stored
-/// among the check's HTTP headers, like the check's options, so that state files preserve it.
+/// A marker for a script check that was registered without the `agent:write` permission. The marker is stored in the
+/// check's list of HTTP headers, so that state files preserve it. The check's options are stored in the same way.
 const UNPRIVILEGED: &str = ":without-agent-write";
 
 /// The source of a check's status.
@@ -203,7 +203,8 @@ pub(super) fn is_state(status: &str) -> bool {
     [PASSING, WARNING, CRITICAL].contains(&status)
 }
 
-/// Returns the source of a check's status. Returns `None` if the definition is incomplete for every kind of check.
+/// Determines how a check gets its status: from TTL updates, from an alias, or by running periodically. Returns `None`
+/// if the definition does not fully specify any kind of check.
 pub(super) fn status_source(check: &CheckDefinition, options: &config::Local) -> Option<StatusSource> {
     if !check.ttl.is_zero() {
         return Some(StatusSource::Ttl(check.ttl));
@@ -356,8 +357,8 @@ pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> 
     )
 }
 
-/// Records that a script check was registered without `agent:write`. The mark keeps the script from running if the
-/// agent restarts with stricter settings.
+/// Marks a script check as having been registered without the `agent:write` permission. If the agent restarts with
+/// stricter settings, it does not run the marked script.
 pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
     check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
 }

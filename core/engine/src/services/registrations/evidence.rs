@@ -14,8 +14,8 @@ use crate::time::Instant;
 pub(super) struct Evidence {
     /// The start time of the most recent run.
     pub(super) run_started: Option<Instant>,
-    /// The time of the latest result, or `None` if that result was not passing. A run's result is dated to the start of
-    /// the run. A TTL update is dated to its arrival.
+    /// The time of the check's latest result, or `None` if that result was not passing. For a check that the agent
+    /// runs, this is when the run started. For a TTL check, it is when the update arrived.
     passed_at: Option<Instant>,
 }
 

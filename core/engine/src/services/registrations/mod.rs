@@ -224,8 +224,8 @@ impl Registrations {
         self.registry.checks_like(id).map(|check| &check.entry)
     }
 
-    /// Updates the fallback tokens from the agent's ACL settings. They are used for services and checks that have no
-    /// token.
+    /// Reloads the fallback tokens from the agent's ACL settings. A service or check uses a fallback token if it has no
+    /// token of its own.
     pub(crate) fn follow_tokens(&mut self, acl: &config::Acl) {
         self.tokens.update(acl);
     }

@@ -14,7 +14,7 @@ use crate::time::{Duration, Instant};
 /// The maximum duration of a blocking query.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// The minimum interval between two queries about a node, and the retry delay after a failure.
+/// The minimum interval between two queries about a node. After a failed query, `PAUSE_AFTER_FAILURE` applies instead.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
@@ -51,8 +51,8 @@ impl OtherNodes {
 }
 
 impl Registrations {
-    /// Sends the queries that are due. The queries watch the nodes that alias checks refer to. Stops watching a node
-    /// when no alias check refers to it any more.
+    /// Sends any due health queries for the other nodes that alias checks watch. Forgets a node once no alias check
+    /// refers to it.
     pub(super) fn query_other_nodes(&mut self, now: Instant) {
         if self.registry.counts().aliases == 0 && self.other_nodes.0.is_empty() {
             return;

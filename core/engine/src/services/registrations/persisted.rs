@@ -38,7 +38,7 @@ pub(super) enum PersistedCheck {
         reason: String,
         token: String,
     },
-    /// A check of a newer kind, which format version 1 did not have.
+    /// A check whose type was added after version 1 of the state file format.
     OfLaterKind(Box<CheckDefinition>, LaterKinds),
 }
 

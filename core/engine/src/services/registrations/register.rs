@@ -19,18 +19,21 @@ use crate::time::{Duration, Instant};
 /// The policy for choosing a check's initial status when the check is registered again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InitialStatus {
-    /// Keeps the old status if it came from an update or a run. Otherwise uses the status in the new definition.
+    /// Keeps the check's old status if it is a real result, from a status update or from running the check. Otherwise
+    /// uses the status in the new definition.
     KeepResult,
     /// Always keeps the old status.
     KeepAny,
 }
 
 impl Registrations {
-    /// Registers a service and its checks, replacing any service with the same ID. An existing check stays registered
-    /// even if the definition omits it. If the definition includes an existing check, that check keeps its status.
-    /// Returns the state files to write.
+    /// Registers a service and its checks, replacing any service with the same ID. Returns the state files to write.
+    ///
+    /// The service's existing checks stay registered, even if the new definition omits them. Checks that are defined
+    /// again keep their status.
     ///
     /// # Errors
+    ///
     /// Returns [`Error::BadDefinition`] if the definition is invalid, or [`Error::Busy`] if there are too many services
     /// or checks.
     pub fn register_service(
@@ -286,12 +289,12 @@ impl Registrations {
         changes
     }
 
-    /// Returns the record for a deregistered service or check, which selects the token for removing it from the
-    /// catalog.
+    /// Creates the `Deregistered` record for a service or check. The record determines which token is used to remove
+    /// the item from the catalog.
     ///
-    /// If the catalog has not confirmed the registration, the removal must use the item's own token instead of the
-    /// agent's. Otherwise a client could delete another service's row by registering and then deregistering that row's
-    /// ID. A registration is confirmed by a successful write, or by finding the row in a comparison with the catalog.
+    /// A registration is *confirmed* once the agent has written it to the catalog, or has found it there during
+    /// anti-entropy. An unconfirmed item must be removed with its own token, not the agent's token. Otherwise a client
+    /// could delete another service's row by registering that row's ID and then deregistering it.
     fn deregistration(&self, item: &Item, token: &str, origin: Origin) -> Deregistered {
         let token = self.tokens.of(token, origin).to_owned();
         Deregistered { token, uses_own_token: self.sync.is_unconfirmed(item), service: String::new() }

@@ -14,7 +14,7 @@ use crate::time::{Duration, Instant};
 pub enum Origin {
     /// A configuration file, which is read again at every start.
     File,
-    /// An API client. The registration is persisted in state files.
+    /// The registration came from an API client, and is persisted in state files.
     Client,
 }
 
@@ -37,7 +37,8 @@ pub(super) struct Check {
     pub(super) token: String,
     pub(super) origin: Origin,
     pub(super) source: StatusSource,
-    /// Whether the status comes from a run or an unexpired TTL update, rather than from the definition.
+    /// Whether the status is a real result, from running the check or from a TTL update that has not expired. If
+    /// `false`, the status comes from the check's definition.
     pub(super) has_result: bool,
     /// The time at which the check became critical or was last registered, whichever is later.
     pub(super) critical_since: Option<Instant>,
@@ -54,7 +55,7 @@ pub(super) struct Check {
     pub(super) repeats: Thresholds,
     /// The time at which the latest result was observed.
     pub(super) evidence: Evidence,
-    /// Whether the check has had no result since this definition was registered.
+    /// Whether the check is still waiting for its first result under the current definition.
     pub(super) awaits_first_result: bool,
     /// Whether the check's status has been reported to operators. Reporting only status changes would miss a check that
     /// is critical from the start.

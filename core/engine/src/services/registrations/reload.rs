@@ -76,14 +76,15 @@ impl Registrations {
         Ok((services, checks))
     }
 
-    /// Returns the IDs that were removed from the configuration files. An ID counts as removed if it came from a file
-    /// and is not in `named`.
+    /// Returns the IDs in `all` that came from a configuration file but are no longer defined there. `named` holds the
+    /// IDs that the files define now.
     fn undefined<'a>(&self, all: impl Iterator<Item = (&'a String, Origin)>, named: &BTreeSet<&String>) -> Vec<String> {
         all.filter(|(id, origin)| *origin == Origin::File && !named.contains(id)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Deletes the state file of a client-registered check when `check`, from the configuration, takes over its ID.
-    /// Returns the deletion for the caller to apply, or `None` if no client registered that ID.
+    /// Handles a `check` from the configuration that replaces a client-registered check with the same ID. Returns an
+    /// operation that deletes the old check's state file, which the caller must apply. Returns `None` if no client has
+    /// registered that ID.
     fn replace_client_check(&self, check: &CheckDefinition) -> Option<StateFileChange> {
         let old = self.registry.check(&check.id)?;
         (old.origin == Origin::Client).then(|| delete(CHECKS, &check.id))

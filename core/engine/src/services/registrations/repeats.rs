@@ -43,7 +43,8 @@ impl Thresholds {
         }
     }
 
-    /// Counts a result. Returns the new status, or `None` if no threshold has been reached.
+    /// Adds a check result to the count of consecutive successes or failures. Returns the check's new status, or `None`
+    /// if the count has not reached a threshold.
     pub(super) fn count(&mut self, status: &'static str) -> Option<&'static str> {
         if status != CRITICAL {
             (self.successes, self.failures) = (self.successes.saturating_add(1), 0);

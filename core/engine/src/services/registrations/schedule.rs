@@ -78,7 +78,8 @@ impl Schedule {
         Some((self.last_run, check))
     }
 
-    /// Sets the deadline for the result of a run.
+    /// Starts the timeout for one execution of a health check. The result must arrive within `timeout` plus
+    /// `RESULT_GRACE`.
     pub(super) fn expect_result(&mut self, run: CheckRunId, now: Instant, timeout: Duration) {
         self.deadlines.set(Due::RunTimeout(run), now + timeout + RESULT_GRACE);
     }

@@ -156,7 +156,7 @@ impl Registrations {
         }
     }
 
-    /// Confirms that the latest batch of states is on disk.
+    /// Records that the latest batch of health check states is on disk, so that the next batch can be written.
     pub fn handle_states_persisted(&mut self) {
         self.is_persisting = false;
     }

@@ -26,9 +26,11 @@ use crate::time::{Duration, Instant};
 
 /// The retry delay after a failure (Consul's `syncRetryIntv`). Random jitter of up to the same length is added.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// The maximum random delay between the return of a leader and the next sync (Consul's `syncStaggerIntv`).
+/// The maximum random delay before the agent syncs with the catalog once the cluster has a leader again (Consul's
+/// `syncStaggerIntv`).
 const MAX_STAGGER: Duration = Duration::from_secs(2);
-/// The minimum time between two full comparisons with the catalog, when a rejected write triggers the second one early.
+/// The minimum interval between full comparisons with the catalog. It applies when a rejected write makes the agent
+/// compare ahead of schedule.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 /// A fallback timeout for requests, which normally fail much earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,13 +38,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const MAX_WRITES: usize = 8;
 /// The maximum number of checks in one write.
 pub(super) const MAX_WRITE_CHECKS: usize = 64;
-/// The maximum total size of the checks in one write. This limit keeps the registration within its own size limit. A
-/// single check may exceed this size.
+/// The maximum total size of the checks that are batched into one catalog write. It keeps the write below the size
+/// limit for registrations. A single check may be larger than this.
 pub(super) const MAX_WRITE_BYTES: usize = 256 << 10;
 /// The maximum number of deregistered items that await removal from the catalog. The limit is needed because clients
 /// can keep deregistering items while the servers are unreachable.
 const MAX_DEREGISTERED: usize = 1 << 17;
-/// The maximum size of a small cluster. Larger clusters use longer sync intervals.
+/// The cluster size above which agents sync with the catalog less often.
 const SMALL_CLUSTER: usize = 128;
 
 /// A registered item whose entry in the catalog may be out of date. Services are ordered before checks.
@@ -77,8 +79,8 @@ pub(super) fn folded(id: &str) -> String {
 pub(super) struct Deregistered {
     /// The token that the item was registered with, or an empty string for the default token.
     pub(super) token: String,
-    /// Whether to deregister with the item's token instead of the agent's. This is the case if the servers denied the
-    /// agent's token, or if the catalog never confirmed the registration.
+    /// Whether the deregistration uses the service's or check's own token instead of the agent's token. This is set if
+    /// the servers have denied the agent's token. It is also set if the catalog never confirmed the registration.
     pub(super) uses_own_token: bool,
     /// For a check, the ID of the service that it belonged to.
     pub(super) service: String,
@@ -88,18 +90,20 @@ pub(super) struct Deregistered {
 /// requires `node:write`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeRow {
-    /// The row is missing or out of date. Nothing else is written before the node.
+    /// The node's row in the catalog is missing or out of date. The agent must write the node before any service or
+    /// check.
     Differs,
-    /// The row is up to date. A registration needs no node permission if it includes the same node data.
+    /// The node's row in the catalog is up to date. A registration can repeat the unchanged node data without write
+    /// permission for the node.
     Same,
-    /// The agent's token is not allowed to write the row. Registrations still include the node, because their own
-    /// tokens may have that permission.
+    /// The agent's token may not write the node's catalog row. Service and check registrations still include the node,
+    /// because they have their own tokens, which may be allowed to write it.
     Refused,
-    /// Both the agent's token and a registration's own token were denied when writing the node's row. Further
-    /// registrations ask the servers to leave the row unchanged.
+    /// Writing the node's catalog row was denied twice: with the agent's token, and with the token of a service or
+    /// check. Later registrations therefore ask the servers to skip the node update.
     Keep,
-    /// Registrations leave the node's row unchanged by sending back the copy that was last read from the catalog. This
-    /// is the fallback if the active protocol version is too old for `Keep`.
+    /// The fallback for `Keep` if the active protocol version is too old for it. Each registration includes the node's
+    /// row as it was last read from the catalog, so that the row stays unchanged.
     Repeat,
 }
 
@@ -115,18 +119,19 @@ struct Refusal {
 /// A pending write to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Write {
-    /// The ID of the items' service, or an empty string if the items belong to the node.
+    /// The ID of the service that this write concerns, or an empty string if the write concerns the node.
     pub(super) service: String,
     /// The items being written, each with its revision.
     pub(super) items: Vec<(Item, u64)>,
     /// Whether the write is a registration rather than a deregistration.
     pub(super) registers: bool,
-    /// The known state of the node's row when the write started.
+    /// The state of this node's catalog entry, as the agent knew it when the write started.
     pub(super) node: NodeRow,
     pub(super) since: Instant,
 }
 
-/// The pending reads of a comparison, and their results so far.
+/// An anti-entropy comparison in progress. It tracks the two catalog reads, for services and for checks, and holds
+/// their results as they arrive.
 #[derive(Debug, Default)]
 struct Comparison {
     services: Option<Option<NodeServices>>,
@@ -162,19 +167,20 @@ pub(super) struct Sync {
     dirty: BTreeMap<Item, u64>,
     deregistered: BTreeMap<Item, Deregistered>,
     node: NodeRow,
-    /// The items whose last write was rejected. An item is removed when it changes or when the catalog matches it.
+    /// The services and checks whose last catalog write was rejected. An item leaves this map when the item changes, or
+    /// when the catalog turns out to match it.
     refusals: BTreeMap<Item, Refusal>,
-    /// The rejected items that conflict with a catalog row. The row has the same ID but belongs to a different service.
-    /// Before the agent retries such an item, it removes the row with the agent's token.
+    /// The items that the servers rejected because the catalog already uses their ID for a different service. Before
+    /// retrying such an item, the agent removes the conflicting catalog row, using its own token.
     displaced: BTreeSet<Item>,
     /// The reason why the servers rejected the node's registration.
     node_refusal: Option<Arc<str>>,
-    /// The reason why the servers rejected the last comparison's reads.
+    /// The error message if the servers rejected the last attempt to read this node's catalog entries.
     read_refusal: Option<Arc<str>>,
     last_comparison: Instant,
     writes: BTreeMap<u64, Write>,
     comparison: Option<Comparison>,
-    /// Whether the last comparison succeeded and no write has failed since.
+    /// Whether the agent's last comparison with the catalog succeeded. A failed catalog write also clears this flag.
     is_consistent: bool,
     /// Whether the current failure has already been reported.
     unreachable_reported: bool,
@@ -215,13 +221,15 @@ impl Sync {
         self.cluster = agents;
     }
 
-    /// Marks a changed item as dirty and forgets any earlier rejection.
+    /// Marks a changed item for syncing to the catalog. If the servers rejected this item earlier, clears the record of
+    /// that rejection.
     pub(super) fn touch(&mut self, item: Item) {
         self.refusals.remove(&item);
         self.retry(item);
     }
 
-    /// Schedules another write of a registered item. An earlier rejection stays on record until that write succeeds.
+    /// Schedules a service or check to be written to the catalog again. If an earlier write was rejected, the item
+    /// stays marked as rejected until the new write succeeds.
     pub(super) fn retry(&mut self, item: Item) {
         self.deregistered.remove(&item);
         self.revision += 1;
@@ -271,8 +279,8 @@ impl Sync {
         self.refusals.iter().map(|(item, refusal)| (item.clone(), refusal.deregistered.clone())).collect()
     }
 
-    /// Records the items that conflict with a catalog row. Each conflicting row must be removed before its item is
-    /// written again.
+    /// Records the local services and checks whose IDs belong to a different service in the catalog. The conflicting
+    /// catalog rows must be removed before these items are synced again.
     pub(super) fn set_displaced(&mut self, items: BTreeSet<Item>) {
         self.displaced = items;
     }
@@ -281,7 +289,8 @@ impl Sync {
         self.displaced.contains(item)
     }
 
-    /// Returns whether a conflicting catalog row must be removed before the item is written, and clears that flag.
+    /// Clears the item's *displaced* flag, and returns whether it was set. The flag means that a conflicting catalog
+    /// row must be removed before the item is written.
     pub(super) fn take_displaced(&mut self, item: &Item) -> bool {
         self.displaced.remove(item)
     }
@@ -331,7 +340,8 @@ impl Sync {
         self.number
     }
 
-    /// Returns the next step. Returning [`SyncAction::Read`] starts a comparison.
+    /// Returns the next action for anti-entropy. If the action is [`SyncAction::Read`], this method also records that a
+    /// comparison with the catalog has started.
     pub(super) fn next_action(&mut self, now: Instant) -> SyncAction {
         if self.comparison.is_some() {
             return SyncAction::Wait;
@@ -360,7 +370,7 @@ impl Sync {
         since.map_or(self.next_comparison, |since| since + TIMEOUT)
     }
 
-    /// Fails the requests that have timed out. Returns the error if it should be reported.
+    /// Treats the requests that have timed out as failed. Returns an error if the caller should report the failure.
     pub(super) fn expire_calls(&mut self, now: Instant, rng: &mut Rng) -> Option<Error> {
         if self.comparison.is_none() && self.writes.is_empty() {
             return None;
@@ -396,7 +406,7 @@ impl Sync {
         }
     }
 
-    /// Returns whether this request is one of the current comparison's reads.
+    /// Returns whether request `number` is a catalog read for the anti-entropy comparison in progress.
     pub(super) fn is_read(&self, number: u64) -> bool {
         self.comparison.as_ref().is_some_and(|comparison| comparison.numbers.contains(&number))
     }
@@ -429,9 +439,11 @@ impl Sync {
         }
     }
 
-    /// Switches a rejected write to its next fallback, such as another token. Returns `true` if there is a fallback, in
-    /// which case the caller should retry immediately. `has_default_token` tells whether a default token is available
-    /// for deregistering an item that has no token.
+    /// Prepares to retry a rejected catalog write in a different way, for example with another token. Returns `true` if
+    /// the caller should retry immediately, or `false` if no alternative is left.
+    ///
+    /// `has_default_token` says whether a default token exists. That token can be used to deregister an item that has
+    /// no token of its own.
     pub(super) fn try_fallback(&mut self, write: &Write, error: &Error, has_default_token: bool) -> bool {
         if !write.registers {
             let Some(first) = write.items.first().and_then(|(item, _)| self.deregistered.get_mut(item)) else {
@@ -451,9 +463,9 @@ impl Sync {
         true
     }
 
-    /// Records that the servers rejected a write and no fallback remains. The write's items count as out of sync. They
-    /// are retried only after a comparison shows that they still differ from the catalog. The first rejection schedules
-    /// an early comparison.
+    /// Records that the servers rejected a catalog write, after all fallbacks have been tried. The affected services
+    /// and checks count as out of sync. They are written again only if a later comparison with the catalog still finds
+    /// a difference. The first rejection brings that comparison forward.
     pub(super) fn handle_refused(&mut self, now: Instant, write: &Write, error: &Error, what: &str, rng: &mut Rng) {
         let cause: Arc<str> = format!("the servers refused {what}: {error}").into();
         let mut is_new = false;
@@ -518,14 +530,15 @@ impl Sync {
         }
     }
 
-    /// Schedules a comparison after a short random delay. Discards any comparison in progress, which may have read the
-    /// catalog before the restore.
+    /// Handles a snapshot restore by scheduling a comparison with the catalog after a short random delay. A comparison
+    /// that is already in progress is discarded, because it may have read the old catalog.
     pub(super) fn handle_restore(&mut self, now: Instant, rng: &mut Rng) {
         let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
         (self.comparison, self.next_comparison) = (None, self.next_comparison.min(soon));
     }
 
-    /// Schedules an immediate comparison, because the new token may allow writes that were denied.
+    /// Schedules an immediate comparison of the local registrations with the catalog. The new token may allow writes
+    /// that were denied before.
     pub(super) fn handle_new_token(&mut self, now: Instant) {
         (self.comparison, self.next_comparison) = (None, now);
     }
@@ -563,7 +576,7 @@ impl Sync {
     }
 }
 
-/// The result of a read that belongs to a comparison.
+/// The services or checks that anti-entropy has read from the catalog, for comparison with the local registrations.
 pub(super) enum ReadAnswer {
     Services(Option<NodeServices>),
     Checks(Vec<Arc<Check>>),

@@ -18,9 +18,13 @@ impl Tokens {
         self.config_file.clone_from(&acl.config_file_token);
     }
 
-    /// Returns the token for writing a service or check to the catalog. Prefers `own`, then the token for configuration
-    /// files (if the item came from a file), and then the default token. An empty result means that the agent's token
-    /// is used.
+    /// Returns the token for writing a service or check to the catalog. The first available token in this list is used:
+    ///
+    /// - `own`, the item's own token;
+    /// - the token for configuration files, if the item came from a file;
+    /// - the default token.
+    ///
+    /// If none is available, returns an empty string, which selects the agent's token.
     pub(super) fn of<'a>(&'a self, own: &'a str, origin: Origin) -> &'a str {
         if !own.is_empty() {
             return own;
@@ -29,8 +33,8 @@ impl Tokens {
         of_file.or(self.default.as_deref()).unwrap_or_default()
     }
 
-    /// Returns the token that an alias check uses to read another node. If a client registered the check, the agent's
-    /// token is never used.
+    /// Returns the ACL token with which an alias check reads the health of another node. If a client registered the
+    /// check, the fallback is the anonymous token, never the agent's token.
     pub(super) fn of_alias<'a>(&'a self, own: &'a str, origin: Origin) -> &'a str {
         match self.of(own, origin) {
             "" if origin == Origin::Client => ANONYMOUS,

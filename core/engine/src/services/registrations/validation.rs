@@ -1,8 +1,8 @@
-//! Validates service and check definitions from the API and from configuration files, and reports keys that have no
+//! Validates service and check definitions from the API and from configuration files. Also reports keys that have no
 //! effect.
 //!
-//! A service that is registered without its check looks healthy. A check that cannot run is therefore rejected, and the error
-//! lists its unknown keys. Other unknown keys are accepted with a warning.
+//! A check that cannot run is rejected, with an error that lists the check's unknown keys. Dropping the check instead
+//! would make its service look healthy. In all other cases, unknown keys cause only a warning.
 
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use crate::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
 use crate::config::Local;
 use crate::spelling::nearest;
 
-/// The maximum number of keys that are reported for one object.
+/// The maximum number of unknown or ignored keys to report for one service or check definition.
 const MAX_REPORTED_KEYS: usize = 20;
 
 /// The maximum length, in characters, of a key that is quoted in a warning.
@@ -24,8 +24,8 @@ struct Keys {
     known: &'static [&'static str],
     /// The keys that Consul supports but Lictor ignores.
     without_effect: &'static [&'static str],
-    /// The keys in `without_effect` that cause an API request to be rejected. An API client does not see the warning in
-    /// the log, and would assume that the feature works.
+    /// The subset of `without_effect` that is an error in API requests. A logged warning is not enough for these keys:
+    /// the API client would not see it, and would assume that the feature works.
     refused_to_clients: &'static [&'static str],
 }
 
@@ -215,8 +215,8 @@ impl Keys {
         remarks.take(MAX_REPORTED_KEYS).collect()
     }
 
-    /// Returns the first key of the object that requests an unsupported feature. `refused_to_clients` lists these
-    /// features.
+    /// Returns the first field name in the JSON object `value` that turns on an unsupported feature. The names to look
+    /// for are in `refused_to_clients`.
     fn unsupported_key<'v>(&self, value: &'v Value) -> Option<&'v str> {
         let mut fields = value.as_object()?.iter();
         let requests_feature = |key: &str, value: &Value| key != "kind" || is_mesh_kind(value);

@@ -17,7 +17,7 @@ use crate::rules::acl::Authority;
 use crate::state::store::Store;
 use crate::state::store::catalog::Name;
 
-/// The result of a permission check. The error is the rule that the caller lacks.
+/// The result of a permission check. On denial, the error names the ACL rule that the caller would need.
 pub(super) type Verdict = Result<(), String>;
 
 /// Checks the permissions for the catalog writes of one request.
@@ -34,7 +34,8 @@ impl<'a> Judge<'a> {
         Self { authority, store, written: Vec::new() }
     }
 
-    /// Checks a registration. If `keeps_node` is true, the registration does not modify an existing node.
+    /// Authorizes a catalog registration. `keeps_node` means that the registration leaves the node unchanged if the
+    /// node already exists.
     pub(super) fn register(mut self, registration: &Registration, keeps_node: bool) -> Verdict {
         let Registration { node, service, checks } = registration;
         if !self.authority.has_version_8() {
@@ -85,8 +86,9 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks that the caller may write every other node with the same ID as `node`. Writing `node` would rename such a
-    /// node, or would make lookups by that ID return `node` instead.
+    /// Prevents a caller from taking over another node's ID. If other nodes already have the ID of `node`, the caller
+    /// needs write permission for all of them. The reason is that writing `node` would either rename such a node or
+    /// shadow it in lookups by ID.
     fn check_node_id_takeover(&self, node: &Node) -> Verdict {
         let has_id = |stored: &Node| stored.id.eq_ignore_ascii_case(&node.id);
         if node.id.is_empty() || self.store.node(&node.name).is_some_and(|stored| has_id(stored)) {
@@ -140,8 +142,8 @@ impl<'a> Judge<'a> {
         })
     }
 
-    /// Checks a transaction operation that deletes a service or check. `claimed` is the service that the operation
-    /// names.
+    /// Authorizes a transaction operation that deletes a service or check. `owner` is the object's owner according to
+    /// the catalog. `claimed` is the service name that the caller gave in the operation.
     fn delete_in_transaction(&self, node: &str, owner: Option<Owner<'_>>, claimed: &str) -> Verdict {
         match owner {
             Some(Owner::Service(name)) if !self.authority.has_version_8() => self.write_stored_service(name),
@@ -151,7 +153,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks the deletion of a service or check. `owner` is `None` if the row does not exist.
+    /// Checks whether the caller may delete a service or check from `node`. `owner` is `None` if the service or check
+    /// does not exist.
     fn delete_from_node(&self, node: &str, owner: Option<Owner<'_>>) -> Verdict {
         match owner {
             Some(Owner::Service(name)) if self.authority.may_write_service(name) => Ok(()),
@@ -159,9 +162,11 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Returns whether the caller may learn that a service or check does not exist, as the result of a write would
-    /// reveal. This requires write access to the node or to `claimed_service`, and read access to all of the node's
-    /// rows.
+    /// Returns whether a write's result may reveal to the caller that a service or check does not exist. The caller
+    /// needs both of these permissions:
+    ///
+    /// - write access to the node or to `claimed_service`;
+    /// - read access to the node and to all services.
     fn may_learn_absence(&self, node: &str, claimed_service: &str) -> bool {
         let may_write = self.authority.may_write_node(node)
             || !claimed_service.is_empty() && self.authority.may_write_service(claimed_service);
@@ -185,8 +190,8 @@ impl<'a> Judge<'a> {
         require(self.authority.may_write_node(name), || rule("node", name, "write"))
     }
 
-    /// Checks write access to a service that the request names. An empty name passes, because validation handles that
-    /// case.
+    /// Checks that the caller may write the service `name`. An empty name is accepted here and left to request
+    /// validation.
     fn write_named_service(&self, name: &str) -> Verdict {
         require(name.is_empty() || self.authority.may_write_service(name), || rule("service", name, "write"))
     }
@@ -217,13 +222,15 @@ enum Owner<'a> {
 /// object that the caller may not read.
 const HIDDEN_OWNER: &str = "write access to the service or node that owns an ID in the request";
 
-/// Returns whether the caller may read every service and check that a node could have.
+/// Returns whether ACLs can hide nothing on `node` from the caller. This requires read access to the node and to all
+/// services.
 pub(super) fn sees_whole_node(authority: &Authority, node: &str) -> bool {
     authority.may_read_node(node) && authority.may_read_all_services()
 }
 
-/// Returns all stored nodes that an operation could refer to. Several nodes can share an ID. An earlier operation in
-/// the same transaction can change which node the store finds first.
+/// Returns the stored node with the same name as `node`. If `node` has no name, returns all stored nodes with its ID.
+/// Any of these could be the operation's target, because earlier operations in a transaction can change which one the
+/// store finds first.
 pub(super) fn nodes_named_by<'a>(store: &'a Store, node: &'a Node) -> impl Iterator<Item = &'a Node> {
     let by_id = (node.name.is_empty() && !node.id.is_empty()).then(|| store.nodes());
     let by_id = by_id.into_iter().flatten().filter(|stored| stored.id.eq_ignore_ascii_case(&node.id));

@@ -7,24 +7,28 @@ use crate::api::session::{Behavior, NewSession, Session};
 use crate::api::{Request, acl};
 use crate::rules::acl::{Authority, command_of_job_key};
 
-/// Returns the command's name if `session` is being created to run a named command. Returns `None` if the session lacks
-/// a TTL or the `delete` behavior, because a `command` rule does not cover such sessions.
+/// If `session` is being created to run a named command, returns the command's name.
+///
+/// An ACL `command` rule covers only sessions that have both a TTL and the `delete` behavior, so any other session
+/// yields `None`.
 pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
     let is_ephemeral = session.ttl.duration().is_some() && Behavior::named(&session.behavior) == Some(Behavior::Delete);
     session.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)
 }
 
-/// Returns whether a session belongs to a named command, and the caller may run that command.
+/// Returns whether the caller may run the named command for which `session` was created. Returns false if the session
+/// is not for a named command.
 pub(super) fn runs_command_of(authority: &Authority, session: &Session) -> bool {
     session.name.strip_prefix(NAMED_SESSION_PREFIX).is_some_and(|command| authority.may_run_command(command.as_bytes()))
 }
 
-/// Returns the rule that allows writing a key.
+/// Returns the text of the ACL rule needed to write `key`. This is a `command` rule if the key belongs to a named
+/// command's job, and a `key` rule otherwise.
 pub(super) fn rule_for_key(key: &[u8]) -> String {
     command_of_job_key(key).map_or_else(|| rule("key", key, "write"), |command| rule("command", command, "write"))
 }
 
-/// Returns the rule that allows firing an event.
+/// Formats the ACL rule that a token needs to fire the event `name`.
 pub(super) fn rule_for_event(name: &str) -> String {
     let command = name.strip_prefix(NAMED_EVENT_PREFIX);
     command.map_or_else(|| rule("event", name, "write"), |command| rule("command", command, "write"))

@@ -100,8 +100,8 @@ fn is_folder(request: &Request, name: &[u8]) -> bool {
     !separator.is_empty() && name.strip_prefix(&prefix[..]).is_some_and(|rest| rest.ends_with(separator))
 }
 
-/// Returns the services and their tags, for all nodes that have this metadata. Nodes that the caller may not read are
-/// excluded, because including them would reveal their metadata.
+/// Returns the names and tags of the services on nodes that match `meta`. Skips any node that the caller may not read,
+/// because a match would reveal that node's metadata.
 fn services_on_readable_nodes(authority: &Authority, store: &Store, meta: &Meta) -> BTreeMap<String, Vec<String>> {
     let has_meta = |node: &Node| meta.iter().all(|(key, value)| node.meta.get(key) == Some(value));
     let nodes = store.nodes().filter(|node| has_meta(node) && authority.may_read_node(&node.name));
@@ -250,8 +250,8 @@ pub(crate) fn fingerprint(
     hasher.finish()
 }
 
-/// Hides the index of a change from callers that may not read the requested key, service or node. Returns 0 for such
-/// callers, and `changed` for all others.
+/// Returns the modify index `changed` if the caller may read the requested key, service or node. Otherwise returns 0,
+/// so that the index does not reveal when that object changed.
 pub(crate) fn visible_change(authority: &Authority, request: &Request, changed: Index) -> Index {
     if may_read_target(authority, request) { changed } else { Index(0) }
 }
@@ -286,9 +286,10 @@ pub(crate) fn may_read_target(authority: &Authority, request: &Request) -> bool 
     }
 }
 
-/// Removes the prepared queries that the caller may not read, and redacts the tokens of the remaining queries. ACL
-/// rules do not cover queries that are addressed only by ID. Listings omit those queries, but any caller can read one
-/// by its ID.
+/// Removes the prepared queries that the caller may not read, and redacts the tokens in the remaining ones.
+///
+/// Some queries can be addressed only by ID, so no ACL rule applies to them. Such a query is omitted from listings, but
+/// any caller who knows its ID can read it.
 fn filter_queries(authority: &Authority, request: &Request, queries: &mut Queries) -> Result<(), Error> {
     if sees_secrets(authority) {
         return Ok(());

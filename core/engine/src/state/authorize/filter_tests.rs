@@ -30,7 +30,8 @@ fn list() -> Request {
     kv::Request::List { prefix: "".into(), read: read() }.into()
 }
 
-/// Filters a response for `limited_caller`, and returns the remaining response with its index.
+/// Applies ACL filtering to a response, with the permissions of `limited_caller`. Returns the filtered response and its
+/// index.
 fn seen_in(store: &Store, request: &Request, response: Response) -> Result<(Response, Index), Error> {
     let mut answer = QueryResult { index: Index(5), changed: Index(5), reply: Ok(response) };
     let mut untouched = answer.clone();

@@ -9,8 +9,8 @@ use crate::id::Index;
 use crate::rules::acl::{Access, Authority};
 use crate::state::store::Store;
 
-/// Returns the permission that a key history request needs up front. Checks that depend on the affected keys follow
-/// when the request is evaluated.
+/// Returns the permission to check before a key history request is evaluated. Permissions that depend on the affected
+/// keys are checked later, during evaluation.
 pub(super) fn need_of(request: &Request) -> Need<'_> {
     match request {
         Request::Prefixes { .. } => Need::Token,

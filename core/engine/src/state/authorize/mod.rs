@@ -82,7 +82,8 @@ fn deletes_token(store: &Store, request: &Request, secret: &str) -> bool {
     }
 }
 
-/// Returns whether the permission that a write needs depends on stored rows. Other writes can change those rows.
+/// Returns whether authorizing this write requires looking at rows in the store. If so, other writes can change which
+/// permission is required.
 pub(crate) fn depends_on_rows(request: &Request) -> bool {
     match request {
         Request::Catalog(_) | Request::Prepared(_) => true,
@@ -248,8 +249,8 @@ pub(crate) fn name_authority(config: &Config, call: &mut Call) {
     }
 }
 
-/// Returns an immediate reply if this datacenter cannot process an ACL request, and `None` otherwise. The datacenter
-/// cannot process the request if access control is disabled or another datacenter stores the tokens.
+/// Answers an ACL request immediately if access control is disabled, or if the request needs tokens that are stored in
+/// another datacenter. Returns `None` if the request should be processed normally.
 pub(crate) fn without_tokens(config: &Config, request: &acl::Request) -> Option<Reply> {
     if !config.acl.is_on() {
         return match request {

@@ -20,10 +20,10 @@ use crate::state::store::prepared::parse;
 pub(crate) enum Need<'a> {
     /// No permission. The token is not resolved.
     Nothing,
-    /// The request must come from the agent's driver. The driver passes no token.
+    /// The request must come from the driver (the code that runs the agent). No token is involved.
     Ownership,
-    /// A valid token, if agent rules are enforced. The local agent does the remaining checks: it filters the response,
-    /// and authorizes each change to a service or check when it applies the change.
+    /// Any valid token. This requirement applies only if ACL rules for agents are enforced. The local agent performs
+    /// the detailed checks later: it filters the response, and authorizes each change to a service or health check.
     AgentToken,
     /// Permission to read the local agent's information.
     ReadAgent,
@@ -68,7 +68,8 @@ pub(crate) enum Need<'a> {
     FireEvent(&'a str),
     /// Permission to write a prepared query under its new name. An update also needs permission for the stored name.
     WriteQuery {
-        /// The new name, or `None` if the query has no name that rules can match.
+        /// The prepared query's new name, against which ACL rules are matched. This is `None` if there is no name to
+        /// match.
         name: Option<&'a str>,
         /// The ID of the query to update.
         id: Option<&'a str>,
@@ -87,8 +88,8 @@ pub(crate) enum Need<'a> {
     OwnToken(&'a str),
     /// Permission to read policies, roles and tokens, except for the tokens' secrets.
     ReadAcl,
-    /// Permission to clone the token with this ID, which requires permission to manage tokens. If the token does not
-    /// exist, no permission is needed to learn that.
+    /// Permission to clone the token with this ID. Cloning requires permission to manage tokens. If the token does not
+    /// exist, any caller gets the "not found" error.
     CopyToken(&'a str),
     /// Permission to manage tokens, which is equivalent to full access.
     Manage,
@@ -162,8 +163,10 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Checks the caller's permissions. `here` is the local agent's node name. The error describes the missing rule. It
-    /// names an object only if the object appears in the request or the caller may read it.
+    /// Checks that the caller has this permission. `here` is the local agent's node name.
+    ///
+    /// The error describes the missing ACL rule. It reveals an object's name only if the request contains that name or
+    /// the caller may read the object.
     pub(super) fn check(&self, authority: &Authority, store: &Store, here: &str) -> Verdict {
         let general = |has: Access, kind: &str, wanted: Access| {
             require(has >= wanted, || format!("{kind} = {:?}", if wanted == Access::Write { "write" } else { "read" }))

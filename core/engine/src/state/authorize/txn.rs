@@ -47,8 +47,8 @@ fn may_operate(authority: &Authority, op: &KvOp) -> bool {
     }
 }
 
-/// Returns the error for a catalog read, or `None` if the caller may see the result. An unreadable row is reported as
-/// missing.
+/// Authorizes a catalog read in a transaction. Returns an error message, or `None` if the read is allowed. A row that
+/// the caller may not see is reported as missing.
 fn refuse_get(authority: &Authority, store: &Store, record: &Record, earlier: &[Op]) -> Option<String> {
     // Validation reports a record without a node.
     let record = complete_record(&CatalogVerb::Get, record).ok()?;

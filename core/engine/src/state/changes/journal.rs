@@ -24,8 +24,8 @@ const RECORD_BYTES: usize = 256;
 /// The estimated memory use of one catalog version. It counts only the tree nodes that are not shared with the next
 /// version.
 const CATALOG_BYTES: usize = 32 << 10;
-/// The idle timeout of the journal. The journal is kept for this long after the last read, so that a reconnecting
-/// client still receives each change separately.
+/// How long the journal is kept after its last read. A client that reconnects within this time still receives the
+/// missed changes one by one.
 const LINGER: Duration = Duration::from_secs(60);
 
 /// The catalog before and after one log entry.
@@ -40,10 +40,11 @@ pub(super) struct CatalogStep {
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Key(KeyChange),
-    /// Keys with this prefix changed, but the details must be read from the store. Either many keys changed, or a value
-    /// was purged.
+    /// Some keys with this prefix changed, and readers must get the details from the store. The journal uses this form
+    /// if many keys changed at once, or if a value was purged.
     Tree(Key),
-    /// A service changed. The catalog versions are `None` if no stream was watching services at the time.
+    /// The named service changed. The second field holds the catalog before and after the change. It is `None` if no
+    /// stream was watching services at the time.
     Service(Name, Option<CatalogStep>),
 }
 
@@ -78,7 +79,7 @@ impl Journal {
         Self { records: Vector::new(), floor, size: 0, unannounced: 0, catalog: None, expires: Instant::ZERO }
     }
 
-    /// Extends the journal's lifetime to cover a read whose deadline is `until`.
+    /// Keeps the journal alive for a blocking read. The journal will not expire before `until`, the read's deadline.
     pub(crate) fn keep_for(&mut self, store: &Store, selection: &Selection, until: Instant) {
         self.expires = self.expires.max(until + LINGER);
         if !selection.services.is_empty() && self.catalog.is_none() {
@@ -96,9 +97,10 @@ impl Journal {
         self.expires < now
     }
 
-    /// Records a change made by the log entry that `store` applied last. Returns `true` each time another quarter of
-    /// the journal's capacity has been written. The caller must then advance the idle streams, so that their positions
-    /// stay within the journal.
+    /// Records a change from the most recently applied log entry.
+    ///
+    /// Returns `true` whenever the new changes add up to a quarter of the journal's capacity. The caller must then
+    /// advance the idle change streams, so that they do not fall behind the start of the journal.
     pub(crate) fn record(&mut self, store: &Store, change: &StoreChange) -> bool {
         let index = store.visible_index();
         let (change, size) = match change {

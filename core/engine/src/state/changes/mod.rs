@@ -39,11 +39,10 @@ pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, autho
     Scope { selectors: hasher.finish(), permissions: authority.read_digest(), cluster }
 }
 
-/// Returns the change stream's events after `position`. A client without a position gets the first part of the full
-/// state.
+/// Returns the change stream's events after `position`. If `position` is `None`, returns the first page of the full
+/// state. Only the leader may pass a position that is ahead of the store.
 ///
-/// Scanning the store or a large service requires `may_search`. Without it, such a read returns `None`. Only the leader
-/// may pass a position that is ahead of the store.
+/// Some reads must scan the store or a large service. These reads return `None` if `may_search` is false.
 pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search: bool) -> Option<Batch> {
     let full_state = |kind| may_search.then(|| page::first(source, kind, Index(0)));
     let reset = |reason| full_state(EventKind::Reset(reason));

@@ -1,8 +1,9 @@
-//! Reads full states and merged changes from the store, one batch at a time.
+//! Reads data for change streams from the store, one batch at a time. The data is either the full state, or all changes
+//! since an index merged into one.
 //!
-//! A large state or merged change is split into parts, and no server holds a snapshot between two parts. Instead, each
-//! part first updates the data that earlier parts sent, and then continues with new data. After the last part, the
-//! client therefore holds the state at that part's index.
+//! Large data is sent in parts, and the server keeps no snapshot between the parts. Instead, each part first resends
+//! any data that has changed since an earlier part sent it, and then continues with new data. After the last part, the
+//! client therefore holds the state as of that part's index.
 
 use std::collections::BTreeSet;
 
@@ -33,8 +34,11 @@ pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch 
     finish(source, event, base, last)
 }
 
-/// Returns the next part of a multi-part transfer. `sent` is the store's index at the time of the previous part.
-/// Returns `None` if too much of the already delivered data has changed since then.
+/// Returns the next part of a state or change that is too large for one batch. `sent` is the store index at which the
+/// previous part was read.
+///
+/// Each part first brings the data of earlier parts up to date. Returns `None` if those updates exceed
+/// `CATCH_UP_BYTES`.
 pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Partial) -> Option<Batch> {
     let mut event = Event::new(EventKind::Part, source.store.visible_index());
     let was_sent = |key: &Key| if let Mark::Key(last) = last { key <= last } else { true };
@@ -99,8 +103,8 @@ fn split_services<'s>(source: &Source<'s>, name: &str) -> (&'s [String], &'s [St
     all.split_at(all.partition_point(|own| own.as_str() <= name))
 }
 
-/// Returns the keys that changed after the index `since`. Includes only keys that are selected and readable. The keys
-/// are in byte order and start after the key `after`.
+/// Returns the selected keys that changed after the index `since`, in byte order. Omits keys that the caller may not
+/// read. For paging, skips all keys up to and including `after`.
 fn changed_keys<'s>(source: &'s Source<'s>, since: Index, after: Option<&'s Key>) -> impl Iterator<Item = KeyChange> {
     let after = after.map(|key| &key[..]);
     let has_changes = source.store.kv_changed() > since;

@@ -1,4 +1,5 @@
-//! Converts the journal into events. A log entry produces one event if it changed data that is selected and readable.
+//! Converts the journal of recent changes into change stream events. Each log entry produces at most one event. The
+//! event covers only data that the caller has selected and may read.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use crate::api::changes::{Batch, Event, EventKind, ServiceChange};
 use crate::api::health::Instance;
 use crate::id::Index;
 
-/// The maximum number of changes to large services in one batch. Each such change requires comparing all instances of
-/// the service.
+/// The per-batch limit on changes to services with many instances. Each such change is expensive, because all of the
+/// service's instances must be compared.
 const LARGE_COMPARISONS: usize = 16;
 
 /// The outcome of [`replay`].
@@ -18,7 +19,8 @@ pub(super) enum Replay {
     Batch(Batch),
     /// Nothing changed up to this index, and the journal does not contain the later changes.
     UnchangedUntil(Index),
-    /// A large service changed, so the read must queue with the other expensive reads.
+    /// The replay was postponed, because it includes a change to a large service. The read must wait in the queue for
+    /// expensive reads.
     Deferred,
 }
 
@@ -56,8 +58,8 @@ fn is_of_large_service(source: &Source<'_>, change: &Change) -> bool {
     source.shows_service(name.as_str()) && (step.before.is_large(name) || step.after.is_large(name))
 }
 
-/// Adds a change to `event` if the change is selected and readable, and returns the added size. Returns `None` if the
-/// journal lacks the details.
+/// Adds a change to `event`, and returns the number of bytes added. Skips changes that the client did not select or may
+/// not read. Returns `None` if the journal has too little detail to replay the change.
 fn add(source: &Source<'_>, event: &mut Event, change: &Change) -> Option<usize> {
     match change {
         Change::Key(change) if source.shows_key(change.key()) => Some(add_key(event, change.clone())),

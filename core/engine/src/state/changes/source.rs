@@ -12,7 +12,8 @@ use crate::state::store::changes::{CatalogVersion, KeyChange};
 
 /// The size limit of a batch in bytes. A batch is full once it reaches this size.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
-/// The overhead that is added to the size of each key or service. This overhead limits a batch to 4,096 rows.
+/// The fixed number of bytes added to each key or service when measuring a batch's size. As a result, a batch holds at
+/// most 4,096 rows, however small they are.
 const ROW_BYTES: usize = 256;
 
 /// The inputs of one read.
@@ -23,8 +24,10 @@ pub(crate) struct Source<'a> {
     pub(crate) selection: &'a Selection,
     pub(crate) authority: &'a Authority,
     pub(crate) scope: Scope,
-    /// The last index at which the caller's ACL rules may have changed. It detects changed permissions only when the
-    /// client's position lacks a `Scope`, which normally carries a hash of them.
+    /// The last index at which the caller's ACL rules may have changed.
+    ///
+    /// This is a fallback for detecting changed permissions. Normally, the `Scope` in the client's position carries a
+    /// hash of the permissions. This index is used only if the position has no `Scope`.
     pub(crate) rules_changed: Index,
     /// The size limit of the batch. It is [`BATCH_BYTES`], or less in simulations.
     pub(crate) batch_bytes: usize,

@@ -26,7 +26,8 @@ struct Bench {
     cluster: Option<Uuid>,
     position: Option<Position>,
     held: BTreeMap<Key, Arc<Entry>>,
-    /// The selected and readable keys at each index.
+    /// The entries that the stream's client should see at each index. An entry is included if the stream selects its
+    /// key and the client may read it.
     states: BTreeMap<Index, Vec<Arc<Entry>>>,
 }
 
@@ -83,8 +84,8 @@ impl Bench {
         self.states.insert(self.store.index(), all.value);
     }
 
-    /// Performs one read. After each complete state or change, asserts that the client's state equals the store's state
-    /// at that index.
+    /// Reads one batch of events and applies it to the client's state. Whenever an event completes an update, asserts
+    /// that the client matches the store as of that event's index.
     fn read(&mut self) -> Vec<Event> {
         self.journal.keep_for(&self.store, &self.selection, Instant::ZERO);
         let batch = read(&self.source(), self.position.as_ref(), true).unwrap();

@@ -66,7 +66,7 @@ pub enum Damaged {
     /// The bytes are not a valid store image.
     #[error(transparent)]
     Image(#[from] image::Damaged),
-    /// The bytes are a store image, but they lack a server's [`SnapshotMeta`].
+    /// The bytes contain the store's data, but not the [`SnapshotMeta`] that gives the snapshot's log position.
     #[error("the snapshot does not record its log position; use another copy")]
     Meta,
     /// The store's applied index differs from the index in the snapshot's metadata.

@@ -91,7 +91,8 @@ impl Store {
     }
 }
 
-/// Converts a `QueryResult`. If [`Body`] has no variant for the reply, the reply is returned as the error.
+/// Converts a `QueryResult` into an `Answer`. Returns `Err` with the original reply if [`Body`] cannot represent that
+/// reply.
 impl TryFrom<QueryResult> for Answer {
     type Error = api::Reply;
 

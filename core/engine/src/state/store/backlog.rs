@@ -49,30 +49,35 @@ struct DeletedTree {
 struct EndedSession {
     index: Index,
     session: Arc<Session>,
-    /// The session's keys that have not been swept yet. An earlier tree deletion may already have deleted some of these
-    /// keys.
+    /// The ended session's keys that still await cleanup. An earlier recursive delete may already have removed some of
+    /// these keys.
     keys: OrdSet<Key>,
     /// The number of rows that still have to be released or deleted.
     left: usize,
 }
 
-/// The large changes that are not fully written to the rows yet. Finding a row's pending change takes one lookup for
-/// the row's lock holder, plus one for each distinct prefix length. The cost does not depend on the number of changes.
+/// The recursive deletes and session cleanups that have not yet been applied to every affected row.
+///
+/// Finding a row's pending change does not scan the backlog. It takes one lookup for the row's lock holder, plus one
+/// lookup per distinct length among the deleted prefixes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
-    /// The deleted trees by prefix. Deletions of the same prefix are in log order.
+    /// The pending recursive deletions, keyed by prefix. Each list is in log order.
     trees: OrdMap<Key, Vec<DeletedTree>>,
-    /// The distinct lengths of the prefixes in `trees`. May include lengths of trees that are already settled.
+    /// The distinct lengths of the key prefixes in `trees`. A length may stay in this list after the changes under its
+    /// prefixes have been written to the rows.
     lengths: Vec<usize>,
     /// The ended sessions by ID. An ID can be reused, so it may have several entries.
     ends: OrdMap<SessionId, Vec<EndedSession>>,
-    /// The number of rows that still have to be deleted, by the index of the deletion.
+    /// For each pending deletion, the number of rows that it still has to remove. The key is the deletion's index.
     deleted: OrdMap<Index, usize>,
-    /// For each lock delay, the number of rows that it has not been written to yet.
+    /// The number of rows that still need each pending lock delay written to them.
     delays: OrdMap<Delay, usize>,
-    /// The number of locked keys that a prefix deletion has removed, keyed by the lock's session and the deletion's
-    /// index. A key counts only until the deletion is written to its row. A session's entries are removed when the
-    /// session ends.
+    /// The number of locks that each session has lost to each pending prefix deletion. The map is keyed by the session
+    /// and the deletion's index.
+    ///
+    /// A lock stops counting once the deletion has been written to the locked key's row. A session's counts are removed
+    /// when the session ends.
     lost: OrdMap<(SessionId, Index), usize>,
 }
 
@@ -120,13 +125,14 @@ impl Backlog {
         !self.ends.is_empty() || self.trees.keys().any(|tree| tree.starts_with(prefix) || prefix.starts_with(tree))
     }
 
-    /// Returns the pending deletions after `index`. Each item holds the index of a deletion and its number of unsettled
-    /// rows.
+    /// Returns the deletions in the backlog that are newer than `index`. Each item holds the deletion's index and the
+    /// number of rows that have yet to be deleted.
     pub(super) fn deleted_after(&self, index: Index) -> impl DoubleEndedIterator<Item = (Index, usize)> {
         self.deleted.range(index.next()..).map(|(index, count)| (*index, *count))
     }
 
-    /// Returns the index of the newest deletion that has unsettled rows.
+    /// Returns the index of the newest deletion in the backlog. Such a deletion has not yet been applied to all of its
+    /// rows.
     pub(super) fn newest_deletion(&self) -> Option<Index> {
         self.deleted.get_max().map(|(index, _)| *index)
     }
@@ -153,12 +159,12 @@ impl Backlog {
         self.delays.range(Delay::first_after(index)..).map(|(delay, _)| *delay)
     }
 
-    /// Returns whether the key of any unsettled row has a lock delay.
+    /// Returns whether the backlog holds any lock delay that has not yet been written to its rows.
     pub(super) fn has_delays(&self) -> bool {
         !self.delays.is_empty()
     }
 
-    /// Returns whether any unsettled row has this lock delay.
+    /// Returns whether the backlog still has to apply this lock delay to any row.
     pub(super) fn has_delay(&self, delay: Delay) -> bool {
         self.delays.contains_key(&delay)
     }
@@ -207,7 +213,8 @@ impl Backlog {
         (end, tree.filter(|_| !is_deleted))
     }
 
-    /// Marks a row as settled, and returns its pending change.
+    /// Removes a row's pending change from the backlog, and returns the change. The caller must apply the change to the
+    /// row.
     pub(super) fn settle(&mut self, row: &Fields<'_>) -> PendingChange {
         let pending = self.pending(row);
         let (end, tree) = self.history(row);
@@ -248,8 +255,8 @@ impl Backlog {
         }
     }
 
-    /// Finds the keys to settle next, examining at most `limit` rows. Returns the number of examined rows together with
-    /// the keys, or `None` if all rows are settled.
+    /// Finds the next keys whose pending changes must be written to their rows. Examines at most `limit` rows. Returns
+    /// the number of examined rows and the keys, or `None` if no change is pending.
     pub(super) fn next_keys(&mut self, rows: &Rows, limit: usize) -> Option<(usize, Vec<Key>)> {
         if let Some((prefix, _)) = self.trees.get_min() {
             let prefix = prefix.clone();

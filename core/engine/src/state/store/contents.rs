@@ -46,7 +46,8 @@ pub struct Contents {
     pub policies: Vec<Policy>,
     /// The ACL roles.
     pub roles: Vec<Role>,
-    /// The index at which access control was bootstrapped, or 0 to derive it from the tokens.
+    /// The index at which access control was bootstrapped. If this field is 0, the store derives the index from the
+    /// tokens.
     pub reset_index: Index,
     /// The autopilot settings.
     pub autopilot: Autopilot,

@@ -29,8 +29,8 @@ const CLEARED_WITH_TREE: usize = 4096;
 pub struct Stamp {
     /// The time on the expiry clock.
     pub clock: Duration,
-    /// The value of [`Store::restored_at`] when the clock was read. A restore replaces the clock, so readings from
-    /// before a restore are ignored.
+    /// The value of [`Store::restored_at`] at the time of this clock reading. Restoring a snapshot replaces the expiry
+    /// clock, so the store uses this field to ignore readings from before a restore.
     pub restored_at: Index,
 }
 
@@ -44,8 +44,8 @@ pub enum Command {
         put: kv::Command,
         /// The TTL.
         lifetime: Lifetime,
-        /// The clock reading at which the TTL starts, or `None` if the leader's clock is not running yet. Without a
-        /// reading, the TTL starts at the current time of the store's clock.
+        /// The start of the TTL, read from the leader's expiry clock. `None` if that clock is not running yet. In that
+        /// case, the TTL starts at the store's current time.
         stamp: Option<Stamp>,
     },
     /// Advances the expiry clock, and deletes the keys whose deadline has passed, earliest first.
@@ -118,7 +118,7 @@ impl Expiries {
         }
     }
 
-    /// Clears the TTLs of the keys in a deleted tree. Clears at most [`CLEARED_WITH_TREE`] TTLs.
+    /// Clears the TTLs of the keys under `prefix` after a recursive delete. Clears at most [`CLEARED_WITH_TREE`] TTLs.
     pub(super) fn clear_tree(&mut self, prefix: &[u8]) {
         let keys: Vec<Key> = under(&self.by_key, prefix).take(CLEARED_WITH_TREE).map(|(key, _)| key.clone()).collect();
         keys.iter().for_each(|key| self.remove(key));

@@ -51,7 +51,7 @@ pub enum Command {
     },
 }
 
-/// The condition of a put, and its effect on the lock.
+/// The kind of put: unconditional, check-and-set, acquiring the key's lock, or releasing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     /// Writes unconditionally. Locks are advisory, so the current holder keeps the lock.
@@ -63,7 +63,8 @@ pub enum Mode {
     Lock {
         /// The session that acquires the lock.
         session: SessionId,
-        /// The visible index at which the leader checked for lock delays before it proposed the command.
+        /// The store's visible index when the leader checked for lock delays. The leader makes this check before it
+        /// proposes the command.
         judged_at: Index,
     },
     /// Releases the lock, which this session must hold.
@@ -96,7 +97,7 @@ pub struct Sweeping {
 }
 
 impl Default for Sweeping {
-    /// Returns settings that write every change to the rows immediately, so the table needs no sweeping.
+    /// Returns settings that disable sweeping. Every change, however large, updates all of its rows immediately.
     fn default() -> Self {
         Self { large_change: usize::MAX, rows: usize::MAX }
     }
@@ -122,7 +123,8 @@ pub(super) struct Table {
     sweeping: Sweeping,
 }
 
-/// Two tables are equal if readers see the same data in both, regardless of how far they have been swept.
+/// Two tables are equal if readers see the same data in both. It does not matter whether a change has been written to
+/// the rows or is still in the backlog.
 impl PartialEq for Table {
     fn eq(&self, other: &Self) -> bool {
         let [one, other] = [self, other].map(|table| {
@@ -197,8 +199,8 @@ impl Table {
         self.rows.under(prefix).filter_map(|row| self.visible(row).ok())
     }
 
-    /// Returns the rows between two bounds, each with its key. If a row's deletion is pending, the item is `Err` with
-    /// the index of the deletion.
+    /// Returns the rows between two bounds, each with its key. A row that is deleted but not yet physically removed
+    /// yields `Err(deletion_index)`.
     pub(super) fn rows_between<'a>(
         &'a self,
         from: Bound<&[u8]>,
@@ -257,9 +259,9 @@ impl Table {
     /// Returns the keys that begin with `prefix`. Each key is truncated after the first `separator` that follows the
     /// prefix, so all keys in a folder collapse into one name.
     ///
-    /// The scan cannot skip the contents of a folder: as in Consul, the listing's index must reflect the latest write
-    /// to any key under the prefix. Visiting those keys needs no allocation and no search for the separator, because
-    /// they are adjacent.
+    /// As in Consul, the returned index must reflect the latest write to any key under the prefix. The scan therefore
+    /// visits every key in each folder. This is cheap: a folder's keys are adjacent, so only the first one needs to be
+    /// copied and searched for the separator.
     pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Response) {
         let (mut all, mut lengths, mut folded) = (Vec::new(), Vec::new(), None);
         let latest = self.visit_under(prefix, |row| {
@@ -287,7 +289,8 @@ impl Table {
         self.tombstones.latest_under(prefix, known.max(self.backlog.latest_under(prefix)))
     }
 
-    /// Creates an empty table with the indexes from an image's header. The rows are loaded afterwards.
+    /// Creates an empty table for loading a snapshot. `changed` is the index of the table's last change, and `floor` is
+    /// the index up to which tombstones were reaped. Both come from the snapshot's header.
     pub(super) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { tombstones: Tombstones::above(floor), changed, ..Self::default() }
     }
@@ -308,8 +311,8 @@ impl Table {
         Ok(())
     }
 
-    /// Adds a tombstone from an image. Fails if the tombstone is inconsistent with the entries, which must be loaded
-    /// first.
+    /// Restores a deleted key's tombstone from a snapshot. The live entries must be restored first. Fails if the key
+    /// also has a live entry, or if `index` is out of range.
     pub(super) fn load_tombstone(&mut self, key: Key, index: Index) -> Result<(), &'static str> {
         if self.rows.get(&key).is_some() {
             return Err("a key exists and also has a tombstone");
@@ -321,8 +324,7 @@ impl Table {
         Ok(())
     }
 
-    /// Adds a lock delay from an image. Fails if the delay is inconsistent with the entries, which must be loaded
-    /// first.
+    /// Restores a key's lock delay from a snapshot. Fails if the key is locked, so the KV entries must be loaded first.
     pub(super) fn load_delay(&mut self, key: Key, delay: Delay) -> Result<(), &'static str> {
         if self.entry(&key).is_some_and(|entry| entry.session.is_some()) {
             return Err("a key is locked and also has a lock delay");
@@ -331,15 +333,17 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the table after a restore at `index`. A restore counts as a change to every key. All tombstones are
-    /// dropped, because queries never again report an index below `index`.
+    /// Adjusts this table for a snapshot restore at `index`. The restore counts as a change to every key, so queries
+    /// will always report at least `index`. The tombstones are therefore no longer needed, and are dropped.
     pub(super) fn restored(self, index: Index) -> Self {
         Self { tombstones: Tombstones::default(), locks: self.locks.restored(index), changed: index, ..self }
     }
 
-    /// Starts lock delays after a restore at `index`, because former lock holders may still be working. `former` and
-    /// `sessions` are the state before the restore. Each key that had a lock or a lock delay in `former` gets a delay,
-    /// unless the key is locked in the restored table.
+    /// Starts lock delays after a snapshot restore at `index`, because the previous lock holders may still be working.
+    /// `former` and `sessions` are the key table and the sessions from before the restore.
+    ///
+    /// A key gets a delay if it had a lock or a lock delay in `former`. Keys that are locked in the restored table are
+    /// skipped.
     pub(super) fn inherit_delays<'a>(
         &mut self,
         index: Index,
@@ -385,7 +389,8 @@ impl Table {
         changes
     }
 
-    /// Settles a row: writes the key's pending change to the row, and returns that change. Readers see no difference.
+    /// Applies any deferred deletion or lock release to the stored row of `key`, and returns the applied change. Read
+    /// results stay the same, because reads already take deferred changes into account.
     fn settle(&mut self, key: &Key) -> PendingChange {
         if self.backlog.is_empty() {
             return PendingChange::default();
@@ -411,7 +416,7 @@ impl Table {
         pending.delay.or_else(|| self.locks.delay_of(key))
     }
 
-    /// Returns the lock delays of the keys after `key`, or of all keys if `key` is `None`.
+    /// Returns each key that has a lock delay, together with that delay. If `key` is given, starts after that key.
     pub(super) fn delays_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Delay)> {
         merge(self.locks.delays_after(key), self.unsettled_after(key).filter_map(|row| self.backlog.delayed(&row)))
     }
@@ -452,9 +457,10 @@ impl Table {
         self.tombstones.expire(up_to, self.backlog.last_deletion(up_to));
     }
 
-    /// Performs one step of background cleanup, and returns whether work remains. The step removes some reaped
-    /// tombstones, and writes pending changes to some rows. The table also stores the `sweeping` settings, and uses
-    /// them for later large changes.
+    /// Performs one step of background cleanup, and returns whether work remains. A step removes reaped tombstones and
+    /// writes pending changes to their rows, for up to `sweeping.rows` rows in total.
+    ///
+    /// The table also remembers `sweeping`, and uses these settings for later changes that affect many keys.
     pub(super) fn sweep(&mut self, sweeping: Sweeping) -> bool {
         const BATCH_ROWS: usize = 1024;
         self.sweeping = sweeping;

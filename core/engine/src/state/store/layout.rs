@@ -1,8 +1,8 @@
 //! The binary encoding of log commands.
 //!
-//! Commands stay in logs for a long time, and the log does not record their version. A command that needs a newer
-//! protocol version than the base version therefore carries its own version. Such a command starts with the tag
-//! [`LATER`], followed by the version. No variant uses that tag.
+//! Commands stay in the log for a long time, and the log does not record their protocol version. If a command needs
+//! more than the base protocol, its encoding therefore starts with the tag [`LATER`] and the required version. No
+//! `Command` variant uses that tag.
 
 use super::{Command, acl, expiry, kv, prepared, txn, v1};
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};

@@ -22,7 +22,7 @@ use crate::time::Duration;
 /// A period during which a key cannot be locked. All keys that one session held share the same delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delay {
-    /// The visible index at which the holder's session ended.
+    /// The client-visible index at which the lock holder's session ended.
     pub since: Index,
     /// The length of the delay. Never zero.
     pub length: Duration,
@@ -43,10 +43,10 @@ impl Delay {
 
 /// The lock holders and lock delays. Invariants:
 ///
-/// - No set is empty.
-/// - `held` agrees with the rows.
-/// - `delayed` holds the same pairs as `delays`.
-/// - No key is both held and delayed.
+/// - `held` and `delayed` contain no empty sets.
+/// - `held` matches the lock holders in the key-value table.
+/// - `delayed` is the reverse index of `delays`.
+/// - No key has both a holder and a lock delay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Locks {
     held: OrdMap<SessionId, OrdSet<Key>>,
@@ -125,7 +125,8 @@ impl Locks {
         self.delayed.get(&delay).into_iter().flatten()
     }
 
-    /// Returns the locks after a restore at `index`. Lock delays restart, because no leader has timed them yet.
+    /// Adjusts the lock table for a snapshot restore at `index`. Every lock delay starts over at `index`, because no
+    /// leader has a timer running for a restored delay.
     pub(super) fn restored(self, index: Index) -> Self {
         let mut restored = Self { held: self.held, ..Self::default() };
         for (key, delay) in self.delays {

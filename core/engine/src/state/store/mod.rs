@@ -98,9 +98,10 @@ use uuid::Uuid;
 pub struct Store {
     /// The log index of the last applied entry. Never decreases.
     applied: Index,
-    /// The difference between an entry's visible index and its log index. Never decreases.
+    /// The offset that is added to a log index to get the index that clients see. A snapshot restore can raise the
+    /// offset, and it never decreases.
     shift: u64,
-    /// The visible index of the last restore, or 0 if there was none.
+    /// The index of the last snapshot restore, as clients see it, or 0 if there was no restore.
     restored_at: Index,
     /// The ID of the last restore, if any.
     restored: Option<Uuid>,
@@ -191,7 +192,8 @@ impl Store {
         if self.history.is_on() { self.execute_with_history(index, command) } else { self.execute(index, command) }
     }
 
-    /// Applies a command at a visible index, without recording its effect in key history.
+    /// Applies a command without recording its effect in the key history. `index` is the command's index as clients see
+    /// it (the visible index).
     fn execute(&mut self, index: Index, command: Command) -> Applied {
         match command.upgraded() {
             command @ (Command::Stamped(_) | Command::History(_)) => self.execute_with_history(index, command),
@@ -261,8 +263,8 @@ impl Store {
         done(self.end_invalid_sessions(index, affected), topics)
     }
 
-    /// Returns the stored node that would be renamed by registering `node`, because it has the same ID but another
-    /// name. Nodes that run an agent are excluded, because gossip manages them.
+    /// Detects whether registering `node` is a rename. If so, returns the stored node, which has the same ID but
+    /// another name. A node that runs an agent is never renamed this way, because gossip manages it.
     pub(crate) fn renamed_by(&self, node: &Node) -> Option<&Arc<Node>> {
         if self.protocol < Protocol::V9 || self.node(&node.name).is_some() || Uuid::try_parse(&node.id).is_err() {
             return None;
@@ -320,8 +322,9 @@ impl Store {
         self.applied = index;
     }
 
-    /// Performs one step of background cleanup, and returns whether work remains. The step writes pending large changes
-    /// to some rows, and removes some reaped tombstones. Query results do not change.
+    /// Performs one step of background cleanup, and returns whether work remains. Large changes, such as prefix
+    /// deletions, are written to the rows gradually, and each step updates some of those rows. Each step also removes
+    /// some expired tombstones. Cleanup never changes a query's result.
     pub fn sweep(&mut self, sweeping: kv::Sweeping) -> bool {
         self.kv.sweep(sweeping)
     }
@@ -339,13 +342,14 @@ impl Store {
         self.protocol
     }
 
-    /// Returns the visible index of the last applied entry, which is at least [`index`](Self::index).
+    /// Returns the index that clients see for the last applied entry. After a snapshot restore, it can be higher than
+    /// the log index ([`index`](Self::index)). It is never lower.
     #[must_use]
     pub fn visible_index(&self) -> Index {
         Index(self.applied.0.saturating_add(self.shift))
     }
 
-    /// Returns the visible index of the last restore, or 0 if there was none.
+    /// Returns the client-visible index of the last snapshot restore, or 0 if there was none.
     #[must_use]
     pub fn restored_at(&self) -> Index {
         self.restored_at
@@ -443,7 +447,8 @@ impl Store {
         self.kv.delays_after(None)
     }
 
-    /// Returns the lock delays that began after a visible index. The result may contain duplicates.
+    /// Returns the lock delays that began after `index`, which is a client-visible index. The result may contain
+    /// duplicates.
     pub(crate) fn delays_since(&self, index: Index) -> impl Iterator<Item = Delay> {
         self.kv.delays_since(index)
     }
@@ -458,8 +463,8 @@ impl Store {
         self.kv.has_delay(delay)
     }
 
-    /// Returns the keys that have this lock delay. Omits keys whose rows are still waiting to be updated after a large
-    /// change.
+    /// Returns the keys that have this lock delay. A key is omitted while its delay is still in the backlog of large
+    /// changes and has not been written to its row.
     pub(crate) fn keys_with(&self, delay: Delay) -> impl Iterator<Item = &api::kv::Key> {
         self.kv.keys_with(delay)
     }
@@ -489,8 +494,8 @@ impl Store {
         self.kv.has_rows(prefix, count)
     }
 
-    /// Estimates whether a read of several prefixes scans at least `count` rows. `count` is divided equally among the
-    /// prefixes, and the result is `true` if any prefix reaches its share.
+    /// Estimates whether reading all `prefixes` scans at least `count` rows in total. With `n` prefixes, returns `true`
+    /// if any one prefix has at least `count / n` rows.
     pub(crate) fn has_rows_under_any<'a>(
         &self,
         mut prefixes: impl Iterator<Item = &'a [u8]> + Clone,
@@ -547,7 +552,8 @@ struct Ended {
     changes: Vec<StoreChange>,
 }
 
-/// Returns the result of a command that cannot fail.
+/// Builds the successful result of an infallible command. The result lists the changes in `ended` and the changed
+/// catalog `topics`.
 fn done(ended: Ended, topics: BTreeSet<CatalogTopic>) -> Applied {
     let topics = topics.into_iter().map(Topic::Catalog).chain(ended.topics);
     let changes = topics.map(StoreChange::Topic).chain(ended.changes).collect();

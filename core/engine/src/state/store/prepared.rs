@@ -184,7 +184,7 @@ impl Queries {
         Some(query)
     }
 
-    /// Removes a query at `index`, and returns whether it existed.
+    /// Removes the prepared query `id`, and returns whether it existed. `index` is the log index of the removal.
     fn remove(&mut self, index: Index, id: Uuid) -> bool {
         let existed = self.take(id).is_some();
         if existed {
@@ -212,12 +212,13 @@ impl Queries {
         after(&self.by_id, id.as_ref())
     }
 
-    /// Creates an empty table with the change index from an image. The rows are loaded afterwards.
+    /// Creates an empty table into which a snapshot's rows can be loaded. `changed` is the index of the table's last
+    /// change, as recorded in the snapshot.
     pub(super) fn with_totals(changed: Index) -> Self {
         Self { changed, ..Self::default() }
     }
 
-    /// Adds a query from an image. Queries must be loaded in ID order.
+    /// Restores a prepared query from a snapshot. Queries must be loaded in ID order.
     pub(super) fn load(&mut self, query: Query, sessions: &Sessions) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= query.id) {
             return Err("prepared queries are out of order");

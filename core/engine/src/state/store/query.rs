@@ -20,7 +20,7 @@ pub enum Topic {
 }
 
 impl Topic {
-    /// Returns the topic of a query, or `None` if the request reads keys or is a write.
+    /// Returns the topic that a blocking `query` watches for changes. Returns `None` for KV reads and for writes.
     #[must_use]
     pub fn of(query: StoreQuery<'_>) -> Option<Self> {
         match query {

@@ -1,9 +1,11 @@
-//! Restores the store from an image. A restore takes several steps, and each step is a log command. See
+//! Restores the store from an uploaded backup image. A restore takes several steps, and each step is a log command. See
 //! [`Request::Restore`](crate::api::snapshot::Request::Restore).
 //!
-//! The image's chunks are part of the replicated state until the last step. A server that installs a snapshot during a
-//! restore therefore handles the next step like all other servers. Each server also decodes the chunks as they arrive,
-//! so that a bad chunk is rejected immediately and the last step is cheap.
+//! The uploaded chunks are kept in the replicated state until the last step, so raft snapshots include them. A server
+//! can therefore install a raft snapshot in the middle of a restore, and still apply the next step like all other
+//! servers.
+//!
+//! Each server decodes the chunks as they arrive. This rejects a bad chunk immediately, and keeps the last step cheap.
 
 use std::fmt;
 use std::sync::Arc;
@@ -81,11 +83,11 @@ impl Staging {
         Self { id, pieces: OrdMap::new(), last_step, candidate: Arc::default() }
     }
 
-    /// Adds the next chunk. The image must not be newer than the `active` protocol version. Otherwise servers of
-    /// different releases would disagree about whether the image is valid.
+    /// Adds the next chunk of the snapshot being restored. The snapshot may not require a protocol version newer than
+    /// `active`. Without this limit, servers of different releases would disagree about whether the snapshot is valid.
     ///
     /// # Errors
-    /// Fails if the chunk is not a valid continuation of the image.
+    /// Fails if the chunk is not a valid continuation of the snapshot.
     pub(super) fn push(&mut self, bytes: Bytes, active: Protocol) -> Result<(), Damaged> {
         let candidate = Arc::make_mut(&mut self.candidate);
         candidate.limit(active);
@@ -99,7 +101,7 @@ impl Staging {
         self.id
     }
 
-    /// Returns the log index of the last step.
+    /// Returns the log index of the most recent step of this unfinished restore.
     pub(super) fn last_step(&self) -> Index {
         self.last_step
     }
@@ -209,8 +211,8 @@ impl Store {
         })
     }
 
-    /// Replaces the whole state with `image`, except for the log position. [`crate::store`] explains what happens to
-    /// the indexes.
+    /// Replaces the store's contents with `image`, a store decoded from a snapshot. The position in the raft log does
+    /// not change. [`crate::store`] explains how a restore affects the indexes that clients see.
     fn replace_with_image(&mut self, id: Uuid, image: Self) {
         let image_index = image.visible_index();
         let Self {

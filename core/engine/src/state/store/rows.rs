@@ -16,9 +16,10 @@ use super::table::end_of;
 use crate::api::kv::{Entry, Key};
 use crate::id::{Index, SessionId};
 
-/// The maximum length of a value that is stored in the same buffer as its key. The limit is small because such a buffer
-/// can outlive its row: an inner node of the tree may still use the buffer as a separator key after the row is
-/// replaced.
+/// The maximum length of a value that shares a buffer with its key.
+///
+/// The limit is small because the buffer can outlive its row. After the row is replaced, an inner node of the tree may
+/// still use the key as a separator, which keeps the old value in memory too.
 const PACKED_VALUE_BYTES: usize = 256;
 
 /// The size of a row's header, which holds the key length, the create index and the modify index.
@@ -183,8 +184,8 @@ impl OwnedRow {
     }
 }
 
-/// Shares the stored row's memory instead of copying it. The exception is a [released](Row::released) row, which must
-/// be copied because the stored row still has its lock.
+/// Creates an owned row that shares memory with the stored row. A [released](Row::released) row is copied instead,
+/// because its stored form still contains the lock.
 impl From<Row<'_>> for OwnedRow {
     fn from(row: Row<'_>) -> Self {
         let holder = row.rare.as_ref().and_then(|rare| rare.session);

@@ -1,10 +1,11 @@
-//! The table of sessions. `kv.rs` and `lock.rs` handle their locks.
+//! The table of sessions. `kv.rs` and `lock.rs` handle the locks that sessions hold.
 //!
-//! Sessions are immutable, so a query's result changes only when one of its sessions is created or destroyed. As in
-//! Consul, the client always gets the table's index, which is the index of the last change to any session. A blocked
-//! query with a non-empty result wakes only for the sessions that it reads. A blocked query with an empty result waits
-//! on the table's index instead. That index never decreases, and a spurious wakeup is harmless, so the table needs no
-//! tombstones.
+//! Sessions are immutable, so a query's result changes only when a matching session is created or destroyed. As in
+//! Consul, every response carries the table's index: the index of the last change to any session.
+//!
+//! If a blocking query's result is not empty, the query wakes only when a matching session is created or destroyed. If
+//! the result is empty, the query wakes whenever the table's index advances. The table needs no tombstones, because its
+//! index never decreases and spurious wakeups are harmless.
 
 use std::sync::Arc;
 
@@ -67,7 +68,7 @@ pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
     by_node: OrdMap<Name, NodeSessions>,
     by_check: OrdMap<Path, OrdSet<SessionId>>,
-    /// The index at which any session was last created or destroyed.
+    /// The index of the most recent write that created or destroyed a session.
     changed: Index,
 }
 
@@ -164,7 +165,7 @@ impl Sessions {
         Some(session)
     }
 
-    /// Returns the table after a restore at `index`. A restore counts as a change to every session.
+    /// Marks every session as changed at `index`, and returns the table. Called after a snapshot restore at that index.
     pub(super) fn restored(self, index: Index) -> Self {
         Self { changed: index, ..self }
     }
@@ -174,12 +175,13 @@ impl Sessions {
         after(&self.by_id, id.as_ref())
     }
 
-    /// Returns each node with the index at which its sessions last changed. Starts after the node `name`, if given.
+    /// Returns pairs of a node name and the index of the last change to that node's sessions. If `name` is given,
+    /// starts after that node.
     pub(super) fn node_changes_after(&self, name: Option<&Name>) -> impl Iterator<Item = (&Name, Index)> {
         after(&self.by_node, name).map(|(name, node)| (name, node.changed))
     }
 
-    /// Adds a session from an image. Sessions must be loaded in ID order.
+    /// Restores a session from a snapshot. Sessions must be loaded in ID order.
     pub(super) fn load(&mut self, session: Session) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= session.id) {
             return Err("sessions are out of order");
@@ -194,7 +196,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Sets the table's change index from an image. All sessions must be loaded first.
+    /// Restores the index of the session table's last change from a snapshot. Call this after all sessions have been
+    /// loaded.
     pub(super) fn load_changed(&mut self, changed: Index) -> Result<(), &'static str> {
         if changed < self.changed {
             return Err("a session has a higher index than the session table");

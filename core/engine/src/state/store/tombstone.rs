@@ -21,7 +21,8 @@ use crate::id::Index;
 ///
 /// - `by_key` and `by_index` hold the same pairs.
 /// - A key with a tombstone is not in the table.
-/// - Exactly `expired` tombstones are at or below `floor`. They are reaped and only await removal.
+/// - `expired` is the number of tombstones with an index at or below `floor`. These tombstones count as reaped, but
+///   have not been removed yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tombstones {
     by_key: OrdMap<Key, Index>,
@@ -46,7 +47,8 @@ impl Tombstones {
         after(&self.by_key, key).filter(|(_, index)| **index > self.floor)
     }
 
-    /// Returns the tombstones between two bounds, in key order. Reaped tombstones are included until they are swept.
+    /// Returns the tombstones between two bounds, in key order. The result can include tombstones that have been reaped
+    /// but not yet removed from memory.
     pub(super) fn between<'a>(
         &'a self,
         from: Bound<&[u8]>,
@@ -81,18 +83,19 @@ impl Tombstones {
         }
     }
 
-    /// Returns the last index at which `key` may have been deleted. The key must not be in the table.
+    /// Returns an upper bound for the index at which `key` was deleted. Call this only for a key that does not
+    /// currently exist.
     pub(super) fn of(&self, key: &[u8]) -> Index {
         self.by_key.get(key).copied().unwrap_or(self.floor).max(self.floor)
     }
 
-    /// Returns the last index at which any key under `prefix` may have been deleted. Returns `known` instead if `known`
-    /// is higher.
+    /// Returns the last index at which any key under `prefix` may have been deleted. The result is at least `known`.
     ///
-    /// Two searches run in lockstep, and the first to finish gives the result. The first search scans the tombstones
-    /// under the prefix, and is fast if few keys were deleted there. The second search scans all tombstones from newest
-    /// to oldest, and is fast if a key under the prefix was deleted recently. The second case is typical of a queue:
-    /// its entries share a prefix, and each entry leaves a tombstone.
+    /// Two searches run in lockstep, and whichever finishes first gives the result:
+    ///
+    /// - One scans the tombstones under the prefix. It is fast if few keys were deleted there.
+    /// - The other scans all tombstones from newest to oldest. It is fast if a key under the prefix was deleted
+    ///   recently. This is typical of a queue, whose entries share a prefix and each leave a tombstone.
     pub(super) fn latest_under(&self, prefix: &[u8], known: Index) -> Index {
         let mut latest = known.max(self.floor);
         let below = under(&self.by_key, prefix);
@@ -108,16 +111,19 @@ impl Tombstones {
         latest
     }
 
-    /// Reaps all tombstones up to and including `up_to`, and keeps the index of the newest as the floor.
+    /// Removes all tombstones with an index of at most `up_to`. Raises `floor` to the index of the newest removed
+    /// tombstone.
     pub(super) fn reap(&mut self, up_to: Index) {
         self.expire(up_to, None);
         self.sweep(usize::MAX);
     }
 
-    /// Reaps tombstones like [`reap`](Self::reap), but leaves their removal to [`sweep`](Self::sweep).
+    /// Marks the tombstones up to `up_to` as reaped. Unlike [`reap`](Self::reap), this method leaves them in memory for
+    /// [`sweep`](Self::sweep) to remove.
     ///
-    /// Pending deletions have no tombstones yet, so the caller passes the index of the newest one up to `up_to` as
-    /// `other`. The floor is raised to at least that index.
+    /// Pending deletions have no tombstones yet, so the caller reports them through `other`: the index of the newest
+    /// pending deletion at or below `up_to`. The floor, which is the index of the newest reaped deletion, rises to at
+    /// least `other`.
     pub(super) fn expire(&mut self, up_to: Index, other: Option<Index>) {
         let reaped = || self.by_index.range(..(up_to.max(self.floor).next(), Key::new()));
         let newest = reaped().next_back().map(|(index, _)| *index);
@@ -125,7 +131,8 @@ impl Tombstones {
         self.floor = self.floor.max(newest.max(other).unwrap_or_default());
     }
 
-    /// Removes at most `limit` reaped tombstones, and returns the number removed.
+    /// Removes up to `limit` of the tombstones that `expire` has marked for removal. Returns the number of removed
+    /// tombstones.
     pub(super) fn sweep(&mut self, limit: usize) -> usize {
         let swept = self.expired.min(limit);
         for _ in 0..swept {
@@ -136,7 +143,7 @@ impl Tombstones {
         swept
     }
 
-    /// Returns whether all reaped tombstones have been removed.
+    /// Returns whether the sweep has removed all tombstones that are marked as reaped.
     pub(super) fn is_swept(&self) -> bool {
         self.expired == 0
     }

@@ -51,7 +51,7 @@ pub enum Op {
         /// The expected modify index.
         index: Index,
     },
-    /// Fails unless this session holds the key's lock. An empty string requires that the key is unlocked.
+    /// Checks that `session` holds the key's lock. If `session` is empty, checks that the key is unlocked.
     CheckSession {
         /// The key.
         key: Key,
@@ -68,11 +68,14 @@ pub enum Op {
     GetOrEmpty(Key),
 }
 
-/// Converts the operations of a transaction to the form that the log stores. `lock` is called for each attempt to lock
-/// a key. It returns the put mode to use, or `None` if the key has a lock delay.
+/// Converts a transaction's operations to the form that is stored in the log.
 ///
-/// An operation fails here if it is invalid regardless of the store's state, or if it hits a lock delay. The result
-/// then has one error for each failed operation.
+/// Calls `lock` for each attempt to lock a key. The callback returns the put mode to use, or `None` if the key has a
+/// lock delay.
+///
+/// # Errors
+/// Returns one error for each operation that is invalid or blocked by a lock delay. The validation covers only problems
+/// that do not depend on the store's state.
 pub fn prepare(ops: &[txn::Op], lock: impl Fn(&Key, SessionId) -> Option<Mode>) -> Result<Vec<Op>, Vec<OpError>> {
     let (mut prepared, mut faults) = (Vec::with_capacity(ops.len()), Vec::new());
     for (position, op) in ops.iter().enumerate() {

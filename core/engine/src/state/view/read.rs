@@ -25,8 +25,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) authority: &'a Authority,
     /// The secret of the caller's token.
     pub(crate) secret: &'a str,
-    /// The caller's filter. Evaluation uses the filter only to decide whether a query wakes. The filter is applied to
-    /// the reply later.
+    /// The caller's result filter. At this stage, it is used only to decide whether a blocking query should wake. The
+    /// reply itself is filtered later.
     pub(crate) refinement: Option<&'a Refinement>,
 }
 

@@ -353,8 +353,8 @@ fn large_registrations_are_split() {
     bench.assert_agreement();
 }
 
-/// Checks that a service stays registered when its ID changes only in case. Catalog IDs are case-insensitive, so
-/// deregistering the old spelling could also remove the new one.
+/// Checks that a service stays registered when its ID changes only in capitalization, such as from `web` to `Web`.
+/// Catalog IDs are case-insensitive, so deregistering the old ID could also remove the new one.
 #[test]
 fn service_renamed_in_case_stays_registered() {
     for (before, after) in [("web", "Web"), ("Web", "web")] {

@@ -9,7 +9,8 @@ use lictor_core::file::FileOp;
 use files::Files;
 
 impl Files {
-    /// Applies a file operation of the log writer, which must never be a rename.
+    /// Applies a file operation from the log writer. Panics on a rename, because the log writer must never rename
+    /// files.
     fn apply_log_op(&mut self, op: &FileOp) {
         assert!(!matches!(op, FileOp::Rename { .. }), "{op:?}");
         self.apply(op);

@@ -132,7 +132,7 @@ fn file_of(store: &Store, position: Position, members: &Configuration) -> Vec<u8
     Encoder::new(&meta, store.clone(), 300).flat_map(|piece| piece.to_vec()).collect()
 }
 
-/// Returns the store with the log applied, and the log's last position.
+/// Applies the recovered log entries to the recovered snapshot. Returns the resulting store and the last log position.
 fn state_of(recovered: &Recovered) -> (Store, Position) {
     let mut store = recovered.snapshot.as_ref().map(|snapshot| snapshot.store.clone()).unwrap_or_default();
     let mut last = recovered.snapshot.as_ref().map_or(Position::START, |snapshot| snapshot.meta.position);

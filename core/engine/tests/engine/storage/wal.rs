@@ -81,8 +81,8 @@ impl Model {
 struct Bench {
     writer: Writer,
     disk: Files,
-    /// The newest snapshot. `older` holds the previous snapshot if the log still reaches back to it. Both are always
-    /// durable.
+    /// The position of the newest snapshot. `older` holds the previous snapshot, as long as the log still has all
+    /// entries after it. Both snapshots are always durable.
     snapshot: Option<Position>,
     older: Option<Position>,
     /// The pending removals of obsolete segments.
@@ -184,8 +184,8 @@ impl Bench {
         self.places.iter().filter(|(file, _, _)| self.disk.0.contains_key(file)).cloned().collect()
     }
 
-    /// Flips one bit in each byte of a write, one byte at a time. Checks that recovery detects each flip, unless the
-    /// byte is trailing padding.
+    /// Checks that recovery detects single-bit corruption in a log write. Flips the given bit in each byte of the write
+    /// in turn. Only flips in the trailing padding may go undetected.
     fn check_flips(&self, place: &(FileName, usize, usize), bit: u32) -> Result<(), TestCaseError> {
         let (file, begin, end) = place;
         for offset in *begin..*end {
@@ -209,15 +209,16 @@ struct Step {
     /// A snapshot from the leader to install in this step, as `(offset, conflicts)`. The snapshot ends at the log's
     /// last index plus `offset`. `conflicts` is true if the snapshot conflicts with the log.
     install: Option<(i64, bool)>,
-    /// If set, a snapshot is taken after the write. The value is the number of trailing entries that the snapshot
-    /// excludes.
+    /// `Some(n)` takes a snapshot after the write. The snapshot covers all but the last `n` log entries.
     cut_snapshot: Option<usize>,
 }
 
 impl Step {
-    /// Returns the hard state, snapshot position and entries that this step writes to the log in `model`. The step
-    /// never overwrites the committed entries that `snapshot` covers. If it overwrites other entries, it starts a new
-    /// term.
+    /// Returns what this test step writes to the log: a hard state, a snapshot position and entries. `model` is the log
+    /// before the step.
+    ///
+    /// The step never overwrites entries up to `snapshot`, because they are committed. If it overwrites later entries,
+    /// it starts a new term.
     fn after(&self, model: &Model, snapshot: Position) -> (Option<HardState>, Option<Position>, Vec<Entry>) {
         let conflicts = matches!(self.install, Some((_, true)));
         let is_new = self.new_term || self.cut > 0 || conflicts || model.hard_state.term.0 == 0;
@@ -280,7 +281,8 @@ fn any_value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![3 => dense(), 1 => (400..2500_usize).prop_map(|length| vec![0; length])]
 }
 
-/// Checks that repairs are idempotent and that the log accepts further writes.
+/// Applies the repairs from a recovery. Then checks that a second recovery yields the same log, and that this log
+/// accepts further writes.
 fn check_continues(
     mut disk: Files,
     snapshot: Option<Position>,
@@ -344,8 +346,8 @@ proptest! {
         prop_assert_eq!(Model::of(&bench.recover().unwrap()), bench.expected_now());
     }
 
-    /// If the last file is truncated at any offset, all writes before that offset are recovered, and the log accepts
-    /// further writes.
+    /// Truncates the last segment file at every possible offset. Checks that recovery keeps all writes before the
+    /// offset, and that the log then accepts new writes.
     #[test]
     fn truncated_segment_yields_a_prefix(steps in steps(2..8, any_value()), segment_bytes in 1024..4096_u64) {
         let mut bench = Bench::of(&steps, segment_bytes);
@@ -392,7 +394,7 @@ proptest! {
         bench.check_flips(at.get(&places[..places.len() - 1]), bit)?;
     }
 
-    /// Zeros or garbage in any part of durable data are detected.
+    /// Checks that recovery notices if any part of the durable data is overwritten with zeros or garbage.
     #[test]
     fn overwritten_durable_data_is_detected(
         steps in compacted(3..20, any_value()),
@@ -417,8 +419,8 @@ proptest! {
         }
     }
 
-    /// Simulates a power failure during a group of writes: any of their sectors may be lost, and any of their files may
-    /// be shorter. Recovery must return a prefix that includes all durable writes.
+    /// Simulates a power failure during a group of log writes. Any newly written sector may be lost, and any affected
+    /// file may be truncated. Recovery must return a prefix of the log that includes all durable writes.
     #[test]
     fn torn_writes_lose_nothing_durable(
         durable in compacted(0..16, any_value()),

@@ -20,7 +20,8 @@ pub(crate) struct Model {
     pub(crate) changed: Index,
 }
 
-/// All data that a query depends on, ignoring the query's filter. The nodes' modify indexes are excluded.
+/// A copy of all catalog data that can affect a query's unfiltered result. The copy leaves out the nodes' modify
+/// indexes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Dependencies {
     nodes: Vec<Node>,
@@ -310,7 +311,8 @@ impl Model {
         about
     }
 
-    /// Returns whether a query has no results, ignoring its filters. Catalog-wide lists never count as vacant.
+    /// Returns whether a query would have no results even without its filters. Always returns false for queries over
+    /// the whole catalog, such as the node list.
     pub(crate) fn is_vacant(&self, query: StoreQuery<'_>) -> bool {
         let about = self.about(query);
         let listed = matches!(

@@ -1,5 +1,5 @@
-//! Tests of store images: they round-trip, corruption is detected, and a restore replaces everything without decreasing
-//! any index.
+//! Tests of store snapshots (images). An image must round-trip, and any corruption must be detected. A restore must
+//! replace the whole state without decreasing any index.
 
 use std::collections::BTreeSet;
 
@@ -169,7 +169,7 @@ enum Damage {
     Repeat(Pick),
     Swap(Pick, Pick),
     Drop(Pick),
-    /// Replaces a chunk with one from another store's image.
+    /// Replaces one chunk of the snapshot with a chunk from a different snapshot.
     Graft(Pick),
 }
 
@@ -404,7 +404,7 @@ fn large_row_gets_a_separate_chunk() {
     assert_eq!(pieces(&store, usize::MAX).len(), 3);
 }
 
-/// Format version 1 exists on users' disks, so it must not change by accident.
+/// Checks that the encoding of snapshot format version 1 has not changed. Users have such snapshots on disk.
 #[test]
 fn version_1_bytes_are_stable() {
     let bytes = pieces(&small(), 1000).concat();

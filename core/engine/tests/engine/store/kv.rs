@@ -52,7 +52,7 @@ enum Step {
 /// An index that a client passes.
 #[derive(Clone, Debug)]
 enum Guess {
-    /// The key's modify index, or 0 if the key is missing.
+    /// The correct index: the key's modify index, or 0 if the key is missing.
     Right,
     /// An earlier index. The value is the number of entries to go back from the last applied entry.
     Ago(u64),
@@ -70,7 +70,8 @@ impl Guess {
 }
 
 impl Step {
-    /// Returns the command, or `None` for an entry without one.
+    /// Converts this step to a store command, taking any indexes from `model`. Returns `None` for `Skip`, which
+    /// represents a log entry without a command.
     fn resolve(self, model: &Model) -> Option<Command> {
         Some(match self {
             Self::Put { key, value, flags, cas } => {
@@ -336,8 +337,11 @@ impl Trial {
         self.check(index, &applied.touched, reaps)
     }
 
-    /// Checks every query after the entry at `index` was applied. The result must match the model, and its indexes must
-    /// not decrease. The query's watcher must wake if and only if its data changed.
+    /// Checks every query after the entry at `index` was applied:
+    ///
+    /// - The result must match the model.
+    /// - The result's indexes must not decrease.
+    /// - The query's watcher must wake if and only if the queried data changed.
     fn check(&mut self, index: Index, touched: &[StoreChange], reaps: bool) -> Result<(), TestCaseError> {
         prop_assert_eq!(self.store.index(), index);
         prop_assert_eq!(self.store.kv_len(), self.model.entries.len());
@@ -446,7 +450,8 @@ fn writes_are_not_queries() {
     assert_eq!(store.read(&Request::DeleteTree { prefix: Bytes::new() }), None);
 }
 
-/// Uses enough keys that the trees grow to several levels, split and merge.
+/// Checks that a large table keeps its keys in order. The test uses enough keys that the trees have several levels, and
+/// that their nodes split and merge.
 #[test]
 fn large_table_stays_ordered() {
     const KEYS: u64 = 20_000;

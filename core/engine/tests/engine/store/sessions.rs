@@ -33,7 +33,8 @@ enum Step {
         delay: bool,
     },
     Destroy(u128),
-    /// Acquires a lock. `behind` is the number of recent entries that the leader had not checked for lock delays.
+    /// Acquires a lock. The leader checked for a lock delay `behind` log entries before this one, so its check may be
+    /// out of date.
     Lock {
         key: usize,
         id: u128,
@@ -95,7 +96,7 @@ impl Model {
         Ok(())
     }
 
-    /// Invalidates all sessions whose node or checks are gone or critical.
+    /// Invalidates each session that has a missing node, a missing check or a critical check.
     fn sweep(&mut self, at: Index) {
         let gone: Vec<SessionId> =
             self.sessions.values().filter(|session| self.examine(session).is_err()).map(|session| session.id).collect();

@@ -37,7 +37,7 @@ enum Step {
     Reap {
         behind: u64,
     },
-    /// Restores an image of the store from `behind` steps ago.
+    /// Restores a snapshot of the store as it was `behind` steps earlier.
     Restore {
         behind: usize,
     },

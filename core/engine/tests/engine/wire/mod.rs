@@ -1,4 +1,4 @@
-//! Tests that released agents can read the encodings that this version writes.
+//! Tests wire compatibility: agents of earlier releases must be able to decode what this version encodes.
 
 mod samples;
 

@@ -19,8 +19,8 @@ use crate::response::Refusal;
 /// read.
 pub(super) const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
 
-/// The length of an RFC 3339 timestamp with nanoseconds and a zone offset. Responses echo a client's `ExpirationTime`
-/// text up to this length. Longer text is replaced with the canonical form.
+/// The maximum length of an `ExpirationTime` that responses repeat exactly as the client wrote it. Longer text is
+/// converted to the canonical form. The limit fits an RFC 3339 timestamp with nanoseconds and a zone offset.
 const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
 
 /// The fields that grant permissions to tokens and roles.

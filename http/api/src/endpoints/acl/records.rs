@@ -102,7 +102,7 @@ pub(crate) fn roles(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || Ok(Query::Roles { policy: filter(form, "policy")? }))
 }
 
-/// Parses a request to translate the token rules in its body to policy syntax.
+/// Parses a rule translation request. The body holds legacy token rules, which the server converts to policy syntax.
 pub(crate) fn translate(form: Form<'_>) -> Parsing {
     admit(form)?;
     Ok(Parsed::Server(Some(Permission::ReadAcl), ServerTask::TranslateRules))
@@ -135,7 +135,7 @@ fn translated(rules: Result<String, BadRules>) -> response::HttpResponse {
     rules.map_or_else(|why| bad(why).into_response(), |rules| response::plain(StatusCode::OK, rules))
 }
 
-/// Fails if the method is not allowed or ACLs are disabled.
+/// Checks the preconditions of an ACL endpoint: the HTTP method must be allowed, and ACLs must be enabled.
 pub(super) fn admit(form: Form<'_>) -> Result<(), Refusal> {
     form.check_method()?;
     datacenter(form).map(drop)

@@ -51,8 +51,8 @@ fn primary_datacenter(settings: &Settings) -> &str {
 
 /// Returns the `DebugConfig` section, which Consul introduced in release 1.0.
 fn debug_config(settings: &Settings, options: &Options) -> Value {
-    /// The per-client connection limit that the agent reports if none is configured. The value is Consul's limit, and a
-    /// client can rely on getting this many connections. Lictor allows more if it has spare capacity.
+    /// The per-client connection limit to report when no limit is configured. This is Consul's default. Lictor treats
+    /// it as a guaranteed minimum, and allows more connections if it has spare capacity.
     const CONNECTIONS: usize = 200;
     // Consul converts `bootstrap_expect = 1` to bootstrap mode.
     let is_alone = settings.bootstrap_expect == 1;

@@ -1,5 +1,5 @@
-//! `/v1/agent/*`: requests about the local agent. These requests ignore `?dc`. Reads and some writes accept any HTTP
-//! method, because older and newer clients use different methods.
+//! `/v1/agent/*`: requests about the local agent. These requests ignore `?dc`. The read endpoints and some write
+//! endpoints accept any HTTP method, because clients of different versions use different methods.
 
 pub(crate) mod check;
 pub(crate) mod health;

@@ -14,7 +14,7 @@ pub struct EventWriter {
 }
 
 impl EventWriter {
-    /// Returns the objects for an event, in order. Output is buffered until it completes a line.
+    /// Converts an event into a sequence of JSON objects. Command output is held back until a full line is available.
     pub fn write(&mut self, event: &CoordinatorEvent) -> Vec<Value> {
         match event {
             CoordinatorEvent::Skipped(skipped) => {

@@ -22,10 +22,10 @@ const ATTEMPTS: u32 = 3;
 /// The size of the chunks that are read from the file.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Downloads the state from the leader. `template` selects the datacenter.
+/// Downloads a snapshot of the state from the leader. The call `template` selects the datacenter.
 ///
-/// `elsewhere` is the agent's original error, which says where the state is stored. It is returned to the client if a
-/// stale read fails for lack of a leader.
+/// `elsewhere` is the error with which the local agent reported that it does not store the state. If the client asked
+/// for a stale read and there is no leader, the client receives that error.
 pub(super) async fn fetch(
     template: &Call,
     read: &ReadOptions,

@@ -321,7 +321,8 @@ async fn form(
     Content { status: problem.map_or(content.status, |(failure, _)| failure.status()), ..content }
 }
 
-/// Renders a checkbox for each policy or role, and adds their names to `names`. Linked records are listed even if they cannot be read.
+/// Renders a checkbox for each policy or role, and adds their names to `names`. The records in `linked` always get a
+/// checked box, even if the user cannot read them.
 async fn choices(reader: &Reader<'_>, records: Records, linked: &[Link], names: &mut BTreeMap<Uuid, String>) -> Markup {
     let all = reader.records(all_of(records)).await.map(|all| summaries(&all));
     let known = all.as_deref().unwrap_or_default();

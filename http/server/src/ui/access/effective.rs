@@ -19,7 +19,8 @@ const SHOWN_SOURCES: usize = 5;
 
 /// A set of rules together with its source, which is a policy, an identity or a token.
 struct Source {
-    /// The ID of the policy; `None` for an identity or for the token's own rules.
+    /// The ID of the policy that the rules come from. This is `None` if they come from an identity or are embedded in
+    /// the token.
     policy: Option<Uuid>,
     name: String,
     rules: RuleSet,

@@ -29,8 +29,8 @@ const COLUMNS: [Column; 4] = [("Name", "name"), ("Value", ""), ("Size", "size"),
 struct Item {
     key: Key,
     entry: Option<Arc<Entry>>,
-    /// The number of entries counted towards this row's size and modify index. If it is 0, no entry was read and both
-    /// values are unknown.
+    /// The number of KV entries that this row of the listing summarizes. If it is 0, no entry was read, so the row's
+    /// size and modify index are unknown.
     keys: usize,
     bytes: usize,
     changed: Index,

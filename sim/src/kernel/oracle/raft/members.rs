@@ -126,8 +126,9 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks that the last committed entry is on enough disks. The servers that lack the entry must not form a
-    /// majority, or they could elect a leader. Servers that lost their disks are not counted, because they cannot vote.
+    /// Checks that the last committed entry is on enough disks. Fails if a majority of the voters lack the entry,
+    /// because they could elect a leader without it. A server that has lost its disk cannot vote, so it does not count
+    /// toward that majority.
     pub(super) fn last_committed_is_durable(&self) -> CheckOutcome {
         let (Some(last), Some((_, members))) = (self.committed.last(), self.committed_configurations.last()) else {
             return Ok(());
@@ -150,8 +151,9 @@ impl Watcher {
     /// Checks that a majority of the voters have the newly committed entry on disk. Runs only for the first server that
     /// commits the entry.
     ///
-    /// The voters come from the latest configuration in that server's log. If the server appended that configuration in
-    /// the same step, a majority of the previous configuration also suffices.
+    /// The check uses the latest configuration in that server's log. One exception applies if the server appended the
+    /// configuration and committed the entry in the same step. A majority of the previous configuration is then also
+    /// enough.
     pub(super) fn newly_committed_is_durable(&self, number: usize, length_before: usize) -> CheckOutcome {
         let Some(last) = self.committed.last() else { return Ok(()) };
         let at = self.committed.len() - 1;

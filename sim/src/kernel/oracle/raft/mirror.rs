@@ -33,7 +33,7 @@ pub(crate) trait ReadLog {
     /// Returns the position of the snapshot. Entries up to this position cannot be read.
     fn base(&self) -> Position;
 
-    /// Returns the entry at `index`, which must be after the base.
+    /// Returns the entry at `index`. The index must lie after the compacted part of the log.
     fn entry(&self, index: Index) -> Option<&Entry>;
 
     /// Returns the server's configuration and its index, or `None` if unknown.
@@ -99,8 +99,8 @@ impl Server {
         self.configurations.last()
     }
 
-    /// Returns whether `persisted` preserves this server's term and vote. This is true if `persisted` has a later term,
-    /// or the same term and vote.
+    /// Returns whether the on-disk state `persisted` keeps this server's promises. The persisted term must be at least
+    /// `promised`. If the server has voted, the disk must hold either that vote or a later term.
     pub(super) fn is_preserved_by(&self, persisted: &Persisted) -> bool {
         let same_vote = self.voted.is_none_or(|(term, candidate)| {
             term < persisted.term || term == persisted.term && persisted.vote == Some(candidate)
@@ -108,8 +108,8 @@ impl Server {
         persisted.term >= self.promised && same_vote
     }
 
-    /// Returns whether the disk has the entry `mark` at offset `at`. For a lost disk, uses the contents at the time of
-    /// the loss.
+    /// Returns whether the log entry at offset `at` matches `mark` and is durable. If the disk has been lost, checks
+    /// its last contents.
     pub(super) fn has_on_disk(&self, at: usize, mark: Mark) -> bool {
         self.log.get(at) == Some(&mark) && self.durable.0 as usize > at
     }
@@ -125,7 +125,8 @@ impl Server {
         }
     }
 
-    /// Replaces the log with a snapshot of committed entries.
+    /// Records that the server has installed a snapshot. The mirrored log becomes `agreed`, the committed entries that
+    /// the snapshot covers.
     pub(super) fn replace(&mut self, agreed: &[Mark], configurations: &[IndexedConfiguration]) {
         let end = Index(agreed.len() as u64);
         self.log = agreed.to_vec();

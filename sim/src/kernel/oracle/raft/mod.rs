@@ -50,7 +50,7 @@ pub(crate) struct Watcher {
     committed_configurations: Vec<IndexedConfiguration>,
     /// The configuration that an operator has forced on all servers.
     forced: Option<Configuration>,
-    /// The index of the latest committed configuration at the time when `forced` was set.
+    /// The log index of the last configuration that was committed before an operator forced a new one (see `forced`).
     forced_after: Index,
     leaders: BTreeMap<Term, usize>,
     /// The votes of each term, as a map from voter to candidate.
@@ -318,7 +318,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// Updates the copy of a server's log after the server has compacted the log or installed a snapshot.
+    /// Updates the checker's copy of a server's log after a compaction or a snapshot installation. `base` is the
+    /// position just before the log's new first entry.
     fn follow_base(&mut self, number: usize, base: Position, led_before: bool) -> CheckOutcome {
         self.check_base(number, base)?;
         let server = &mut self.servers[number];
@@ -358,7 +359,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks the changes to a server's log, and applies them to the watcher's copy.
+    /// Checks the changes to a server's log, and applies them to this checker's copy of that log.
     fn follow_log(
         &mut self,
         number: usize,
@@ -547,7 +548,8 @@ impl Watcher {
         }
     }
 
-    /// Checks a message that a server sends after its step.
+    /// Checks a server's outgoing raft message against the rules for votes and acknowledgements. Called after the
+    /// server has taken a step.
     pub(crate) fn sent(&mut self, number: usize, envelope: &Envelope) -> CheckOutcome {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
         match message.kind {

@@ -95,7 +95,8 @@ fn three() -> Watcher {
     watcher
 }
 
-/// Returns a watcher of three servers. Server 0 leads term 2 and has committed three entries, which server 1 also has.
+/// Returns a `Watcher` for a three-server cluster. Server 0 is the leader in term 2. It has replicated three entries to
+/// server 1 and committed them.
 fn led() -> Watcher {
     let mut watcher = three();
     watcher.voted(0, 0, Term(2)).unwrap();
@@ -329,8 +330,8 @@ fn configuration_missing_from_snapshot_is_detected() {
     detects(watcher.stepped(2, &at_end, &forgets), "uses the configuration from entry 0");
 }
 
-/// Appends a configuration entry to the leader's log, and checks the step with the given commit index. The watcher must
-/// come from [`led`].
+/// Makes `watcher` check a step in which the leader appends the configuration entry `by`. `commit` is the leader's
+/// commit index. Create the watcher with [`led`].
 fn changes(watcher: &mut Watcher, by: Entry, commit: u64) -> Result<std::ops::Range<u64>, String> {
     let mut log = log(&[2, 2]);
     log.push(by);

@@ -1,5 +1,5 @@
-//! Generates hostile writes of nodes, services and checks, which are sent to the catalog, in transactions, and to
-//! agents.
+//! Generates the hostile client's writes of nodes, services and checks. The writes use the catalog API, transactions or
+//! the agent API.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ impl Targets<'_> {
         Meta::from([("mark".to_owned(), self.mark.clone())])
     }
 
-    /// Returns a node whose metadata contains the request's unique marker. Occasionally, the node has the ID of another
-    /// node, so that the write renames the other node.
+    /// Returns `node` with the request's unique marker in its metadata. Sometimes also gives `node` the ID of another
+    /// node, so that the write becomes a rename.
     fn changed_node(&mut self, node: Node) -> Node {
         let id = if self.rng.one_in(3) { self.node().id } else { node.id };
         Node { name: self.any_case(node.name), id, meta: self.meta(), ..node }
@@ -32,8 +32,8 @@ impl Targets<'_> {
         Service { node: node.to_owned(), id, name, meta: self.meta(), ..Service::default() }
     }
 
-    /// Returns a check that belongs to the node, to the service `own`, or to another service. The check may claim any
-    /// service name.
+    /// Generates a random health check for `node`. The check belongs to the node itself, to the service with the ID
+    /// `own`, or to another service. Its service name need not match its service ID.
     fn check(&mut self, node: &str, own: &str) -> Check {
         let name = self.check_id(node);
         let service_id = match self.rng.below(6) {

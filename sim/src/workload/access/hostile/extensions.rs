@@ -1,5 +1,7 @@
-//! Generates hostile requests for key history, change streams and recent activity. These requests are generated only
-//! while the store has key history, so that they do not affect the random choices of other scenarios.
+//! Generates hostile requests for key history, change streams and recent activity.
+//!
+//! Generating a request consumes random numbers. To leave other scenarios unaffected, these requests are generated only
+//! while key history is enabled.
 
 use bytes::Bytes;
 use lictor_core::api::changes::{self, Selection};

@@ -32,7 +32,7 @@ use targets::Targets;
 /// The maximum number of open calls.
 const MAX_OPEN_CALLS: usize = 12;
 
-/// The timeout of a call, which exceeds the wait time of every blocking query.
+/// The timeout of each call. It is longer than the wait time of any blocking query.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 counts! {
@@ -60,8 +60,8 @@ pub(super) struct Hostile {
     rng: Rng,
     /// The random number generator that decides which reads get a filter or `max_stale`.
     refinements: Rng,
-    /// The open calls. If a call was sent as one of a pair whose replies are compared, its value is the ID of the other
-    /// call.
+    /// The open calls. Some calls are sent in pairs so that their replies can be compared. Such a call maps to the ID
+    /// of its partner.
     open: BTreeMap<CallId, Option<CallId>>,
     /// The first reply of each pair of calls. The reply is kept for comparison until the second reply arrives.
     halves: BTreeMap<CallId, Reply>,
@@ -134,8 +134,9 @@ impl Hostile {
         self.send(world, host, &token, request);
     }
 
-    /// Sends the same request twice: once for a hidden object and once for a nonexistent object. Does nothing if the
-    /// down policy could make the responses differ.
+    /// Sends two matching requests, whose responses must be indistinguishable. One targets an object that ACLs hide,
+    /// and the other targets a nonexistent object. Sends nothing if the ACL down policy could make the responses
+    /// differ.
     fn compare(&mut self, world: &mut World, host: usize) {
         let token = if self.rng.one_in(2) { String::new() } else { secret(OUTSIDER.name) };
         let [hidden, absent] = twins::draw(&mut self.rng);

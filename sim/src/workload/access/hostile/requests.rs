@@ -344,8 +344,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the variant names of an enum, by parsing serde's "unknown variant" error. `wrap` receives a variant
-    /// name, and must return the JSON of a request with that name where the enum belongs.
+    /// Returns the variant names of an enum, by parsing serde's "unknown variant" error. `wrap` must build a JSON
+    /// request that uses its argument as the enum's value.
     fn variants(wrap: impl Fn(Value) -> Value) -> Vec<String> {
         let error = serde_json::from_value::<Request>(wrap(json!("?"))).unwrap_err().to_string();
         let listed = error.strip_prefix("unknown variant `?`").unwrap_or_default();

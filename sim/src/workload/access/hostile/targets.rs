@@ -1,5 +1,5 @@
-//! Picks the names of the objects that hostile requests target. A target is an object of the hostile client, an object
-//! of the tenant, or any other existing object.
+//! Picks the target objects for the hostile client's requests. A target may belong to the hostile client itself, to the
+//! tenant workload (the intended victim), or to anyone else.
 
 use bytes::Bytes;
 use lictor_core::api::catalog::Node;
@@ -124,8 +124,8 @@ impl Targets<'_> {
         self.any_case(id)
     }
 
-    /// Picks the ID of a service on an agent. Never picks a service ID of another workload, because that workload may
-    /// need the ID again even if it is currently unused.
+    /// Picks a service ID to use on an agent. Avoids the IDs of other workloads, even unused ones, because those
+    /// workloads may need their IDs again.
     pub(super) fn local_service_id(&mut self) -> String {
         let id = self.one_of(&["shop-1", "shop-1", SHOP, TENANT]);
         self.any_case(id)

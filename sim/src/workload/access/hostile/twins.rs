@@ -17,7 +17,8 @@ use crate::workload::access::{EXTERNAL, TENANT};
 /// A name that no object has.
 const ABSENT: &str = "payback";
 
-/// Generates a pair of requests: one for the hidden object and one for the nonexistent object.
+/// Generates two requests that differ only in their target. The first names an object that the client may not read, and
+/// the second names an object that does not exist.
 pub(super) fn draw(rng: &mut Rng) -> [Request; 2] {
     let seed = rng.u64();
     [TENANT, ABSENT].map(|name| about(&mut Rng::seeded(seed), name))
@@ -63,8 +64,8 @@ fn about(rng: &mut Rng, name: &str) -> Request {
     }
 }
 
-/// Checks that the two replies of a pair are equal. Returns false if they cannot be compared, because one of them is a
-/// transient error.
+/// Checks that a hidden object and a nonexistent object produced the same reply, and returns an error if not. Returns
+/// `Ok(false)` without comparing if either reply is a transient error.
 pub(super) fn compare(request: &Request, first: Reply, second: Reply) -> Result<bool, String> {
     let (Some(first), Some(second)) = (without_names(first), without_names(second)) else { return Ok(false) };
     require!(
@@ -77,7 +78,8 @@ pub(super) fn compare(request: &Request, first: Reply, second: Reply) -> Result<
     Ok(true)
 }
 
-/// Formats a reply without its metadata and the two object names. Returns `None` for errors that depend on timing.
+/// Formats a reply for comparison: clears its metadata, and replaces the names `TENANT` and `ABSENT` with `?`. Returns
+/// `None` for errors that depend on timing.
 fn without_names(mut reply: Reply) -> Option<String> {
     match &mut reply {
         Ok(Response::Txn(outcome)) => outcome.read = None,

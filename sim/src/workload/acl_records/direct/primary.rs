@@ -1,4 +1,4 @@
-//! The primary's store, and a model of its records, indexes and tombstones.
+//! The primary datacenter's store, paired with a reference model of the expected ACL records, indexes and tombstones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The size of a large record's description. A replication page reaches its size limit with the fourth such record.
+/// The length of the description that makes an ACL record large, in bytes. Four such records fill a replication page.
 pub(super) const LARGE_BYTES: usize = 130 << 10;
 
 pub(super) struct Primary {
@@ -33,7 +33,7 @@ pub(super) struct Primary {
     pub(super) floor: Index,
 }
 
-/// Returns the topics that a change to these records must notify, in sorted order.
+/// Returns the sorted watch topics that must be notified when these records change.
 pub(super) fn topics<'a>(changed: impl Iterator<Item = &'a RecordKey>) -> Vec<Topic> {
     let of = |key: &RecordKey| match key {
         RecordKey::Token(id) => [TokenTopic::All, TokenTopic::One(id.clone())],
@@ -232,7 +232,8 @@ impl Primary {
         same("acl/query-matches-model", &request, &actual, &(Some(changed), is_list, false))
     }
 
-    /// Checks the three ways in which the legacy API and other agents read a token.
+    /// Checks the results of `List`, `Info` and `Resolve` for one token. The legacy API uses the first two requests,
+    /// and other agents use the third.
     #[allow(deprecated, reason = "the deprecated result types must keep working")]
     fn check_token(&self, id: &str) -> CheckOutcome {
         let read = |request: &Request| match self.store.query(request) {

@@ -1,4 +1,5 @@
-//! Replicates the primary's records page by page, and checks each page and its effect.
+//! Replicates ACL records from the primary datacenter, one page at a time. Checks the contents of each page, and the
+//! replica's state after applying it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +20,11 @@ use crate::{require, violation};
 /// The maximum number of records on a replication page. It is also the maximum number of expired tokens that one
 /// command removes.
 const BATCH: usize = 1_024;
-/// The maximum number of stale records that a replica deletes for each page while it copies all records from the
-/// primary.
+/// The maximum number of stale records that a replica deletes per page during a full copy from the primary.
 const MAX_SWEPT: usize = 2_048;
 
-/// A record without its indexes, which differ between datacenters.
+/// An ACL record in a form that can be compared across datacenters. Its indexes are left out, because each datacenter
+/// assigns its own.
 #[derive(Debug, PartialEq)]
 enum Record {
     Policy(Policy),
@@ -78,8 +79,8 @@ fn set_token(store: &mut Store, id: String, expires: Option<Duration>) {
 
 pub(super) struct Replica {
     store: Store,
-    /// Whether the primary was rebuilt since the replica last matched it. If so, the new primary may accept the
-    /// replica's old cursor by coincidence, although their records differ.
+    /// Whether the primary's store has been rebuilt since the replica was last in sync. After a rebuild, the replica's
+    /// old cursor may happen to look valid to the primary, even though the two stores hold different records.
     pub(super) may_differ: bool,
 }
 

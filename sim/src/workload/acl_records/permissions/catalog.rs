@@ -264,8 +264,8 @@ pub(super) fn registration(rng: &mut Rng, rights: &Rights) -> Probe {
     (request.into(), Expected::allowed_if(is_allowed, ""))
 }
 
-/// Returns a setup request that registers a partial copy of the node `x1`, and a probe that tries to deregister that
-/// copy or a service or check on it.
+/// Generates a permission test for catalog deregistration. Returns a setup request and a probe. The setup request
+/// registers a node with one service and two checks. The probe tries to deregister the node, a service or a check.
 pub(super) fn deregistration(rng: &mut Rng, rights: &Rights, number: u64) -> (catalog::Request, Probe) {
     let node = format!("x1-{number}");
     let copy = Registration {

@@ -88,8 +88,8 @@ pub(super) fn key_op(verb: Verb, key: &'static str) -> Op {
     KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }.into()
 }
 
-/// Returns the name of the fixture's service `id` on `node`. A node such as `x1-3` counts as a copy of the fixture node
-/// `x1`.
+/// Looks up a service in the fixture by node and service ID, and returns the service's name. Nodes are matched by
+/// prefix, so `x1-3` has the same services as the fixture node `x1`.
 pub(super) fn service_name(node: &str, id: &str) -> Option<&'static str> {
     SERVICES.iter().find(|it| node.starts_with(it.0) && it.1 == id).map(|it| it.2)
 }

@@ -7,8 +7,8 @@ use lictor_core::time::Duration;
 use super::rights::Rights;
 use super::{Expected, Probe};
 
-/// Returns two setup requests, and probes that read back what they register. One request registers a service with a
-/// check, and the other registers a node check.
+/// Returns two setup requests, which register a service with its check, and a node check. Also returns the probes that
+/// try to read these registrations.
 pub(super) fn probes(rights: &Rights) -> ([api::Request; 2], Vec<Probe>) {
     let (notes, ttl) = ("notes".to_owned(), Duration::from_secs(3_600));
     let check = CheckDefinition { notes, ttl, ..CheckDefinition::default() };
@@ -34,7 +34,7 @@ pub(super) fn probes(rights: &Rights) -> ([api::Request; 2], Vec<Probe>) {
     (setup, probes)
 }
 
-/// Returns the services and checks in a response about the agent.
+/// Summarizes a response from an agent-local endpoint, with one string for each of this test's services and checks.
 pub(super) fn describe(response: &Response) -> Vec<String> {
     let (services, checks): (Vec<_>, Vec<_>) = match response {
         Response::LocalServices(services) => (services.iter().collect(), Vec::new()),

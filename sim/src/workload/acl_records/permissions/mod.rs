@@ -1,8 +1,8 @@
-//! Checks access control in both directions: a token must get everything that its rules grant, and nothing else.
+//! Checks that a token can do everything that its rules grant, and nothing else.
 //!
-//! An administrator creates a fixed set of objects, and then one token with random rules for each *round*. The token
-//! sends a burst of requests. Tokens and denials depend on the servers' availability, so rounds run only in fault-free
-//! periods.
+//! An administrator first creates a fixed set of objects. In each *round*, the administrator creates a token with
+//! random rules, and the workload sends a burst of requests with that token. Rounds run only in fault-free periods,
+//! because token lookups and denials depend on the servers being available.
 
 mod catalog;
 mod fixture;
@@ -39,8 +39,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: u64 = 40;
 /// The maximum number of denials that an agent reports per minute.
 const MAX_REPORTS: usize = 64;
-/// The period in which an agent must not repeat a denial report or exceed `MAX_REPORTS`. Agents apply these limits per
-/// minute. This period is shorter, to allow for clock drift.
+/// The window for checking the rate limit on ACL denial reports. Within this window, an agent may make at most
+/// `MAX_REPORTS` reports, and must not repeat any. Agents use a window of one minute, but this one is shorter to allow
+/// for clock drift.
 const REPORT_PERIOD: Duration = Duration::from_secs(40);
 
 /// The agents' ACL settings.
@@ -86,11 +87,11 @@ counts! {
 enum Expected {
     /// Any reply except a denial.
     Allowed,
-    /// A denial. If the error names the missing rule, that rule contains this text.
+    /// The request is denied. If the error names a missing ACL rule, that rule must contain this text.
     Denied(String),
     /// The request is authorized, but is rejected as invalid. The error contains this text.
     Invalid(&'static str),
-    /// Exactly these rows of the fixture, in sorted order.
+    /// The reply must list exactly these rows of the test fixture. The rows are sorted.
     Rows(Vec<String>),
     /// A transaction in which exactly these operations fail.
     Faults(Vec<(usize, Fault)>),
@@ -112,7 +113,7 @@ struct Round {
     host: usize,
     secret: String,
     rights: Rights,
-    /// The administrator's remaining requests, which precede the probes.
+    /// The setup requests that the administrator must still send before the permission probes start.
     setup: VecDeque<Request>,
     probes: Vec<Probe>,
 }
@@ -125,10 +126,10 @@ pub(super) struct Permissions {
     /// The number of rounds and fixture requests so far.
     attempts: u64,
     round: Option<Round>,
-    /// The open calls. The administrator's calls have no expected reply.
+    /// The open calls, each with its expected reply. The value is `None` for the administrator's calls.
     open: BTreeMap<CallId, Option<Expected>>,
-    /// The denials that each running agent has reported: the time of the first report, and the token and missing rule
-    /// of every report.
+    /// The ACL denials that each running agent has reported. Each value holds the time of the agent's first report, and
+    /// a set of `(token, missing rule)` pairs.
     reported: BTreeMap<usize, (Instant, BTreeSet<(String, String)>)>,
     counts: Decided,
 }
@@ -202,7 +203,7 @@ impl Permissions {
         }
     }
 
-    /// Returns whether the reply to a probe is the expected one.
+    /// Returns whether `reply` is what the token's permissions predict for `request`.
     fn is_expected(&mut self, request: &Request, expected: &Expected, reply: &Reply) -> bool {
         // With the errors of Consul 0.7, some permission checks answer `false`.
         let is_permit = matches!(request, Request::Acl(acl::Request::Permit(_))) && !self.settings.refuses_openly;

@@ -1,4 +1,4 @@
-//! Generates requests that need one permission each. A permitted request has no effect.
+//! Generates requests that each test a single permission. The requests change nothing, even if they are allowed.
 
 use bytes::Bytes;
 use lictor_core::api::acl::{self, Permission};

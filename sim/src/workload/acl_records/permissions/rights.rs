@@ -27,7 +27,8 @@ impl Level {
     }
 }
 
-/// The kinds of resource that have names, each with the prefixes that rules use.
+/// The ACL resource kinds whose rules match by name. Each kind is paired with the name prefixes to use in generated
+/// rules.
 const NAMED: [(&str, &[&str]); 7] = [
     ("node", &["", "x1", "x2"]),
     ("service", &["", "web", "db"]),
@@ -43,7 +44,7 @@ const GENERAL: [&str; 4] = ["acl", "exec", "keyring", "operator"];
 #[derive(Debug)]
 pub(super) struct Rights {
     pub(super) settings: Settings,
-    /// The kind of resource, the prefix and the level of each rule.
+    /// The policy's rules, as `(resource kind, name prefix, access level)`.
     rules: Vec<(&'static str, &'static str, Level)>,
 }
 
@@ -72,7 +73,8 @@ impl Rights {
         text
     }
 
-    /// Returns the level that the rules grant, even if the agents do not enforce this kind of rule.
+    /// Returns the access level that the ACL rules grant for a resource. Ignores whether the agents enforce rules of
+    /// this `kind`.
     pub(super) fn granted(&self, kind: &str, name: &str) -> Level {
         let matching = self.rules.iter().filter(|rule| rule.0 == kind && name.to_lowercase().starts_with(rule.1));
         let default = if self.settings.denies || kind == "acl" { Level::Deny } else { Level::Write };
@@ -93,7 +95,7 @@ impl Rights {
         self.has(kind, name, Level::Write)
     }
 
-    /// Returns whether every name with `prefix` has at least `level`.
+    /// Returns whether the rules grant at least access `level` to every name that starts with `prefix`.
     pub(super) fn has_below(&self, kind: &str, prefix: &str, level: Level) -> bool {
         let mut within = self.rules.iter().filter(|rule| rule.0 == kind && rule.1.starts_with(prefix));
         self.has(kind, prefix, level) && within.all(|rule| rule.2 >= level)

@@ -1,4 +1,5 @@
-//! One agent's registrations, connected to simulated servers. Checks the rules that apply to every request.
+//! A test fixture that connects one agent's registrations to simulated servers. The fixture checks the invariants that
+//! all of the agent's requests must satisfy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::{require, violation};
 /// The ID of the service that the configuration files define.
 pub(super) const FILE_SERVICE: &str = "file";
 pub(super) const MAX_WRITES: usize = 8;
-/// The descriptions of the two reads that the agent sends to compare its registrations with the catalog.
+/// The test's labels for two read requests. The agent sends these reads to compare its registrations with the catalog.
 pub(super) const READS: [&str; 2] = ["read services", "read checks"];
 
 /// The node's rows in the catalog. The keys are lowercase IDs.
@@ -80,7 +81,7 @@ pub(super) struct Pending {
     /// A description, such as `register service 'web', check 'web/a' as default`.
     pub(super) line: String,
     pub(super) request: Request,
-    /// The services and checks that a write names.
+    /// The services and checks that this request affects, if it is a write.
     items: Vec<String>,
 }
 
@@ -93,8 +94,8 @@ impl Pending {
         self.line.starts_with("watch")
     }
 
-    /// Returns whether two writes concern the same service or check. The ID of a service's check starts with the ID of
-    /// the service.
+    /// Returns whether two writes affect the same service or check. A service's checks count as part of the service.
+    /// They are recognized by their IDs, which start with the service ID.
     fn conflicts_with(&self, other: &Self) -> bool {
         let owner = |item: &String| item.split(['\'', '/']).nth(1).map(str::to_lowercase);
         self.items.iter().any(|item| other.items.iter().any(|other| owner(item) == owner(other)))
@@ -129,7 +130,7 @@ pub(super) struct Agent {
     pub(super) pending: Vec<Pending>,
     /// The events about anti-entropy that have not been checked yet.
     pub(super) events: Vec<RegistrationEvent>,
-    /// The factor by which the size of the cluster stretches the intervals.
+    /// The multiplier for the anti-entropy intervals. It grows with the size of the cluster.
     pub(super) scale: u32,
     /// The time range in which the agent must next compare its registrations with the catalog.
     pub(super) next_comparison: (Instant, Instant),
@@ -247,7 +248,8 @@ impl Agent {
         self.pending.iter().map(|pending| pending.line.as_str()).collect()
     }
 
-    /// Removes the request with this description, which the agent must have sent.
+    /// Removes and returns the pending request whose description is `line`. Fails if the agent has not sent such a
+    /// request.
     pub(super) fn take(&mut self, line: &str) -> Result<Pending, String> {
         self.flush()?;
         let at = self.pending.iter().position(|pending| pending.line == line);
@@ -280,14 +282,15 @@ impl Agent {
         self.execute(&pending)
     }
 
-    /// Answers the request with this description with an error.
+    /// Makes the pending request described by `line` fail with `error`.
     pub(super) fn reject(&mut self, line: &str, error: &Error) -> CheckOutcome {
         let pending = self.take(line)?;
         self.local.handle_answer(self.now, pending.number, Err(error.clone()));
         self.flush()
     }
 
-    /// Executes one random request about the agent's own node. Returns whether there was one.
+    /// Executes a random pending request that concerns the agent's own node. Returns `false` if no such request is
+    /// pending.
     pub(super) fn accept_any(&mut self) -> Result<bool, String> {
         self.flush()?;
         let own: Vec<_> = (0..self.pending.len()).filter(|at| !self.pending[*at].is_about_other_node()).collect();
@@ -313,8 +316,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Checks the messages that the agent has logged since the last call. In `expected`, the flag is true for a
-    /// warning.
+    /// Checks that the agent has logged exactly the `expected` messages since the last call. Each message is paired
+    /// with `true` if it must be a warning.
     pub(super) fn expect_log(&mut self, expected: &[(String, bool)]) -> CheckOutcome {
         let actual: Vec<_> = self.events.drain(..).map(|event| (event.to_string(), event.is_warning())).collect();
         require!(actual == expected, "sync/log", [], "the agent logs {actual:?}, expected {expected:?}");
@@ -333,7 +336,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Checks that the catalog matches the registrations, and that the agent knows this.
+    /// Checks that the catalog matches the agent's local services and checks. The agent must also report that it is in
+    /// sync.
     pub(super) fn expect_in_sync(&mut self) -> CheckOutcome {
         self.expect_no_request()?;
         self.expect_log(&[])?;
@@ -400,8 +404,8 @@ impl Agent {
         self.accept(READS[1 - first])
     }
 
-    /// Expects the agent's next comparison with the catalog between `least` and `most` from now, unless it is already
-    /// expected sooner.
+    /// Updates the time window in which the agent is expected to next compare its registrations with the catalog. The
+    /// new window runs from `now + least` to `now + most`, but neither bound ever moves later.
     pub(super) fn hasten(&mut self, least: Duration, most: Duration) {
         let (earliest, latest) = self.next_comparison;
         self.next_comparison = (earliest.min(self.now + least), latest.min(self.now + most));

@@ -1,4 +1,4 @@
-//! An episode in which an alias check watches another node.
+//! Tests an alias check that mirrors the health of another node.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The delay between a reply and the alias check's next query. `PAUSE_AFTER_ERROR` applies after an error, and
-/// `TIMEOUT` applies if no reply arrives.
+/// How long an alias check waits before its next query: `PAUSE` after a successful reply, `PAUSE_AFTER_ERROR` after an
+/// error, and `TIMEOUT` if no reply arrives.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(120);

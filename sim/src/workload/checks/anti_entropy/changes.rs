@@ -1,4 +1,5 @@
-//! Episodes in which the registrations or the catalog change while the servers accept every request.
+//! Tests how anti-entropy handles changes to the local registrations or the catalog. In these tests, the servers accept
+//! every request.
 
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{PASSING, SERF_CHECK_ID, SERVER_SERVICE, WARNING};
@@ -34,7 +35,8 @@ const CHECK_EDITS: [fn(&mut Check); 7] = [
 ];
 
 impl Agent {
-    /// Changes the catalog behind the agent's back. The next comparison must repair exactly that change.
+    /// Changes the catalog without telling the agent. The agent's next anti-entropy sync must repair that change and
+    /// nothing else.
     pub(super) fn drift(&mut self) -> CheckOutcome {
         let (catalog, rng) = (&mut self.catalog, &mut self.rng);
         let (case, text) = (rng.below(12), || "other".to_owned());
@@ -74,7 +76,8 @@ impl Agent {
         }
     }
 
-    /// Registers a service with many checks or with large ones. Each write must be as full as the limits allow.
+    /// Checks how the agent batches catalog writes for a service with many or large health checks. Each write must
+    /// carry as many checks as the limits allow.
     pub(super) fn batches(&mut self) -> CheckOutcome {
         let sizes = [(1, 0, MAX_CHECKS), (3, 0, MAX_CHECKS), (MAX_CHECKS + 1, 0, MAX_CHECKS), (3, 100 << 10, 2)];
         let (count, bytes, per_write) = *self.rng.pick(&sizes);
@@ -105,7 +108,8 @@ impl Agent {
         self.accept("deregister check 'unknown'")
     }
 
-    /// Makes changes while earlier writes are pending. The catalog must converge without a comparison.
+    /// Changes registrations while earlier catalog writes are still pending. The catalog must converge through the
+    /// agent's writes alone, without a full anti-entropy comparison.
     pub(super) fn burst(&mut self) -> CheckOutcome {
         let ids: Vec<_> = (0..*self.rng.pick(&[1, 2, MAX_WRITES + 1])).map(|number| format!("db{number}")).collect();
         for id in &ids {

@@ -1,4 +1,4 @@
-//! Episodes in which the servers are unavailable or reject writes.
+//! Anti-entropy test cases in which the servers are unavailable or reject writes.
 
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::{Error, Response};
@@ -14,9 +14,10 @@ use crate::{require, violation};
 
 /// The shortest delay before a retry. A random delay of up to the same length is added.
 const RETRY: Duration = Duration::from_secs(15);
-/// The longest delay before a retry when a leader has returned.
+/// The maximum delay between learning of a new leader and retrying a failed sync.
 const STAGGER: Duration = Duration::from_secs(2);
-/// The minimum time between two comparisons with the catalog, if a denied write triggers the second one.
+/// The minimum interval between full syncs with the catalog. It applies when the agent syncs again because a write was
+/// denied.
 const RECHECK: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -39,7 +40,7 @@ const DENIALS: [Error; 4] = [
 ];
 const TOO_LARGE: Error = Error::RegistrationTooLarge { limit: 1 };
 
-/// A service or a node check that exists for one episode.
+/// A temporary service or node check. It is registered for a single test episode and then removed.
 struct Item {
     id: &'static str,
     is_service: bool,
@@ -76,7 +77,8 @@ impl Agent {
         self.accept(&line("deregister", &[&item.name], ""))
     }
 
-    /// Fails the request with this description, or lets it time out if `error` is `None`.
+    /// Makes the pending request described by `line` fail with `error`. If `error` is `None`, the request times out
+    /// instead.
     fn fail(&mut self, line: &str, error: Option<&Error>) -> CheckOutcome {
         let failed = self.take(line)?;
         let mut late = std::mem::take(&mut self.pending);
@@ -94,8 +96,9 @@ impl Agent {
         self.expect_no_request()
     }
 
-    /// Fails a write and some of the following comparisons. The agent must report the outage once, write nothing until
-    /// a comparison succeeds, and then report the recovery.
+    /// Simulates a server outage. A catalog write fails, and the agent's next comparisons with the catalog may fail
+    /// too. The agent must report the outage once, write nothing until a comparison succeeds, and then report the
+    /// recovery.
     pub(super) fn outage(&mut self) -> CheckOutcome {
         let item = self.draw_item();
         let write = self.add(&item)?;
@@ -139,8 +142,10 @@ impl Agent {
         }
     }
 
-    /// Rejects a write with a permanent error, and checks when the agent plans to retry. In a series of rejections,
-    /// only the first may make the agent compare with the catalog sooner.
+    /// Rejects a catalog write with a permanent error, and checks the time of the agent's planned retry.
+    ///
+    /// The first rejection in a series (`is_first`) may bring the agent's next catalog comparison forward. Later
+    /// rejections must not.
     fn refuse(&mut self, line: &str, what: &str, error: &Error, is_first: bool) -> CheckOutcome {
         self.flush()?;
         if is_first && what != "the node" && *error != TOO_LARGE {
@@ -194,7 +199,8 @@ impl Agent {
         self.accept(&line("deregister", &[&item.name], &self.token(item.id)))
     }
 
-    /// Rejects a deregistration. If the agent's token is denied, the agent must try the item's token.
+    /// Checks how the agent reacts when the servers reject a deregistration. If the agent's own token is denied, the
+    /// agent must retry with the token that registered the service or check.
     pub(super) fn refused_deregistration(&mut self) -> CheckOutcome {
         let (item, error) = (self.draw_item(), self.draw_refusal());
         let write = self.add(&item)?;
@@ -271,8 +277,9 @@ impl Agent {
         self.remove_confirmed(&item)
     }
 
-    /// Denies a write because the catalog has a row with the item's ID. The agent must remove that row first if, and
-    /// only if, the row belongs to another service.
+    /// Tests a registration that is denied because its ID is already taken by a catalog row. If that row belongs to
+    /// another service, the agent must deregister it before retrying. Otherwise the agent must retry without
+    /// deregistering it.
     pub(super) fn conflicting_row(&mut self) -> CheckOutcome {
         let (item, is_foreign) = (self.draw_item(), !self.rng.one_in(3));
         let id = item.id.to_owned();

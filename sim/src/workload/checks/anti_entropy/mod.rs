@@ -1,8 +1,8 @@
-//! Drives the anti-entropy of one agent against simulated servers, and checks each request, deadline and log message.
+//! Tests one agent's anti-entropy against simulated servers, and checks each request, deadline and log message.
 //!
-//! A cluster shows only that the catalog converges eventually, which the periodic comparison ensures even if most other
-//! mechanisms are broken. Here, a run is a random sequence of *episodes*. Each episode starts with the catalog in sync,
-//! applies a random disturbance, and knows exactly which requests must follow.
+//! A whole-cluster test shows only that the catalog eventually converges. That is a weak check, because the periodic
+//! full sync hides bugs in most other mechanisms. This test instead runs a random sequence of *episodes*. Each episode
+//! starts with the catalog in sync, applies a random disturbance, and expects an exact sequence of requests.
 
 mod agent;
 mod aliases;
@@ -46,7 +46,8 @@ const EPISODES: [(&str, Episode); 13] = [
     ("remote alias", Agent::remote_alias),
 ];
 
-/// Runs a random sequence of episodes. `config` is the configuration of any agent.
+/// Runs a random sequence of short anti-entropy tests (episodes) on a standalone agent. `config` may be copied from any
+/// agent.
 pub(super) fn run(rng: &mut Rng, config: Config) -> CheckOutcome {
     let mut agent = start(rng, config);
     agent.register_initial()?;
@@ -141,7 +142,7 @@ fn accepted<T>(result: Result<T, Error>) -> CheckOutcome {
 }
 
 impl Agent {
-    /// Describes the request that must register `items`. Each item has a form such as `service 'web'`.
+    /// Returns the text form of the expected request for registering `items`. An item looks like `service 'web'`.
     fn registration(&self, items: &[&str]) -> String {
         line("register", items, &self.token(items[0].split('\'').nth(1).unwrap_or_default()))
     }
@@ -150,7 +151,7 @@ impl Agent {
         self.accept(&self.registration(items))
     }
 
-    /// Registers the service `web` and the node check `disk`, which exist in all episodes.
+    /// Registers the service `web` and the node check `disk`. Every test episode starts with these two registrations.
     fn register_initial(&mut self) -> CheckOutcome {
         accepted(self.local.register_service(self.now, &service("web", &["a"])))?;
         accepted(self.local.register_check(self.now, &check("disk")))?;
@@ -160,7 +161,8 @@ impl Agent {
         self.settle()
     }
 
-    /// Accepts the writes that fill an empty catalog.
+    /// Expects the agent to register its node, services and checks in an empty catalog, and accepts each of these
+    /// writes.
     fn accept_everything(&mut self) -> CheckOutcome {
         self.accept("register the node")?;
         self.accept_registration(&["service 'web'", "check 'web/a'"])?;
@@ -168,8 +170,8 @@ impl Agent {
         self.accept_registration(&["service 'file'"])
     }
 
-    /// Checks that the catalog is in sync, and that the next two comparisons cause no writes. The agent then no longer
-    /// remembers earlier rejections.
+    /// Checks that the catalog is in sync, and that the next two anti-entropy syncs write nothing. After these syncs,
+    /// the agent has forgotten which of its earlier writes were rejected.
     fn settle(&mut self) -> CheckOutcome {
         self.expect_in_sync()?;
         // A new leader is no reason for a comparison if nothing has failed.
@@ -180,7 +182,7 @@ impl Agent {
         self.expect_in_sync()
     }
 
-    /// Triggers an immediate comparison, as a new agent token does.
+    /// Signals a new agent token, which makes the agent compare its registrations with the catalog immediately.
     fn compare_now(&mut self) -> CheckOutcome {
         self.local.handle_new_token(self.now);
         self.hasten(Duration::ZERO, Duration::ZERO);

@@ -13,10 +13,10 @@ use crate::check::health_checks::spec::{self, Spec};
 use crate::kernel::rng::RngExt as _;
 
 pub(super) const NODE: &str = "n1";
-/// The only service that has alias checks. No alias refers to it, so aliases never form chains.
+/// The only service that gets alias checks. It is never the target of an alias check, so aliases cannot form chains.
 const MIRROR: &str = "mirror";
 pub(super) const SERVICES: [&str; 3] = ["web", "db", MIRROR];
-/// The IDs of checks. They include generated and reserved IDs.
+/// The check IDs to choose from. Some are reserved, or look like the IDs that an agent generates.
 pub(super) const CHECKS: [&str; 9] =
     ["a", "a", "b", "b", "c", "service:web", SERF_CHECK_ID, "_node_maintenance", "_service_maintenance:db"];
 
@@ -42,7 +42,7 @@ pub(super) enum Source {
         interval: Duration,
         timeout: Duration,
     },
-    /// The health of the service or node in the definition.
+    /// An alias check, which mirrors the health of the service or node named in its definition.
     Alias,
     Maintenance,
 }
@@ -93,7 +93,8 @@ fn plain(kind: &CheckKind) -> &CheckKind {
     if let CheckKind::Connecting { check, .. } = kind { check } else { kind }
 }
 
-/// Generates a check. Checks with the same `salt` and `id` often have the same target. Other checks never do.
+/// Generates a health check. Two checks can have the same target only if they have the same `salt` and `id`. In that
+/// case, they often do.
 pub(super) fn check(rng: &mut Rng, salt: u64, id: &str, service: &str) -> Check {
     let mut definition = CheckDefinition::default();
     let (mut options, mut has_several_kinds) = (CheckOptions::default(), false);
@@ -198,7 +199,8 @@ pub(super) fn text(rng: &mut Rng) -> String {
     "o".repeat(*rng.pick(&[0, 2, 14, 15, 16])) + *rng.pick(&["", "k", "éé"])
 }
 
-/// Truncates the text of a TTL update or an error to `limit` bytes, and notes the truncation as the agent does.
+/// Truncates a TTL update's output or an error message to `limit` bytes. Like the agent, appends
+/// `... (captured N of M bytes)` to a truncated text.
 pub(super) fn shortened(text: &str, limit: usize) -> String {
     let kept = &text[..text.floor_char_boundary(limit)];
     if kept == text { text.to_owned() } else { format!("{kept} ... (captured {} of {} bytes)", kept.len(), text.len()) }
@@ -210,7 +212,7 @@ pub(super) fn timed_out(timeout: Duration) -> String {
     format!("Timed out ({}) running check", found.expect("every run has a listed timeout").1)
 }
 
-/// Generates the result of a run. Returns the result with the status and the output that it implies.
+/// Generates a random result for one execution of a health check. Returns `(result, expected_status, expected_output)`.
 pub(super) fn result(rng: &mut Rng, check: &Check) -> (CheckResult, &'static str, String) {
     let Source::Run { kind, timeout, .. } = &check.source else { unreachable!("only this source has runs") };
     let (text, limit) = (text(rng), check.output_limit());

@@ -1,8 +1,9 @@
-//! Drives the registrations of one agent without a cluster, and compares their complete state with a model after every
-//! step.
+//! Tests one agent's service and check registrations without a cluster. After every step, the test compares their
+//! complete state with a model.
 //!
-//! The steps are requests, reloads, results of runs, waits and restarts. The test owns the clock and the disk, so it
-//! can stop exactly at a deadline, damage a state file, and restart the agent with other settings.
+//! A step sends a request, reloads the configuration, delivers a check result, waits, or restarts the agent. The test
+//! controls the clock and the disk. It can therefore stop exactly at a deadline, corrupt a state file, or restart the
+//! agent with different settings.
 
 mod draw;
 mod model;
@@ -30,7 +31,8 @@ const STEPS: usize = 150;
 /// The Unix time at which the clock starts.
 const BOOT_TIME: Duration = Duration::from_secs(1 << 30);
 
-/// Runs a random sequence of steps. `config` is the configuration of any agent.
+/// Runs random steps on one agent's registrations, and compares them with the model after each step. `config` is only a
+/// template, so it may come from any agent.
 pub(super) fn run(rng: &mut Rng, mut config: Config) -> CheckOutcome {
     draw::NODE.clone_into(&mut config.name);
     config.acl.datacenter = (!rng.one_in(3)).then(|| "dc1".to_owned());
@@ -181,8 +183,8 @@ impl Test<'_> {
         "wait"
     }
 
-    /// Restarts the agent, sometimes with different settings or a damaged state file. The restart is often timed at or
-    /// just before the moment when a persisted TTL update expires.
+    /// Restarts the agent, sometimes with different settings or a damaged state file. To test the boundary, the restart
+    /// often happens exactly when a saved TTL status expires, or one nanosecond earlier.
     fn restart(&mut self) {
         if self.rng.one_in(3) {
             self.edit_files();
@@ -227,7 +229,8 @@ impl Test<'_> {
         Ok(())
     }
 
-    /// Ends the batch, performs the outputs, and compares everything that the agent shows with the model.
+    /// Ends the batch and carries out the agent's outputs. Then checks that the agent's observable state matches the
+    /// model.
     fn compare(&mut self) -> CheckOutcome {
         self.local.close_batch(self.model.now);
         self.model.follow_aliases();

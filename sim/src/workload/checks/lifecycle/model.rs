@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::draw::{self, Check, NODE, Service, Source};
 
-/// How long an agent waits for the result of a run after the run's timeout.
+/// How much longer an agent waits for a health check's result once the check's timeout has expired.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
 
 /// The result of a request.
@@ -31,15 +31,16 @@ pub(super) struct Registered {
     /// Whether the agent has set the check's status at least once. Until then, the agent logs a critical result even if
     /// the check was already critical.
     is_announced: bool,
-    /// The earliest and the latest time of the next run. Both are the expiry time for a TTL check.
+    /// The earliest and the latest time at which the check may run next. For a TTL check, both values are the time at
+    /// which the TTL expires.
     pub(super) due: Option<(Instant, Instant)>,
-    /// The run in progress, and the time at which the agent abandons it.
+    /// The ID of the check run in progress, and the deadline at which the agent gives up on that run.
     pub(super) run: Option<(CheckRunId, Instant)>,
     /// Whether each result was a failure, oldest first.
     failures: Vec<bool>,
 }
 
-/// The part of a check's state that can survive a new registration.
+/// The state that a check can keep when it is registered again, such as its status and output.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     pub(super) status: String,
@@ -166,8 +167,8 @@ impl Model {
         }
     }
 
-    /// Adds or replaces a check. A replaced check keeps its status if that status came from a check result, or if
-    /// `keeps_status` is true.
+    /// Adds or replaces a health check. A replacement inherits the old check's status in two cases: that status came
+    /// from a check result, or `keeps_status` is set.
     fn put(&mut self, check: &Check, origin: Origin, keeps_status: bool) {
         let (id, now) = (&check.definition.id, self.now);
         if check.has_several_kinds {

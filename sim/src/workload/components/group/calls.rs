@@ -1,4 +1,5 @@
-//! The calls that an application makes to raft, their results, and the state that raft exposes between calls.
+//! Data types that describe raft's public API: the method calls, their results, and the state that is observable
+//! between calls.
 
 use bytes::Bytes;
 use lictor_core::id::{Index, PeerId, Round, WriteSeq};
@@ -52,7 +53,8 @@ pub(super) enum Outcome {
     Ready(Option<UnstableEntries>, Vec<Event>, Vec<(PeerId, Message)>),
 }
 
-/// The amounts by which a server's clock and write sequence numbers are ahead of the model's.
+/// The offsets between a real server and its model. The server's clock is ahead by `time`, and its write sequence
+/// numbers are ahead by `writes`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shift {
     pub(super) time: Duration,
@@ -117,7 +119,8 @@ pub(super) struct FollowerView {
     pub(super) is_behind_after_snapshot: bool,
 }
 
-/// What a server exposes between calls, apart from its membership and its timeout.
+/// The observable state of a raft server between two method calls. The membership and the next timeout are not
+/// included.
 #[derive(Debug, PartialEq)]
 pub(super) struct View {
     pub(super) status: Status,

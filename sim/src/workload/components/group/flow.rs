@@ -21,7 +21,7 @@ pub(super) struct Transfer {
 
 #[derive(Debug)]
 pub(super) enum Mode {
-    /// The leader sends one message at a time. Holds whether that message has been sent.
+    /// The leader sends one message at a time. The flag is true once that message has been sent.
     Probe(bool),
     /// The leader pipelines messages. Holds the last index and the size of each unacknowledged message.
     Replicate(Vec<(Index, usize)>),
@@ -46,8 +46,8 @@ pub(super) struct Flow {
     has_installed: bool,
     /// The start of the retry timeout.
     waits_since: Instant,
-    /// The first heartbeat round that was sent after the oldest unacknowledged message. If the follower answers this
-    /// round first, that message counts as lost.
+    /// The first heartbeat round sent after the oldest unacknowledged message. The message counts as lost if the
+    /// follower answers this heartbeat without having acknowledged the message.
     pub(super) trailing: Option<Round>,
 }
 
@@ -178,7 +178,8 @@ impl Flow {
         }
     }
 
-    /// Handles the reply to a heartbeat. A late reply restarts the retry timeout.
+    /// Handles the follower's reply to heartbeat `round`. The reply may show that an unacknowledged message was lost.
+    /// In that case, the retry timeout restarts, unless `round` is the `current` round.
     pub(super) fn answer(&mut self, round: Round, current: Round, now: Instant) {
         let was_in_transit = self.is_in_transit();
         self.round = round;
@@ -187,8 +188,8 @@ impl Flow {
         }
     }
 
-    /// Prepares to resend lost messages once `timeout` has passed, or twice `timeout` for snapshot chunks. Does nothing
-    /// while the messages may still be in flight.
+    /// Prepares to resend lost messages after `timeout`. Snapshot chunks wait twice as long. Does nothing while the
+    /// messages may still be in flight.
     pub(super) fn retry(&mut self, now: Instant, timeout: Duration) {
         if self.is_in_transit() {
             return;

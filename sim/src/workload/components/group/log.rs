@@ -41,7 +41,7 @@ impl Log {
         self.after(index).iter().map(size).sum()
     }
 
-    /// Returns the base and the positions of all entries, newest first.
+    /// Returns the positions of all entries, newest first, followed by the position just before the first entry.
     fn positions(&self) -> impl Iterator<Item = Position> {
         let entries = self.entries.iter().rev().map(|entry| Position { index: entry.index, term: entry.term });
         entries.chain([self.base.position])
@@ -51,7 +51,7 @@ impl Log {
         self.positions().find(|position| position.index == index).map(|position| position.term)
     }
 
-    /// Returns the last position whose index and term do not exceed those of `other`.
+    /// Returns the last log position with `index <= other.index` and `term <= other.term`.
     pub(super) fn hint(&self, other: Position) -> Position {
         self.positions().find(|at| at.index <= other.index && at.term <= other.term).unwrap_or(self.base.position)
     }
@@ -86,16 +86,18 @@ impl Log {
     }
 }
 
-/// A write, or the state on disk after all completed writes.
+/// The state that a server's disk has once a given write completes. This type describes both pending writes and the
+/// current durable state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write {
     pub(super) seq: WriteSeq,
     pub(super) hard_state: HardState,
-    /// The last index up to which the written log equals the log in memory.
+    /// The index up to which the log on disk, as of this write, matches the log in memory.
     pub(super) covers: Index,
 }
 
-/// The writes of a server. The first element is the durable state, and the others are in progress.
+/// A server's disk writes, oldest first. The first element is the last durable write. The later writes are still in
+/// progress.
 #[derive(Debug)]
 pub(super) struct Writes(pub(super) Vec<Write>);
 

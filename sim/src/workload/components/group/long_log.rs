@@ -1,4 +1,5 @@
-//! Tests the compaction of a log that has more entries than raft removes in one call.
+//! Tests the compaction of a long log. Raft removes a limited number of entries per call, so the compaction takes
+//! several calls.
 
 use bytes::Bytes;
 use lictor_core::id::WriteSeq;
@@ -11,7 +12,7 @@ use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
-/// The maximum number of entries that one call removes.
+/// The maximum number of entries that raft removes from its log in one compaction call.
 const PER_CALL: u64 = 4096;
 
 /// Writes, commits and applies everything on a server that is the only voter.

@@ -32,7 +32,7 @@ use server::{Disk, Server, Start};
 
 const TICK: Duration = Duration::from_millis(10);
 
-/// The number of ticks in the life of a group.
+/// The number of ticks for which each raft group is simulated.
 const TICKS: u64 = 220;
 
 counts! {
@@ -179,7 +179,8 @@ impl Group<'_> {
         Ok(())
     }
 
-    /// Makes the calls that the application chooses to make.
+    /// Simulates the application on server `at`: sometimes installs a received snapshot, and then makes a few random
+    /// calls to the raft API.
     fn act(&mut self, at: usize) -> CheckOutcome {
         if self.rng.one_in(3)
             && let Some(meta) = self.servers[at].received.take()
@@ -228,7 +229,8 @@ impl Group<'_> {
         }
     }
 
-    /// Draws a message that a faulty peer might send. Accepting it would change the server's state.
+    /// Generates an invalid raft message, as a faulty peer might send. The message is chosen so that wrongly accepting
+    /// it would change the server's state.
     fn draw_invalid(&mut self, at: usize, other: PeerId) -> Call {
         self.counts.invalid += 1;
         let (model, stranger) = (&self.servers[at].model, peer(20));

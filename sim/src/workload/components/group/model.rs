@@ -17,8 +17,8 @@ use super::calls::{Call, Outcome, View};
 use super::log::{Log, Write, Writes, voters};
 use leader::Leader;
 
-/// The highest term that a server accepts in a message, as long as its own term is in the normal range. Messages with a
-/// higher term are ignored.
+/// The highest term that a server accepts in a message. Messages with a higher term are ignored. This value assumes
+/// that the server's own term is in the normal range.
 pub(super) const HIGHEST_TERM: Term = Term((1 << 62) + (1 << 20));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +166,8 @@ impl Model {
         }
     }
 
-    /// Returns some of the relative times that determine the server's future behavior.
+    /// Returns some of the server's timer values, such as its election deadline, relative to the current time. These
+    /// values affect the server's future behavior.
     pub(super) fn relative_times(&self) -> Vec<Duration> {
         if self.is_leader() {
             return self.leader_times();
@@ -174,7 +175,7 @@ impl Model {
         vec![self.deadline.0.since(self.now), self.blocked_until.since(self.now)]
     }
 
-    /// Applies a call, and returns its expected result.
+    /// Applies a raft method call to the model. Returns the result that the real server must produce.
     pub(super) fn call(&mut self, call: Call, now: Instant) -> Outcome {
         if matches!(call, Call::Message(..) | Call::Timeout | Call::Persisted(_)) {
             self.now = now;

@@ -13,8 +13,8 @@ use super::calls::{Call, Outcome, Shift, View};
 use super::model::Model;
 use crate::require;
 
-/// The offsets for the clock and write sequence numbers of the twin, a second raft state machine that receives the same
-/// calls.
+/// The offsets by which the twin's clock and write sequence numbers are shifted. The *twin* is a second raft state
+/// machine that receives the same calls as the first.
 const TWIN: Shift = Shift { time: Duration::from_millis(7_777), writes: 1_000 };
 
 /// The durable state of a server.
@@ -44,7 +44,8 @@ impl Disk {
     }
 }
 
-/// The members that a server is started with.
+/// The raft configurations that a server receives at startup: one to bootstrap with, and one forced by an operator.
+/// Both are optional.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Start {
     pub(super) bootstrap: Option<Configuration>,
@@ -59,14 +60,14 @@ pub(super) struct Server {
     /// A second state machine that receives the same calls, but with a shifted clock and shifted write sequence
     /// numbers.
     twin: Option<Raft>,
-    /// The twin's last result of `encode_relative`, with the status and timers at that time. If the status or a timer
-    /// changes, the encoding must change too.
+    /// The last result of calling `encode_relative` on the `twin` state machine, with the status and timers at that
+    /// time. It is kept to check that the encoding changes whenever the status or a timer does.
     encoded: Option<(Vec<u8>, Status, Vec<Duration>)>,
     pub(super) model: Model,
     pub(super) disk: Disk,
     /// The writes in progress.
     pub(super) writes: VecDeque<(WriteSeq, UnstableEntries, Vec<Entry>)>,
-    /// The term and number of the snapshot transfer that the server is receiving, and the chunks that it has.
+    /// The snapshot that this server is receiving, as `((term, transfer_number), received_chunks)`.
     pub(super) incoming: ((Term, u64), BTreeSet<u32>),
     /// A complete snapshot that is not installed yet.
     pub(super) received: Option<SnapshotMeta>,

@@ -132,7 +132,8 @@ pub(super) struct Case {
 }
 
 impl Case {
-    /// Generates a log that starts with its first segment, and no other files.
+    /// Generates a data directory that contains only a write-ahead log. The log is complete: no segment has been
+    /// compacted away.
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let history = History::new(members(*rng.pick(&[1, 2, 3])));
         let mut case = Self { directory: Directory::default(), history, frames: Vec::new(), changes: Vec::new() };
@@ -151,7 +152,7 @@ impl Case {
         case
     }
 
-    /// Appends a frame, which starts a new segment if `rolls` is set.
+    /// Appends a frame to the log. If `rolls` is set, the frame goes into a new segment.
     pub(super) fn append(&mut self, rolls: bool, stable: u64, body: Vec<u8>) -> Frame {
         let (mut segment, mut offset, seq) =
             self.frames.last().map_or((0, 0, 1), |at| (at.segment, at.end, at.seq + 1));
@@ -182,13 +183,14 @@ impl Case {
         self.frames[self.frames.len() - 1].clone()
     }
 
-    /// Returns the extent of the log at the time of `frame`.
+    /// Returns how far the log reached when `frame` was written.
     pub(super) fn extent(&self, frame: &Frame) -> Extent {
         let bytes = self.directory.files[&format::name(frame.segment)].len() as u64;
         Extent { segment: frame.segment, bytes, seq: WriteSeq(frame.seq) }
     }
 
-    /// Removes a random number of leading segments that have no entries after `up_to`.
+    /// Removes a random number of segments from the start of the log. Never removes a segment with entries after
+    /// `up_to`.
     pub(super) fn remove_leading(&mut self, rng: &mut Rng, up_to: Index) {
         let is_needed = |change: &Change| change.entries.iter().any(|entry| entry.index > up_to);
         let needed = self.changes.iter().position(is_needed).unwrap_or(self.changes.len() - 1);
@@ -218,7 +220,8 @@ impl Case {
         }
     }
 
-    /// Requires that recovery finds the whole log after the snapshot of [`add_snapshot`](Self::add_snapshot).
+    /// Runs recovery, and checks that it finds every log entry after the snapshot. The snapshot is the one written by
+    /// [`add_snapshot`](Self::add_snapshot).
     pub(super) fn recover(&mut self) -> Result<Recovered, String> {
         let recovered = self.directory.recover()?;
         self.history.check(&recovered.log, self.history.commit(), false)?;

@@ -3,7 +3,7 @@
 use lictor_core::raft::{Entry, HardState, Position};
 use lictor_core::wire;
 
-/// The size of a segment header and of a frame header, and the alignment of frames.
+/// The size of a header in bytes, for both segments and frames. Frames are also aligned to this size.
 pub(super) const HEADER: usize = 32;
 
 /// The format version of a segment that needs only the base protocol.
@@ -30,7 +30,8 @@ pub(super) fn body(preface: Preface, entries: &[Entry]) -> Vec<u8> {
     body
 }
 
-/// Encodes a frame, with its padding, for the given place in the log.
+/// Encodes and pads a log frame. `segment` and `offset` give the frame's location, which is included in the header's
+/// checksum.
 pub(super) fn frame(segment: u64, offset: usize, seq: u64, stable: u64, body: &[u8]) -> Vec<u8> {
     let (length, checksum) = ((body.len() as u32).to_le_bytes(), crc32c::crc32c(body).to_le_bytes());
     let fields = [&b"LWRT"[..], &length, &seq.to_le_bytes(), &stable.to_le_bytes(), &checksum].concat();

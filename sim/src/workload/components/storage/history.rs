@@ -17,7 +17,8 @@ pub(super) fn members(servers: u8) -> Configuration {
     Configuration::new((1..=servers).map(|n| (PeerId::numbered(n.into()), SocketAddr::from(([10, 0, 0, n], 8300)))))
 }
 
-/// Returns a payload of `size` bytes that needs only the base protocol, and that contains no sector of zeros.
+/// Returns a command payload of `size` bytes. The command needs only the base protocol version, and never fills a disk
+/// sector with zeros.
 pub(super) fn command(size: usize) -> Payload {
     let mut bytes = vec![7; size];
     bytes[0] = 0;
@@ -30,10 +31,10 @@ pub(super) struct Change {
     pub(super) hard_state: Option<HardState>,
     /// The position of an installed snapshot.
     pub(super) base: Option<Position>,
-    /// Whether the log contained the position of the installed snapshot.
+    /// Whether this write installs a snapshot whose last entry was already in the log.
     pub(super) has_base: bool,
     pub(super) entries: Vec<Entry>,
-    /// The complete metadata that precedes the entries if this write is the first in a segment.
+    /// The log's complete metadata. It is written ahead of the entries if this write starts a new segment.
     pub(super) full: Preface,
 }
 
@@ -45,7 +46,7 @@ pub(super) struct History {
     pub(super) base: Position,
     /// The entries after `base`.
     pub(super) entries: Vec<Entry>,
-    /// The positions that have been the commit point, oldest first. A snapshot may be at any of them.
+    /// The log position of each commit index so far, oldest first. A snapshot can be taken at any of these positions.
     pub(super) committed: Vec<Position>,
 }
 
@@ -89,7 +90,7 @@ impl History {
         self.base
     }
 
-    /// Draws the next write. Its commands have one of the given sizes.
+    /// Generates the next random write to the log. The size of each command is picked from `sizes`.
     pub(super) fn draw(&mut self, rng: &mut Rng, sizes: &[usize]) -> Change {
         let (before, old_base, is_first) = (self.hard_state, self.base, self.hard_state.term == Term(0));
         if is_first || rng.one_in(5) {

@@ -1,5 +1,5 @@
-//! Damages a log in known ways. Recovery must repair any damage that a crash could have caused, and must report all
-//! other damage with the exact error.
+//! Tests recovery from deliberately damaged logs. If a crash could have caused the damage, recovery must repair it.
+//! Otherwise, recovery must fail with exactly the expected error.
 
 use bytes::Bytes;
 use lictor_core::file::FileOp;
@@ -18,7 +18,7 @@ use crate::require;
 
 const SECTOR: usize = 512;
 
-/// Returns a substring that the error message for `problem` must contain as advice to the operator.
+/// Returns the operator advice that must appear in the error message for `problem`.
 fn advice(problem: &Problem) -> &'static str {
     match problem {
         Problem::Version(_) => "Start the version of Lictor that wrote the log",
@@ -33,7 +33,7 @@ fn expect(case: &mut Case, segment: u64, offset: usize, problem: Problem) -> Che
     case.directory.expect(&corrupt(segment, offset, problem), advice)
 }
 
-/// Damages the header of a segment, or a frame.
+/// Corrupts a segment header or a frame of the log, and checks that recovery reports the damage.
 pub(super) fn damage_bytes(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
     let Frame { segment, offset, seq, stable, body, .. } = rng.pick(&case.frames).clone();
@@ -131,7 +131,8 @@ pub(super) fn append_inconsistent(rng: &mut Rng, mut case: Case) -> CheckOutcome
     expect(&mut case, frame.segment, if choice == 0 { frame.end } else { frame.offset }, problem)
 }
 
-/// Erases a write, but keeps the later data that shows that the write was durable. Recovery must report the loss.
+/// Erases a durable write from the log, and checks that recovery reports the loss. Recovery can detect the loss because
+/// later data proves that the write was durable.
 pub(super) fn lose_write(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
     let (lost, last) = (rng.pick(&case.frames).clone(), case.last());
@@ -151,7 +152,7 @@ pub(super) fn lose_write(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     expect(&mut case, last.segment, last.end, problem)
 }
 
-/// Passes a segment with a wrong name to the recovery of the log.
+/// Checks that log recovery rejects a segment whose file name is malformed or skips a number.
 fn misname(rng: &mut Rng, case: &Case) -> CheckOutcome {
     let first = case.frames[0].segment;
     let (name, mut recovery) = (format::name(first), Recovery::new());
@@ -170,8 +171,8 @@ fn misname(rng: &mut Rng, case: &Case) -> CheckOutcome {
     Ok(())
 }
 
-/// Returns the expected repairs at the end of the log. Recovery must rewrite each frame unless a later frame confirms
-/// that it was durable.
+/// Returns the file writes that recovery is expected to issue at the end of the log. Recovery must rewrite every frame
+/// whose durability is not confirmed by a later frame.
 fn rewrites(case: &Case) -> Vec<FileOp> {
     let segments = case.frames.chunk_by(|one, other| one.segment == other.segment);
     let rewrite = |frames: &[Frame]| {

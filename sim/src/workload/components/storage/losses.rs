@@ -1,5 +1,5 @@
-//! Tests how recovery uses the log mark, which records the last durable write, to detect lost writes. Also tests
-//! setting the incomplete log aside and restoring it.
+//! Tests that recovery detects lost writes by comparing the log with the log mark. The log mark is a file that records
+//! the last durable write. Also tests moving an incomplete log out of the way, and restoring it later.
 
 use lictor_core::file::FileOp;
 use lictor_core::id::WriteSeq;
@@ -19,15 +19,16 @@ use crate::{require, violation};
 const MARK: &str = "agent/log";
 const INFO: &str = "raft/lost-info";
 
-/// The mark of a server that has set its log aside.
+/// The log mark that a server has after moving its damaged log aside. The mark describes an empty log.
 const AWAITING: LogMark = LogMark { extent: Extent { segment: 0, bytes: 0, seq: WriteSeq(0) }, has_peers: true };
 
-/// Writes a `peers.json` that lists only the directory's owner.
+/// Writes a `peers.json` with a single entry: the server that this data directory belongs to.
 pub(super) fn list_owner(directory: &mut Directory) {
     directory.put(PEERS, serde_json::json!([{ "id": OWNER.0, "address": "10.0.0.1:8300" }]).to_string());
 }
 
-/// Tests recovery with a log mark that points before, at or past the end of the log, or that is unreadable.
+/// Tests how recovery compares the log with the log mark, the file that records where the log should end. The mark may
+/// point before, at or past the actual end. It may also be unreadable.
 pub(super) fn compare_with_mark(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let (earlier, found) = (case.extent(rng.pick(&case.frames)), case.extent(&case.last()));
     case.add_snapshot(rng, true);
@@ -61,7 +62,8 @@ pub(super) fn compare_with_mark(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     continue_alone(case, &[])
 }
 
-/// Leaves only blank segments after the log, or no segments at all.
+/// Checks that recovery detects lost log segments. The test either deletes all segments, or makes the newest segments
+/// blank.
 pub(super) fn lose_segments(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
     let (found, last) = (case.extent(&case.last()), case.history.last());
@@ -85,8 +87,8 @@ pub(super) fn lose_segments(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     continue_alone(case, &blank)
 }
 
-/// Checks that recovery sets the log aside by renaming its files to `raft/lost-*`. The first attempt is interrupted,
-/// and such files may already exist from an earlier loss.
+/// Checks that recovery renames the log files to `raft/lost-*` when it gives up on a log. The test interrupts the first
+/// attempt. Sometimes it also creates `raft/lost-*` files beforehand, as if a log had been lost earlier.
 fn set_aside(rng: &mut Rng, case: &mut Case) -> CheckOutcome {
     let (directory, last) = (&mut case.directory, case.history.last());
     let mut expected = Directory::default();
@@ -132,7 +134,7 @@ fn set_aside(rng: &mut Rng, case: &mut Case) -> CheckOutcome {
 }
 
 /// Writes a `peers.json` that lists only this server, and checks that the server recovers with its surviving log
-/// entries. Recovery must delete the `blank` segments.
+/// entries. `blank` lists the numbers of the blank segments, which recovery must delete.
 fn continue_alone(mut case: Case, blank: &[u64]) -> CheckOutcome {
     list_owner(&mut case.directory);
     let hard_state = &mut case.history.hard_state;

@@ -1,4 +1,4 @@
-//! Generates data directories, and predicts what recovery makes of them.
+//! Tests recovery on randomly generated data directories, by comparing each result with the predicted one.
 
 use std::collections::BTreeSet;
 
@@ -30,12 +30,13 @@ counts! {
         marks: "with a log mark",
         /// Directories with a random set of snapshots.
         snapshots: "with random snapshots",
-        /// Directories with other files, read errors or newer protocols.
+        /// Recoveries from a directory with unrelated files, a read error, or data from a newer protocol version.
         others: "with other files",
     }
 }
 
-/// Generates one log, and recovers several variants of it. `config` is the configuration of any server.
+/// Generates a log, alters copies of it in several ways, and checks the recovery of each copy. Any server's
+/// configuration can be passed as `config`.
 pub(crate) fn run(rng: &mut Rng, counts: &mut Counted, config: &Config) -> CheckOutcome {
     let case = Case::draw(rng);
     for _ in 0..8 {
@@ -64,7 +65,7 @@ fn removed(recovered: &Recovered) -> BTreeSet<String> {
     removals.map(|removal| removal.file().clone()).collect()
 }
 
-/// Returns the index before the first entry that the remaining segments hold.
+/// Returns the index just before the log's first entry, considering only the segments that still exist.
 fn start_of_log(case: &Case) -> Index {
     let mut start = case.changes[0].full.2.unwrap_or_default().index;
     for (number, change) in case.changes.iter().enumerate() {
@@ -76,8 +77,8 @@ fn start_of_log(case: &Case) -> Index {
     start
 }
 
-/// Writes random snapshots, of which some are damaged. Returns their positions, newest first, each with the size of the
-/// file and whether the file is intact.
+/// Writes random snapshot files and corrupts some of them. Returns `(position, file size, is_intact)` for each
+/// snapshot, newest first.
 fn draw_snapshots(rng: &mut Rng, case: &mut Case, received: Option<Position>) -> Vec<(Position, u64, bool)> {
     let mut positions: BTreeSet<Position> = (0..rng.below(5)).map(|_| *rng.pick(&case.history.committed)).collect();
     positions.extend(received);
@@ -97,7 +98,8 @@ fn draw_snapshots(rng: &mut Rng, case: &mut Case, received: Option<Position>) ->
     positions.into_iter().rev().map(write).collect()
 }
 
-/// Tests which snapshot recovery chooses, given random snapshots and a log whose oldest segments have been removed.
+/// Checks that recovery picks the right snapshot. The test generates random snapshots, and removes the oldest segments
+/// of the log.
 fn choose_snapshot(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let up_to = *rng.pick(&[Index(0), case.history.commit().index, Index(u64::MAX)]);
     case.remove_leading(rng, up_to);
@@ -200,7 +202,8 @@ fn add_other_files(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.directory.expect(&Failure::Keyring(why.to_owned()), "Correct the file")
 }
 
-/// Fails one file operation. Recovery must pass the error on, and must not mistake it for lost data.
+/// Injects an I/O error into one file operation during recovery. Recovery must return that error instead of treating it
+/// as data loss.
 fn fail_a_read(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let mark = LogMark { extent: case.extent(rng.pick(&case.frames)), has_peers: true };
     case.add_snapshot(rng, true);

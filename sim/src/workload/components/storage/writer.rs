@@ -1,4 +1,5 @@
-//! Drives the log's writer on a disk that is sometimes full, and predicts every byte, reservation and removal.
+//! Tests the log writer on a disk that is sometimes full. A model predicts every byte written, every space reservation
+//! and every segment removal.
 
 use std::collections::BTreeMap;
 
@@ -61,8 +62,8 @@ struct Segment {
 struct Reservation {
     segment: u64,
     size: u64,
-    /// Whether the request counts as full-sized. This is false if the request was capped at the end of the current
-    /// segment.
+    /// Whether the reservation asks for the full amount of disk space. False if the amount was reduced to fit the
+    /// current segment.
     is_whole: bool,
 }
 
@@ -83,12 +84,13 @@ struct Trial<'a> {
     protocol: Protocol,
     seq: u64,
     stable: u64,
-    /// How far the log extended on disk after each write, keyed by the write's sequence number.
+    /// The end of the on-disk log after each write, keyed by the write's sequence number.
     extents: BTreeMap<u64, Extent>,
     reported: Option<Extent>,
     policy: Policy,
     pending: Option<Reservation>,
-    /// The simulated free disk space. The disk grants a reservation only if its unused part fits into this many bytes.
+    /// The simulated free disk space, in bytes. A request to preallocate a segment succeeds only if the segment's
+    /// unwritten part fits into this space.
     room: u64,
 }
 
@@ -161,7 +163,7 @@ impl Trial<'_> {
         self.stable >= self.current.first_seq
     }
 
-    /// Returns the unused reserved space in the current segment and in the next one.
+    /// Returns how many preallocated bytes are still unused, as `(current segment, next segment)`.
     fn ahead(&self) -> (u64, u64) {
         let in_current = self.current.size.min(self.options.segment_bytes).saturating_sub(self.current.used);
         (in_current, self.next_size.saturating_sub(HEADER as u64))
@@ -314,7 +316,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Restarts with all writes durable, possibly just after a snapshot from the leader has arrived.
+    /// Simulates a restart in which no write is lost, and checks the recovered log. Sometimes a snapshot from the
+    /// leader arrives just before the restart.
     fn restart(&mut self) -> CheckOutcome {
         if self.seq > 0 && self.rng.one_in(3) {
             (self.snapshot, self.owes_base) = (Some(self.history.replace(self.rng)), true);

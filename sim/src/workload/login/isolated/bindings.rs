@@ -41,7 +41,8 @@ const TEMPLATES: [(&str, &[&str], &[&str]); 3] = [
 struct Binding {
     /// An index into [`SELECTORS`].
     selector: usize,
-    /// A bind type other than `templated-policy`, or the name of a template without variables.
+    /// The kind of grant: `service`, `node`, `role`, `policy`, or the name of a policy template that takes no
+    /// variables.
     kind: &'static str,
     pattern: &'static str,
 }

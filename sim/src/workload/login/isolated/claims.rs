@@ -1,4 +1,5 @@
-//! Checks validity periods to the second, as well as issuers, audiences and claim mappings.
+//! Tests the validation of JWT claims: validity periods (accurate to one second), issuers, audiences and claim
+//! mappings.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Plays the identity provider, and checks when the leader fetches keys and how long each request waits for them.
+//! Tests the leader's cache of JWT signing keys against a mock identity provider. Checks when the leader fetches the
+//! keys, and how long each request waits for them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -85,7 +86,7 @@ impl Story {
         self.rig.send([call])
     }
 
-    /// Checks that a call has been answered, and that no fetch has started since the last check.
+    /// Checks that a call has received the expected reply, and that the agent has not started a new key fetch.
     fn answered(&mut self, id: CallId, what: &str, verdict: Verdict<'_>) -> CheckOutcome {
         let reply = self.rig.reply(id, what)?;
         verdict.check(RULE, what, &reply)?;
@@ -100,7 +101,7 @@ impl Story {
         Ok(())
     }
 
-    /// Checks that the only output since the last check is one fetch of this URL.
+    /// Checks that the agent has started exactly one new fetch, for `url`, and has produced no other output.
     fn fetched(&mut self, what: &str, url: &str) -> CheckOutcome {
         let fetches = std::mem::take(&mut self.rig.fetches);
         let found: Vec<_> =
@@ -119,8 +120,8 @@ impl Story {
         self.fetched(what, &url)
     }
 
-    /// Advances the clock to one nanosecond before a deadline, which is `delay` after the start of the last fetch
-    /// attempt. Checks that the server produces no reply, fetch or warning meanwhile.
+    /// Advances the clock to one nanosecond before `self.started + delay`, where `started` is the start of the last
+    /// fetch attempt. Checks that the server produces no reply, fetch or warning in that time.
     fn approach(&mut self, delay: Duration) -> CheckOutcome {
         let wait = (self.started + delay).since(self.rig.now).saturating_sub(NANOSECOND);
         if wait > TIMEOUT {
@@ -154,14 +155,14 @@ impl Story {
         self.fetched("a discovery document", KEYS_URL)
     }
 
-    /// Completes the attempt with a key set that has one key.
+    /// Answers the server's pending key fetch with a JWKS document that contains a single key.
     fn serve(&mut self, key: u64, id: &str) -> CheckOutcome {
         self.discover()?;
         self.respond(Ok(key_set(key, id)))
     }
 
-    /// Makes the current attempt to fetch keys fail, and returns a suffix of the expected error message. The server may
-    /// log only the first of several consecutive failures.
+    /// Makes the current key fetch fail, and returns a suffix of the expected error message. Checks that the server
+    /// logs the failure only if it is the first in a series (`is_first`).
     fn fail(&mut self, may_hang: bool, is_first: bool) -> Result<String, String> {
         if self.rng.one_in(2) {
             self.discover()?;
@@ -195,7 +196,8 @@ impl Story {
         Ok(reason)
     }
 
-    /// Writes the method. The write fails until the keys can be fetched.
+    /// Tries three times to create the auth method. The first two attempts must be rejected, because fetching the
+    /// method's keys fails. The third must succeed.
     fn create(&mut self) -> CheckOutcome {
         for number in 0..3 {
             let id = self.set_method()?;
@@ -230,8 +232,8 @@ impl Story {
         Ok(())
     }
 
-    /// Checks logins while the provider rotates its signing key. Afterwards, the current key is key number 2, with the
-    /// key ID `b`.
+    /// Checks logins while the identity provider rotates its signing key. When this method returns, the provider is
+    /// serving test key 2 under the key ID `b`.
     fn rotate(&mut self) -> CheckOutcome {
         self.approach(PAUSE)?;
         let id = self.log_in(9, "a")?;

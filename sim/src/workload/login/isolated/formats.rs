@@ -38,17 +38,18 @@ const FAMILIES: [(&str, usize); 4] = [("RSA", 256), ("P-256", 64), ("P-384", 96)
 
 const DOCUMENT_BYTES: usize = 256 << 10;
 
-/// The test keys by family, and the JWTs by algorithm.
+/// The test fixtures by name. A key family's name maps to a test key, and an algorithm's name maps to a JWT signed with
+/// that algorithm.
 type Signed = BTreeMap<String, String>;
 
 /// A public key, which may be invalid.
 #[derive(Clone, Debug)]
 struct Key {
     family: &'static str,
-    /// The modulus, the coordinates of the point, or the Ed25519 key.
+    /// The public key material: the modulus for RSA, the point's coordinates for ECDSA, or the raw key for Ed25519.
     bytes: Vec<u8>,
     exponent: Vec<u8>,
-    /// Whether this key has signed the test JWTs of its family.
+    /// Whether this is the key that signed the test JWTs for the algorithm family `family`.
     is_signer: bool,
     id: Option<&'static str>,
 }
@@ -78,7 +79,7 @@ impl Key {
         Self { id: *rng.pick(&[None, Some("a"), Some("a"), Some("b")]), ..key }
     }
 
-    /// Returns a part of the error message if the key is invalid.
+    /// Returns a substring of the error expected for this key, or `None` if the key is valid.
     fn problem(&self) -> Option<&'static str> {
         match (self.family, self.bytes.len()) {
             ("RSA", 256..=1024) => (!(1..=5).contains(&self.exponent.len())).then_some("exponent"),
@@ -152,7 +153,8 @@ pub(super) fn authority(rng: &mut Rng) -> String {
     certificate(rng, &der(0x30, &[]))
 }
 
-/// Returns a PEM block for a key, and a part of the error message if the block is invalid.
+/// Encodes a key as a PEM block, which is sometimes deliberately invalid. For an invalid block, also returns a
+/// substring of the expected error message.
 fn draw_block(rng: &mut Rng, key: &Key) -> (String, Option<&'static str>) {
     let info = key.key_info();
     let damaged = |data: &[u8]| (pem("PUBLIC KEY", data), Some("damaged or incomplete"));
@@ -186,7 +188,8 @@ fn parse(text: &str) -> Result<Jwt, String> {
     Jwt::parse(text).map_err(|why| violation!(RULE, [], "the valid JWT {text} was rejected: {why}"))
 }
 
-/// Checks a key set against the JWT of one algorithm. `keys` are the keys that the set must contain.
+/// Checks how a key set verifies a JWT that is signed with `ALGORITHMS[number]`. `keys` lists the expected contents of
+/// the set.
 fn check_use(rng: &mut Rng, signed: &Signed, (set, keys): (&KeySet, &[Key]), number: usize) -> CheckOutcome {
     let (name, algorithm, family) = ALGORITHMS[number];
     let is_anonymous = family == "Ed25519" && rng.one_in(2);
@@ -244,7 +247,7 @@ fn check_jwks(rng: &mut Rng, signed: &Signed) -> CheckOutcome {
     check_use(rng, signed, (&set, &keys), number)
 }
 
-/// Verifies a JWT of every algorithm, with a set that holds all signers.
+/// Checks JWT verification for every algorithm, using one key set with the public keys of all test signers.
 fn check_algorithms(rng: &mut Rng, signed: &Signed) -> CheckOutcome {
     let keys = FAMILIES.map(|(family, _)| Key::signer(signed, family));
     let result = if rng.one_in(2) {

@@ -16,7 +16,7 @@ use crate::kernel::rng::RngExt as _;
 
 const RULE: &str = "login/limits";
 
-/// The time that the token bucket takes to refill by one signature check, at a rate of 256 checks per second.
+/// The time that the rate limiter needs to allow one more signature check. The limit is 256 checks per second.
 const CHECK: Duration = Duration::from_nanos(1_000_000_000 / 256);
 
 /// The duration of the penalty for a wrong signature. During the penalty, the affected auth method may use only half of
@@ -64,8 +64,8 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks the size limits of a login. The logins name an auth method that does not exist, so a size error can only come
-/// from the validation before forwarding.
+/// Checks the size limits of a login request. Each request names a nonexistent auth method. This ensures that a size
+/// error comes from the validation that runs before the request is forwarded.
 fn check_sizes(rig: &mut Rig, jwt: &str) -> CheckOutcome {
     let missing = Verdict::Denied("auth method \"missing\" not found");
     for (jwt_bytes, meta_bytes, verdict) in [

@@ -129,7 +129,7 @@ struct Model {
 }
 
 impl Model {
-    /// Makes a random change, which becomes the log entry `index` if it is valid.
+    /// Makes a random change to an auth method or a binding rule. A valid change is stored at the log index `index`.
     fn change(&mut self, rng: &mut Rng, rig: &mut Rig, index: Index) -> CheckOutcome {
         let name = *rng.pick(&NAMES);
         let ids: Vec<Uuid> = self.rules.keys().copied().chain([rng.uuid()]).collect();
@@ -191,7 +191,8 @@ impl Model {
         same(RULE, "the written rule", &found, &Records::BindingRules(vec![stored]))
     }
 
-    /// Checks the lists of methods and rules, and returns the index of the list of methods.
+    /// Lists the auth methods and binding rules, and compares both lists with the model. Returns the index reported for
+    /// the auth methods.
     fn check(&self, rng: &mut Rng, rig: &mut Rig) -> Result<Index, String> {
         let method = *rng.pick(&["", "", NAMES[0], NAMES[1]]);
         let rules = self.rules.values().filter(|rule| method.is_empty() || rule.auth_method == method);
@@ -208,7 +209,8 @@ impl Model {
     }
 }
 
-/// Makes random changes. A blocking query must return if and only if a record changes.
+/// Makes random changes to auth methods and binding rules while a blocking query watches. The query must wake up if and
+/// only if a record actually changes.
 fn check_changes(rng: &mut Rng, rig: &mut Rig) -> CheckOutcome {
     let mut model = Model::default();
     for _ in 0..30 {

@@ -107,7 +107,8 @@ impl Rig {
         self.epoch + self.now.since(Instant::ZERO)
     }
 
-    /// Sets the wall clock of the first agent. The agent must ignore a step of less than a second.
+    /// Moves the first agent's wall clock forward or backward by `step`. Checks that the agent applies the change only
+    /// if `step` is at least one second.
     pub(super) fn step_clock(&mut self, step: Duration, is_forward: bool) -> CheckOutcome {
         let epoch = if is_forward { self.epoch + step } else { self.epoch - step };
         self.feed(0, vec![Input::TimeOfDay(epoch + self.now.since(Instant::ZERO))])?;
@@ -296,7 +297,7 @@ pub(super) fn same<T: PartialEq + Debug>(rule: &str, what: impl Display, found: 
     Ok(())
 }
 
-/// The expected class of a reply. The text is a part of the error message.
+/// The expected kind of reply. Each error variant holds a substring of the expected error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict<'a> {
     Accepted,
@@ -304,7 +305,7 @@ pub(super) enum Verdict<'a> {
     Denied(&'a str),
 }
 
-/// The verdict on a valid JWT for which no binding rule grants anything.
+/// The expected result of a login if the JWT is valid but no binding rule grants it any permissions.
 pub(super) const UNBOUND: Verdict<'static> = Verdict::Denied("no binding rule");
 
 /// The verdict on a JWT with a wrong signature.

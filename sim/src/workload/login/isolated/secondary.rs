@@ -27,7 +27,8 @@ use crate::violation;
 
 const RULE: &str = "login/token-location";
 
-/// The datacenter of each agent. The first three agents are the servers, so their numbers also identify datacenters.
+/// The datacenter of each agent, indexed by agent number. Agents 0 to 2 are the servers, one per datacenter, so these
+/// numbers also serve as datacenter numbers.
 const DATACENTERS: [&str; 4] = ["dc1", "dc2", "dc3", "dc2"];
 const PRIMARY: usize = 0;
 const REPLICA: usize = 1;
@@ -111,7 +112,7 @@ impl Story {
         self.rig.ask(call)
     }
 
-    /// Makes a call with the management token at an agent, for the agent's own datacenter.
+    /// Sends a request to `agent`, using the management token. The request targets that agent's own datacenter.
     fn at(&mut self, agent: usize, request: impl Into<Request>) -> Result<Reply, String> {
         self.rig.entry = agent;
         self.rig.ask(as_root(request))
@@ -189,7 +190,8 @@ impl Story {
         same(RULE, what, &found, &own.map(|it| it.token.accessor()).collect())
     }
 
-    /// Creates the auth method `m` in `dc1` and `dc2`. Deleting the method in `dc2` must spare the primary's tokens.
+    /// Creates the auth method `m` in both `dc1` (the primary) and `dc2`. Checks that deleting the method in `dc2` does
+    /// not delete the tokens issued by `dc1`.
     fn check_methods(&mut self) -> CheckOutcome {
         let (local, jwt) = (method("m", &static_keys()), sign(0, "", &timeless()));
         let mut global = local.clone();
@@ -270,7 +272,8 @@ impl Story {
         same(RULE, "a token just after its expiry", &self.has(REPLICA, &expiring), &false)
     }
 
-    /// Cuts `dc2` off. Each side must still manage the tokens that it stores, without waiting for the other side.
+    /// Partitions `dc2` from the primary datacenter. Checks that each datacenter can still manage its own tokens
+    /// without waiting for the other.
     fn check_partition(&mut self, global: &Token) -> CheckOutcome {
         for name in ["first", "second"] {
             Verdict::Accepted.check(RULE, "a new policy", &self.at(PRIMARY, policy(name))?)?;

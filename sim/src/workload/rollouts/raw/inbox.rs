@@ -56,7 +56,7 @@ impl Node {
 #[derive(Debug)]
 enum Expected {
     Opened,
-    /// The inbox opens, unless the agent already has the maximum number of inboxes.
+    /// The call must open the inbox. It may fail only if the agent already has the maximum number of inboxes.
     OpenedOrBusy,
     Exactly(Reply),
     /// The call blocks. The field holds the client's progress for each node, as reported in the call.
@@ -128,7 +128,7 @@ impl Drill {
         self.calls.keys().copied()
     }
 
-    /// Records an acknowledgement. Returns whether it comes from this test's inbox.
+    /// Returns whether an acknowledgement comes from this test's inbox, and records it if so.
     pub(super) fn handle_ack(&mut self, to: PeerId, ack: &OutputAck) -> bool {
         let is_own = self.id == Some(ack.inbox);
         self.acks.extend(is_own.then_some((to, *ack)));
@@ -184,7 +184,8 @@ impl Drill {
         world.hosts[self.host].leaving.is_none() && local_time(world, self.host) < self.began + IDLE / 2
     }
 
-    /// Checks the previous step once the agent has handled it, and takes the next step.
+    /// Verifies the outcome of the previous test step, and starts the next step. Does nothing until the agent has
+    /// processed the previous step.
     pub(super) fn tick(&mut self, world: &mut World, rng: &mut Rng) -> CheckOutcome {
         self.is_over |= !self.is_undisturbed(world);
         let is_queued = |call| world.open_call(call).is_some_and(|call| !call.is_fed);
@@ -248,7 +249,7 @@ impl Drill {
         self.expected_acks.push((sender, ack));
     }
 
-    /// Records the reply that the blocked call must get, if there is such a call.
+    /// Sets `reply` as the expected reply of the blocked call. Does nothing if no call is blocked.
     fn unblock(&mut self, reply: Reply) {
         if let Some(blocked) = self.calls.values_mut().find(|call| matches!(call, Expected::Blocked(_))) {
             *blocked = Expected::Exactly(reply);
@@ -345,7 +346,8 @@ impl Drill {
         }
     }
 
-    /// Buffers a chunk if it is new and there is space, and then answers a blocked call.
+    /// Buffers a chunk of output from the node `name`. Drops duplicates and chunks that do not fit. If a call is
+    /// waiting for output that is now available, answers that call.
     fn store(&mut self, name: &str, number: u32, length: usize) {
         let node = &self.nodes[name];
         let is_new =

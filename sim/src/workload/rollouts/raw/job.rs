@@ -1,6 +1,8 @@
-//! Follows one raw job on its agent. Checks the agent's notices, signals, output and result.
+//! Checks how an agent runs a raw job, which is a job submitted without a coordinator. The checks cover the agent's
+//! notices, signals, output and result.
 //!
-//! Deadlines are checked on the agent's clock, in the step in which they expire, so no fault affects these checks.
+//! Faults cannot affect the deadline checks, because each deadline is measured on the agent's clock and checked in the
+//! step in which it expires.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The time that an agent may take for its next step in a fault-free period.
 const PATIENCE: Duration = Duration::from_secs(6);
 
-/// Returns the notice that replaces the output beyond the limit.
+/// Returns the notice that an agent appends when it truncates a command's output at `OUTPUT_BYTES`.
 pub(super) fn truncation_notice() -> String {
     format!("\n[lictor: the output is cut off here, after {OUTPUT_BYTES} bytes]\n")
 }
@@ -65,26 +67,28 @@ pub(super) struct Job {
     /// The time at which the job last made progress. The destruction of the job's session counts as progress.
     pub(super) progress_at: Instant,
     pub(super) is_destroyed: bool,
-    /// The generation of the agent process that decided whether to run the job, or `None` before that decision.
+    /// The agent process that decided whether to run the job, identified by its generation (its start count). `None`
+    /// until the agent has decided.
     decided_by: Option<u64>,
     pub(super) is_over: bool,
     is_lost: bool,
     pub(super) command: Option<Command>,
-    /// The output of the command. `writes` holds the end offset and the time of each write to this output.
+    /// The command's output. Each time the command writes, the new length of `output` and the current time are added to
+    /// `writes`.
     pub(super) output: Vec<u8>,
     pub(super) writes: Vec<(usize, Instant)>,
     pub(super) command_ended_at: Instant,
-    /// The reasons from the notices `Failed` and `GaveUp`.
+    /// The reason given in the agent's `Failed` notice, if any. `gave_up` holds the reason from the `GaveUp` notice.
     pub(super) failure: Option<String>,
     pub(super) gave_up: Option<String>,
     pub(super) is_truncated: bool,
-    /// The lengths of the chunks in the store, up to the first gap.
+    /// The length of each output chunk in the KV store, in order. The list stops at the first missing chunk.
     stored: Vec<usize>,
-    /// The chunks that the agent has sent on the direct stream, keyed by chunk number. `taken` is the number of the
-    /// first chunk that the mock receiver has not acknowledged.
+    /// The output chunks that the agent has streamed to the mock receiver, keyed by chunk number. The receiver has
+    /// acknowledged all chunks with a number below `taken`.
     pub(super) streamed: BTreeMap<u32, Bytes>,
     pub(super) taken: u32,
-    /// The number of the first chunk that has not reached the mock receiver.
+    /// The sequence number of the next output chunk that the mock receiver expects.
     have: u32,
     silent_until: Instant,
     has_fallen_back: bool,
@@ -143,12 +147,14 @@ impl Job {
         has_succeeded && self.order.health_timeout.is_some() && self.gave_up.is_none()
     }
 
-    /// Handles the stop of the job's agent. A job that the agent has not acknowledged may still run after a restart.
+    /// Records that the job's agent has stopped. If the agent had not acknowledged the job yet, the job may still run
+    /// after a restart.
     pub(super) fn handle_stop(&mut self) {
         self.is_over |= self.decided_by.is_some();
     }
 
-    /// Gives the agent its next input, if it has handled the previous one. Checks that the job makes progress.
+    /// Checks that the job is making progress. Then sends the agent its next input, unless the previous input is still
+    /// pending.
     pub(super) fn tick(&mut self, world: &mut World, rng: &mut Rng) -> CheckOutcome {
         while let Some((_, chunk)) = self.stored_chunk(world, self.stored.len() as u32) {
             self.stored.push(chunk.len());
@@ -186,7 +192,8 @@ impl Job {
         Ok(())
     }
 
-    /// Returns whether the agent only has to write the rest of the output and the exit code to the store.
+    /// Returns whether the job is in its last step, in which the agent writes the remaining output and the exit code to
+    /// the store.
     fn is_finishing(&self) -> bool {
         self.command_ended_at != Instant::NEVER && self.streamed.is_empty() && self.order.health_timeout.is_none()
     }
@@ -236,7 +243,8 @@ impl Job {
         Some(Event::Wrote(Bytes::copy_from_slice(&self.output[from..])))
     }
 
-    /// Applies the last input to the model, if the agent has handled that input in this step.
+    /// Keeps the model in sync with the agent after a simulation step. Once the agent has processed the input that was
+    /// last sent to it, applies the same input to the model.
     pub(super) fn handle_step(&mut self, world: &World) {
         let (now, peer) = (local_time(world, self.host), self.peer());
         let Some(command) = &mut self.command else { return };

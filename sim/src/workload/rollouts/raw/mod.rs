@@ -1,6 +1,8 @@
-//! A client that uses the protocol of remote execution without a coordinator, as another implementation would. It
-//! writes valid and invalid jobs for one agent each ([`order`]), and checks how the agent runs them ([`job`],
-//! [`result`], [`stream`]). It also tests the agents' inboxes ([`inbox`]).
+//! A client that speaks the remote execution protocol directly, as a third-party implementation would. It does not use
+//! Lictor's coordinator.
+//!
+//! The client writes valid and invalid jobs, each addressed to a single agent ([`order`]). It then checks how that
+//! agent runs the job ([`job`], [`result`], [`stream`]). It also tests the agents' inboxes ([`inbox`]).
 
 mod inbox;
 mod job;
@@ -36,12 +38,12 @@ use order::{HEALTHY_HOST, Order};
 
 /// The interval at which the client acts.
 pub(super) const TICK: Duration = Duration::from_millis(40);
-/// The name of the client's sessions, which it never renews.
+/// The name of the sessions that this client creates. These sessions are never renewed.
 pub(super) const SESSION_NAME: &str = "Raw Exec";
-/// The number of jobs and of inbox tests in a run, across all datacenters.
+/// The number of jobs in a run. `DRILLS` is the number of inbox tests. Both are totals across all datacenters.
 const JOBS: usize = 14;
 const DRILLS: usize = 2;
-/// The time after which a job's session has expired, unless faults have delayed the expiry.
+/// An upper bound on the lifetime of a job's session. The session lasts longer only if faults delay its expiry.
 const LIFETIME: Duration = Duration::from_secs(45);
 
 /// The agents' settings for the direct stream.
@@ -71,9 +73,9 @@ counts! {
     Tested {
         /// Jobs for which an agent wrote a result.
         results: "raw jobs with a result",
-        /// Messages that agents sent to the mock of a collecting agent.
+        /// Messages sent by real agents to the mock agent that collects job output.
         messages: "messages to a mock inbox",
-        /// Acknowledgements that inboxes sent to the mocks of sending agents.
+        /// Acknowledgements of command output that the mock agents received from a collector's inbox.
         acks: "acknowledgements to mock senders",
     }
 }
@@ -91,7 +93,8 @@ pub(super) struct Client {
     pub(super) counts: Tested,
 }
 
-/// A handle to the client, which the workload shares with the checker that observes the agents' steps.
+/// A shared handle to the client that submits jobs without a coordinator. The workload holds one clone, and a checker
+/// uses another to observe the agents' steps.
 #[derive(Clone, Debug)]
 pub(super) struct Raw(Arc<Mutex<Client>>);
 
@@ -106,7 +109,8 @@ impl Raw {
     }
 }
 
-/// Returns the result of the gated service's health check on a host.
+/// Returns the health check result on `host` for the service that rollouts wait for. The check passes only on
+/// `HEALTHY_HOST`.
 pub(super) const fn check_result(host: usize) -> CheckResult {
     if host == HEALTHY_HOST { CheckResult::Connected } else { CheckResult::TimedOut }
 }
@@ -184,8 +188,8 @@ impl Client {
         Ok(())
     }
 
-    /// Checks an agent's action on a child process, if the process belongs to a raw job. Returns `false` for all other
-    /// processes.
+    /// Checks an agent's action on a child process of a raw job, which is a job submitted without a coordinator.
+    /// Returns `Ok(false)` if the process does not belong to such a job.
     pub(super) fn handle_child(&mut self, world: &World, host: usize, action: &Action) -> Result<bool, String> {
         let job = match action {
             Action::Start { env, .. } => {

@@ -1,4 +1,5 @@
-//! Generates the jobs that the raw client writes, each with the verdict that the agent must reach.
+//! Generates remote execution jobs for a test client that writes them directly to the KV store. Each job comes with the
+//! result that is expected from the agent.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -24,14 +25,15 @@ pub(super) const OUTPUT_BYTES: usize = 300_000;
 /// passes there.
 pub(super) const HEALTHY_HOST: usize = 0;
 const UNHEALTHY_HOST: usize = 1;
-/// The service that the jobs' health gates wait for. With access control, services in configuration files need the name
-/// prefix `many-`.
+/// The service that must become healthy after a job with a health gate. The name starts with `many-` because runs with
+/// access control require that prefix for services in configuration files.
 const GATED: &str = "many-gate";
 /// The name of the command that the agents define in their configuration.
 const COMMAND: &str = "deploy";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Adds the named command and the gated service to an agent's configuration.
+/// Configures an agent with the named command that jobs run. Some agents also get a service whose health the jobs wait
+/// for.
 pub(super) fn configure(host: usize, config: &mut Config) {
     let parameter = |pattern: &str, values: &[&str], default: Option<&str>| {
         let mut parameter = Parameter::default();
@@ -66,7 +68,7 @@ pub(super) fn configure(host: usize, config: &mut Config) {
 pub(super) enum Verdict {
     /// The agent starts this command, and adds these variables to the job's usual environment.
     Run(CommandSpec, Vec<(String, String)>),
-    /// The agent acknowledges the job, and refuses it with a reason that contains this text.
+    /// The agent acknowledges the job but refuses to run it. The value is a substring of the expected reason.
     Refuse(&'static str),
     Malformed(Malformed),
     /// The job's key does not exist.
@@ -85,7 +87,7 @@ pub(super) struct Order {
     pub(super) verdict: Verdict,
     /// The interval of the heartbeats.
     pub(super) wait: Duration,
-    /// The shorter of the job's and the named command's timeouts.
+    /// The effective timeout: the job's timeout or the named command's timeout, whichever is shorter.
     pub(super) timeout: Option<Duration>,
     pub(super) health_timeout: Option<Duration>,
     pub(super) output_bytes: usize,

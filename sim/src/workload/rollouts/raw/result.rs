@@ -1,4 +1,5 @@
-//! Checks the output and the `exit` key of a raw job that has ended.
+//! Checks the output and the `exit` key of a finished raw job. A raw job is one that the test writes directly to the KV
+//! store.
 
 use bytes::Bytes;
 use lictor_core::exec::child::Ended;

@@ -1,4 +1,5 @@
-//! Models the sending end of the direct stream, for an agent that streams all output. Times use the agent's clock.
+//! Models how an agent streams a command's output directly to the collecting agent. The model assumes that no output
+//! goes through the KV store. All times are on the sending agent's clock.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ pub(super) const STORE_BUFFER_BYTES: usize = 64 << 10;
 pub(super) const STREAM_BUFFER_BYTES: usize = 256 << 10;
 /// The maximum number of unacknowledged chunks per command.
 pub(super) const MAX_CHUNKS: usize = 64;
-/// The time after which a chunk is sent even if it is not full.
+/// How long a partly filled output chunk waits for more data before it is sent.
 pub(super) const FLUSH: Duration = Duration::from_millis(500);
 /// The rate limit of the stream in bytes per second. One byte takes a whole number of nanoseconds.
 pub(super) const RATE: u32 = 10_000;
@@ -21,15 +22,16 @@ pub(super) const RATE: u32 = 10_000;
 const SILENCE: Duration = Duration::from_secs(5);
 const RESEND: Duration = Duration::from_secs(1);
 
-/// A message of the sending agent: the number and length of a chunk, or `None` to request an acknowledgement.
+/// A message from the agent that sends job output. `Some` holds a chunk's sequence number and length. `None` is a
+/// request for an acknowledgement.
 pub(super) type Sent = Option<(u32, usize)>;
 
 /// The model of one stream.
 #[derive(Debug)]
 pub(super) struct Stream {
     wait: Duration,
-    /// The number of output bytes that have not been sent yet. `waiting_since` is the start of their flush delay, and
-    /// `written_at` is the time of the command's last write.
+    /// The number of output bytes that have not been sent yet. The delay before flushing these bytes is measured from
+    /// `waiting_since`. `written_at` is when the command last produced output.
     unsent: usize,
     waiting_since: Instant,
     written_at: Instant,
@@ -44,7 +46,7 @@ pub(super) struct Stream {
     heard_at: Instant,
     progress_at: Instant,
     active_at: Instant,
-    /// The time at which all chunks so far would have been sent at exactly [`RATE`].
+    /// The rate limiter's virtual time: when the output so far would finish sending at a constant [`RATE`].
     paid_until: Instant,
     /// Whether the rest of the output must go through the store.
     pub(super) has_failed: bool,
@@ -76,7 +78,8 @@ impl Stream {
         self.sent > 0
     }
 
-    /// Returns whether a heartbeat is due before the stream has opened. That heartbeat goes through the store.
+    /// Returns whether a heartbeat is due while the direct stream is not open yet. The agent must then write the
+    /// heartbeat to the key-value store instead.
     pub(super) fn is_late(&self, now: Instant) -> bool {
         !self.is_open() && self.heartbeat_at() <= now
     }

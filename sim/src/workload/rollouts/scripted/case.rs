@@ -21,8 +21,8 @@ pub(super) const REMOTE: &str = "remote";
 pub(super) const SERVICE: &str = "web";
 /// The name of the named command.
 pub(super) const COMMAND: &str = "deploy";
-/// The limit on service lookups in a remote datacenter, at one lookup per node. The limit applies only to plain jobs,
-/// which can run without these lookups.
+/// The maximum number of nodes whose services the coordinator looks up in a remote datacenter. Each node takes one
+/// lookup. The limit applies only to plain jobs, because they can run without the results.
 pub(super) const MAX_REMOTE_LOOKUPS: usize = 512;
 
 /// A node of the job's datacenter.
@@ -30,7 +30,8 @@ pub(super) const MAX_REMOTE_LOOKUPS: usize = 512;
 pub(super) struct Node {
     /// The gossip status, or `None` for a node that is only in the catalog.
     pub(super) status: Option<MemberStatus>,
-    /// Whether the agent advertises remote execution as enabled or as disabled.
+    /// Whether the agent advertises remote execution as enabled, or `None` if the agent does not advertise this
+    /// setting.
     pub(super) exec: Option<bool>,
     pub(super) protocol: Option<u32>,
     pub(super) is_server: bool,
@@ -70,9 +71,11 @@ pub(super) struct Case {
     pub(super) session: SessionId,
     pub(super) nodes: BTreeMap<String, Node>,
     pub(super) has_access_control: bool,
-    /// The value of `Stats.exec.collects` on the coordinator's agent. Consul agents have none.
+    /// The value of `Stats.exec.collects` on the coordinator's agent. `None` stands for a Consul agent, which lacks
+    /// this field.
     pub(super) collects: Option<bool>,
-    /// Whether the agent counts more members than the token may list.
+    /// Whether ACLs hide some members from the token. The agent's member count then exceeds the length of the member
+    /// list.
     pub(super) hides_members: bool,
 }
 
@@ -110,7 +113,8 @@ impl Case {
         case
     }
 
-    /// Moves the job to a remote datacenter whose size is at the limit for service lookups.
+    /// Gives the job `MAX_REMOTE_LOOKUPS` nodes, or one more, to test the limit on service lookups. The job usually
+    /// targets a remote datacenter.
     fn make_large(&mut self, rng: &mut Rng) {
         let datacenter = (!rng.one_in(4)).then(|| REMOTE.to_owned());
         self.options =
@@ -128,7 +132,8 @@ impl Case {
         matches!(self.command, CommandSpec::Named { .. })
     }
 
-    /// Returns whether Consul and older Lictor agents cannot run the job.
+    /// Returns whether the job uses a feature that Consul and older Lictor agents lack: a named command, a timeout or a
+    /// health gate.
     pub(super) const fn needs_new_agents(&self) -> bool {
         self.is_named() || self.options.timeout.is_some() || self.options.wait_healthy.is_some()
     }
@@ -154,7 +159,7 @@ impl Case {
         if self.is_named() { format!("_rexec/named/{COMMAND}") } else { self.options.prefix.clone() }
     }
 
-    /// Returns the key of this job that ends in `rest`.
+    /// Returns the key `<prefix>/<session>/<rest>` for this job.
     pub(super) fn key(&self, rest: &str) -> String {
         format!("{}/{}/{rest}", self.prefix(), self.session)
     }
@@ -164,7 +169,7 @@ impl Case {
         name.starts_with(self.options.node.trim_start_matches('^'))
     }
 
-    /// Returns whether the catalog query of the job returns a node.
+    /// Returns whether `node` matches the catalog query with which the job selects its nodes.
     pub(super) fn is_selected(&self, node: &Node) -> bool {
         (node.is_in_rack || !self.selects_rack()) && (node.tag.is_some() || self.options.service_name.is_empty())
     }
@@ -178,7 +183,9 @@ impl Case {
             && (tag.is_empty() || node.tag == Some(tag.as_str()))
     }
 
-    /// Returns why a matching node is skipped. The catalog of a remote datacenter shows no gossip tags.
+    /// Returns the reason to skip a node that matches the job's filters, or `None` if the node is not skipped.
+    ///
+    /// In a remote datacenter, only the catalog is available, so reasons that depend on gossip tags do not apply.
     pub(super) fn skip_reason(&self, node: &Node) -> Option<SkipReason> {
         match node.status {
             _ if !node.is_member() => Some(SkipReason::NoAgent),
@@ -190,7 +197,8 @@ impl Case {
         }
     }
 
-    /// Returns whether an agent that is too old for named commands might have to fire the job's event.
+    /// Returns whether the job runs a named command but might be announced by an old agent that does not support named
+    /// commands.
     pub(super) fn has_old_announcer(&self) -> bool {
         let announces = |name: &str, node: &Node| name == AGENT || node.is_server && self.has_access_control;
         let mut live = self.nodes.iter().filter(|(_, node)| node.status == Some(MemberStatus::Alive));

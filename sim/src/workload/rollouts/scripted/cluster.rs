@@ -19,7 +19,8 @@ use super::case::{AGENT, Case, HOME, Node, SERVICE};
 use super::protocol::{BLOCK, ERROR, EVENT_ID, Exit, INBOX, Key, Purpose, Reply, SERVER};
 use crate::kernel::rng::RngExt as _;
 
-/// The size limits of a reason and of the details that follow an exit code.
+/// The maximum size of the `Reason` field in a command's exit report. `MAX_DETAILS_BYTES` limits the whole JSON report,
+/// which follows the exit code.
 const MAX_REASON_BYTES: usize = 2 << 10;
 const MAX_DETAILS_BYTES: usize = 16 << 10;
 
@@ -27,9 +28,9 @@ const MAX_DETAILS_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 struct Trouble {
     purpose: Purpose,
-    /// The number of requests that still succeed before the problem begins.
+    /// The number of requests that will succeed before the injected problem starts.
     after: u64,
-    /// The number of requests that the problem still affects.
+    /// How many more requests this injected fault will affect.
     times: u64,
     delay: Duration,
     reply: Option<Reply>,
@@ -116,7 +117,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Accepts a request, and decides whether a problem affects it.
+    /// Receives a request from the coordinator. Applies any matching injected faults, which can delay the reply or
+    /// replace it.
     pub(super) fn accept(&mut self, rng: &mut Rng, now: Instant, purpose: Purpose, request: Request) -> Pending {
         let mut pending =
             Pending { earliest: now + self.latency * rng.below(3) as u32, forced: None, purpose, request };
@@ -149,7 +151,7 @@ impl<'a> Cluster<'a> {
         self.acts.first_key_value().map_or(Instant::NEVER, |((at, _), _)| *at)
     }
 
-    /// Performs all actions of the nodes that are due.
+    /// Performs every scripted node action that is due at `now`.
     pub(super) fn act(&mut self, now: Instant) {
         while let Some(entry) = self.acts.first_entry().filter(|entry| entry.key().0 <= now) {
             match entry.remove() {

@@ -62,7 +62,7 @@ struct Run<'a> {
     model: Model<'a>,
     cluster: Cluster<'a>,
     pending: BTreeMap<RequestId, Pending>,
-    /// The times at which the user will have read each unread event.
+    /// For each unread event, the time at which the simulated user finishes reading it.
     confirmations: VecDeque<Instant>,
     is_user_slow: bool,
     interrupt_at: Instant,

@@ -15,17 +15,18 @@ use super::tally::Tally;
 
 /// The interval between renewals, which is half of the session's TTL.
 const RENEWAL: Duration = Duration::from_millis(7_500);
-/// The delay before a request is retried after a transient error. The error counts as permanent after `RETRY_TIMEOUT`.
+/// The delay before a request is retried after a transient error. Retries stop once the errors have lasted for
+/// `RETRY_TIMEOUT`.
 const RETRY: Duration = Duration::from_millis(500);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a completed job waits for responses from unexpected nodes.
+/// How long a job stays open after all expected nodes have finished, in case other nodes respond.
 ///
-/// This is also the threshold for a slow user: if the user takes longer than this to read the pending events, the job's
-/// timeouts restart.
+/// The constant has a second use: if the user takes longer than this to read the pending events, the job's timeouts
+/// restart.
 pub(super) const SETTLE: Duration = Duration::from_millis(100);
 const KEEPALIVE: Duration = Duration::from_secs(20);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of concurrent lookups, and of concurrent reads.
+/// The concurrency limit, which applies separately to lookups and to reads.
 const CONCURRENCY: usize = 16;
 const SESSION_LOST: &str = "The job's session ended before the job finished";
 
@@ -46,7 +47,7 @@ enum Stage {
 pub(super) struct Open {
     pub(super) purpose: Purpose,
     pub(super) call: Call,
-    /// The coordinator's ID for the request, or `None` until the request has been seen.
+    /// The ID that the coordinator assigned to the request, or `None` if the coordinator has not sent the request yet.
     pub(super) id: Option<RequestId>,
 }
 
@@ -78,15 +79,17 @@ pub(super) struct Model<'a> {
     has_session: bool,
     has_listed_job: bool,
     stream: Option<Stream>,
-    /// Whether the user has been shown output that the direct stream has yet to acknowledge.
+    /// Whether the coordinator still has to acknowledge output from the direct stream. This applies once the user has
+    /// been shown that output.
     owes_acknowledgement: bool,
-    /// The number of events that the user has not read. `unread_since` is the time of the first input that arrived
-    /// while events were unread.
+    /// The number of events that the user has not read yet. `unread_since` records when an input first arrived during
+    /// this backlog.
     unread: usize,
     unread_since: Option<Instant>,
     renew_at: Instant,
     announced_at: Instant,
-    /// The time of the last activity on any node, or of the last restart of the timeouts if that is later.
+    /// The time from which inactivity is measured. It is reset whenever any node is active, and whenever the timeouts
+    /// are restarted.
     active_at: Instant,
     observing_since: Instant,
     failing_since: Option<Instant>,
@@ -153,7 +156,7 @@ impl<'a> Model<'a> {
         self.underway().filter(|purpose| matches!(purpose, Purpose::Read(..))).count()
     }
 
-    /// Returns the chunks of a node that are being read.
+    /// Returns the sequence numbers of the output chunks that are currently being read for `node`.
     fn reads_of<'b>(&'b self, node: &'b str) -> impl Iterator<Item = u32> + 'b {
         self.underway().filter_map(move |purpose| match purpose {
             Purpose::Read(other, number, _) if other == node => *number,
@@ -512,8 +515,10 @@ impl<'a> Model<'a> {
             && !self.underway().any(|purpose| matches!(purpose, Purpose::Read(..) | Purpose::Fire(_)))
     }
 
-    /// Returns the time at which a silent node counts as failed. `since` is the time at which the node got its slot.
-    /// Each node has an independent timeout only if the job is a rollout.
+    /// Returns the time at which a silent node counts as failed. `since` is when the node got its concurrency slot.
+    ///
+    /// In a rollout, each node times out independently. In other jobs, any activity in the job extends the timeout of
+    /// all nodes.
     fn deadline(&self, node: &str, since: Instant) -> Instant {
         let own = self.tally.responses.get(node).map_or(since, |response| response.last_seen.max(since));
         let shared = if self.case.is_rollout() { self.observing_since } else { self.active_at };
@@ -597,7 +602,8 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Gives up on silent nodes, starts further nodes, and finishes the job.
+    /// Advances the model of the job: times out unresponsive nodes, and starts the command on more nodes as slots
+    /// become free. Finishes the job when there is nothing left to wait for.
     fn supervise(&mut self) {
         let (case, now) = (self.case, self.now);
         let overdue = self.tally.slots.iter().filter(|(node, since)| self.deadline(node, **since) <= now);

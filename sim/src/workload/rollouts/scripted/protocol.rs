@@ -1,5 +1,5 @@
-//! Builds a job's expected requests according to the documentation, and defines the abstract replies that the model
-//! uses.
+//! Builds the requests that a job's coordinator should send according to the documentation. Also defines the simplified
+//! replies that the model works with.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +50,11 @@ pub(super) enum Purpose {
     WriteJob,
     Fire(Vec<String>),
     List,
-    /// A read of a node's output chunk, or of the node's exit code if the chunk number is `None`. The `bool` is true if
-    /// the read must be consistent.
+    /// A read of a node's output or exit code. The fields are:
+    ///
+    /// - The node's name.
+    /// - The number of the output chunk, or `None` to read the exit code.
+    /// - Whether the read must be consistent.
     Read(String, Option<u32>, bool),
     Collect,
     Renew,
@@ -71,19 +74,20 @@ pub(super) enum Key {
     Foreign,
 }
 
-/// The value of an `exit` key, with its meaning.
+/// The raw value of a node's `exit` key, together with the exit code and details that the value encodes.
 #[derive(Clone, Debug)]
 pub(super) struct Exit {
     pub(super) text: Bytes,
     pub(super) code: i32,
-    /// The status, the reason and the duration, if the value has valid details.
+    /// The node's status, the reason for that status, and the duration. `None` if the `exit` key contains no valid
+    /// details.
     pub(super) details: Option<(NodeStatus, String, Option<Duration>)>,
 }
 
 /// A reply in the abstract form that the model uses.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
-    /// The request succeeded, and its result follows from the [`Case`].
+    /// The request succeeded. This variant carries no data, because the model derives the result from the [`Case`].
     Done,
     /// The request found nothing, or could not acquire its key.
     Nothing,
@@ -101,7 +105,7 @@ pub(super) enum Reply {
 /// The job state that is needed to build the expected requests.
 #[derive(Debug, Default)]
 pub(super) struct Context {
-    /// The index on which the next listing blocks.
+    /// The `?index=` value for the next blocking query that lists the job's keys.
     pub(super) index: Index,
     pub(super) has_inbox: bool,
     /// The job's value as the coordinator wrote it.
@@ -111,7 +115,7 @@ pub(super) struct Context {
     pub(super) is_keepalive: bool,
 }
 
-/// Returns the call that a coordinator must make for a purpose.
+/// Returns the API call that the coordinator is expected to make for the step that `purpose` identifies.
 pub(super) fn call(case: &Case, context: &Context, purpose: &Purpose) -> Call {
     let options = &case.options;
     let consistency = if options.stale { Consistency::Stale } else { Consistency::Default };

@@ -22,7 +22,7 @@ pub(super) struct Response {
     pub(super) chunks: BTreeMap<u32, Bytes>,
     /// The number of the next chunk to show.
     pub(super) shown: u32,
-    /// The highest number of a chunk on the direct stream.
+    /// The highest sequence number among the output chunks that the node has streamed directly.
     pub(super) streamed: Option<u32>,
     pub(super) exit_listed_at: Option<Instant>,
     pub(super) is_exit_unread: bool,
@@ -33,7 +33,8 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// Returns the events that can be shown now. `is_reading` tells whether a chunk of this node is being read.
+    /// Returns the events for `node` that are now ready to be shown to the user. `is_reading` is true while the
+    /// coordinator is reading one of the node's output chunks.
     pub(super) fn release(&mut self, node: &str, is_reading: bool) -> Vec<CoordinatorEvent> {
         if self.result.is_some() {
             return Vec::new();
@@ -96,7 +97,8 @@ impl Tally {
         self.responses.get(node).is_some_and(|response| response.is_acknowledged)
     }
 
-    /// Returns whether a node has acknowledged the job and has not reported an exit code.
+    /// Returns whether any node is still running the job. A node counts as running from its acknowledgement until it
+    /// reports an exit code.
     pub(super) fn is_any_running(&self) -> bool {
         self.responses.values().any(|response| response.is_acknowledged && response.result.is_none())
     }
@@ -110,7 +112,8 @@ impl Tally {
         self.is_certain && !self.targets.is_empty() && self.targets.iter().all(has_ended) && !self.is_any_running()
     }
 
-    /// Gives the free slots to the next targets. Returns their names, grouped into events.
+    /// Starts the job on as many waiting nodes as the rollout allows. Returns the names of these nodes in batches, each
+    /// small enough to fit in one user event.
     pub(super) fn fill_slots(&mut self, case: &Case, now: Instant) -> Vec<Vec<String>> {
         let (options, canaries) = (&case.options, case.canaries(self.targets.len()));
         let slots = options.max_parallel.unwrap_or(if options.wait_healthy.is_some() { 1 } else { usize::MAX });
@@ -132,7 +135,8 @@ impl Tally {
         events
     }
 
-    /// Gives a slot to a node that responds after it has been counted as failed.
+    /// Records a response from `node`. If the node was already counted as failed, it occupies one of the rollout's
+    /// concurrency slots again.
     pub(super) fn note_activity(&mut self, now: Instant, node: &str) {
         if self.failed.contains(node) {
             self.slots.entry(node.to_owned()).or_insert(now);

@@ -1,4 +1,5 @@
-//! Stops a voter of a small cluster, and checks autopilot's health report, removal and promotion.
+//! Stops a voter in a small cluster. Checks how autopilot reports the failure, removes the voter and promotes a
+//! replacement.
 
 use lictor_core::api::Response;
 use lictor_core::api::operator::{self, Autopilot, Problem};
@@ -29,7 +30,7 @@ struct Outage {
     since: Instant,
     /// How long the stopped voter may go without contact before it counts as unhealthy.
     silent_after: Duration,
-    /// Whether gossip reports that the victim has failed.
+    /// Whether gossip has marked the unresponsive server (`victim`) as failed.
     has_failed: bool,
 }
 
@@ -85,7 +86,7 @@ impl Outage {
     }
 }
 
-/// Runs one outage, with or without a replacement for the stopped voter.
+/// Stops one voter and checks how autopilot reacts. Some runs also start a replacement server.
 pub(super) fn replacement(rng: &mut Rng) -> CheckOutcome {
     let servers: Vec<usize> = (10..rng.between(13, 14) as usize).collect();
     let (expect, has_newcomer, has_failed) = (*rng.pick(&[0, 3]), !rng.one_in(3), rng.one_in(2));

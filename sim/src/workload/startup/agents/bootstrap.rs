@@ -1,4 +1,5 @@
-//! Checks both sides of the bootstrap protocol, by playing the other servers of a new cluster.
+//! Tests an agent in both roles of the bootstrap protocol: proposing a new cluster and answering a proposal. The test
+//! simulates the other servers.
 
 use lictor_core::config::Config;
 use lictor_core::gossip::Name;
@@ -54,7 +55,8 @@ fn check_resend(site: &mut Site, expected: &[(usize, BootstrapMessage)]) -> Chec
     same(RULE, "the resent messages", &&take_sent(site)[..], &expected)
 }
 
-/// Adds a third server that prevents a proposal, and checks the reported reason.
+/// Adds a third server that keeps the cluster from bootstrapping, for example because its `bootstrap_expect` differs.
+/// Checks that the agent reports the correct reason.
 pub(super) fn obstacles(rng: &mut Rng) -> CheckOutcome {
     let mut site = Site::new(&expecting(US, 3), rng);
     announce(&mut site, &expecting(6, 3));
@@ -147,7 +149,8 @@ pub(super) fn proposer(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the result", &(site.take_server_events(), site.us().raft().is_blank()), &(vec![expected], is_blank))
 }
 
-/// Sends competing proposals to the agent, which must keep its promise until the promise is released.
+/// Checks that an agent keeps its bootstrap promise. After accepting one proposal, the agent must accept no competing
+/// proposal until it is released from the promise.
 pub(super) fn promiser(rng: &mut Rng) -> CheckOutcome {
     let config = expecting(US, 3);
     let mut site = Site::new(&config, rng);

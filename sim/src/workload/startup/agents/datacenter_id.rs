@@ -10,7 +10,7 @@ use super::{CheckOutcome, RngExt as _, holds, ms, same};
 
 const RULE: &str = "wan/datacenter-id";
 
-/// A datacenter ID, and whether the ID is agreed.
+/// A datacenter ID, and whether the datacenter's servers have agreed on it.
 type Id = (Uuid, bool);
 
 fn draw(rng: &mut Rng) -> Option<Id> {
@@ -25,7 +25,8 @@ fn start(config: &Config, stored: Option<Id>, rng: &mut Rng) -> Site {
     site
 }
 
-/// Returns the ID that the agent advertises in the LAN pool. Checks that the WAN pool gets only an agreed ID.
+/// Returns the datacenter ID that the agent advertises in the LAN pool. Also checks that the agent advertises the ID in
+/// the WAN pool only after the servers have agreed on it.
 fn advertised(site: &Site) -> Result<Option<Id>, String> {
     let tag = |tag: &str| site.us().gossip().member("n5")?.tags.get(tag)?.parse::<Uuid>().ok();
     let in_wan = || site.us().wan()?.member("n5.dc1")?.tags.get(DATACENTER_ID_TAG)?.parse::<Uuid>().ok();

@@ -18,7 +18,8 @@ use super::site::{self, Site, US, address, peer, secs};
 use super::{CheckOutcome, RngExt as _, ms, same};
 
 const RULE: &str = "wan/datacenter-names";
-/// The LAN gossip tag in which a server advertises its datacenter ID for `dc2`, if several datacenters claim that name.
+/// The LAN gossip tag that says which datacenter ID owns the name `dc2`. A server sets this tag only if several
+/// datacenters claim that name.
 const SHARED_TAG: &str = "dc_id:dc2";
 /// The servers that have no disk.
 const IN_MEMORY: [usize; 2] = [12, 13];
@@ -36,10 +37,10 @@ struct Claimant {
 #[derive(Debug, Default)]
 struct Name {
     pool: BTreeMap<usize, Claimant>,
-    /// The datacenter ID that the name is bound to, and the known servers with that ID. The `bool` is true if the
-    /// server has left.
+    /// The ID of the datacenter that currently owns the name, and that datacenter's known servers. Each server maps to
+    /// `true` if it has left.
     binding: Option<(Uuid, BTreeMap<usize, bool>)>,
-    /// The ID that a server in the LAN pool advertises for the name.
+    /// The ID of the datacenter that owns the contested name, as advertised by another server in the LAN pool.
     shared: Option<Uuid>,
     /// The remaining seconds of the grace period for missing servers.
     grace: u64,
@@ -80,7 +81,8 @@ impl Name {
         }
     }
 
-    /// Applies the binding rules. Returns the new notices, and the ID that the agent must share.
+    /// Updates the model's binding of the datacenter name to an ID. Returns the notices that the agent must emit. If
+    /// another server contests the name, also returns the bound ID, which the agent must share.
     fn update(&mut self) -> (Vec<PoolEvent>, Option<Uuid>) {
         self.rebind();
         let (mut notices, mut contested, datacenter) = (Vec::new(), None, "dc2".to_owned());
@@ -108,7 +110,8 @@ impl Name {
     }
 }
 
-/// Restarts the agent, sometimes with unreadable files or with a LAN neighbour that knows the binding.
+/// Restarts the agent. Sometimes corrupts its state files first. Sometimes also adds LAN servers that tell the agent
+/// which datacenter ID a name is bound to.
 fn restart(rng: &mut Rng, site: &mut Site, config: &Config, model: &mut Name) -> CheckOutcome {
     let corrupt: Vec<&str> =
         ["agent/datacenters", "agent/wan", "agent/datacenter"].into_iter().filter(|_| rng.one_in(4)).collect();
@@ -138,7 +141,7 @@ fn restart(rng: &mut Rng, site: &mut Site, config: &Config, model: &mut Name) ->
     Ok(())
 }
 
-/// Lets servers with different datacenter IDs claim one name.
+/// Tests servers that claim the same datacenter name but have different datacenter IDs.
 pub(super) fn names(rng: &mut Rng) -> CheckOutcome {
     let own = Uuid::from_u128(9);
     let config = Config { datacenter_id: Some(own), ..site::wan_server(US, "dc1") };

@@ -1,4 +1,5 @@
-//! Checks `retry_join` against the discovery guide: the commands, their output, the backoff and the notices.
+//! Checks that `retry_join` behaves as the discovery guide documents. Covers running discovery commands, parsing their
+//! output, the retry backoff, and the notices for operators.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -49,7 +50,7 @@ pub(super) fn messages(rng: &mut Rng) -> CheckOutcome {
     same("join/command-errors", &command, &discovery::failure(&command, "failed"), &format!("{start} failed"))
 }
 
-/// The expected course of one attempt to join.
+/// The expected results of one join attempt: the contacted addresses, the errors and the duration.
 #[derive(Debug, Default)]
 struct Attempt {
     contacted: BTreeSet<SocketAddr>,
@@ -91,7 +92,8 @@ impl Attempt {
         }
     }
 
-    /// Draws the result of a command. Returns `None` if the driver reports no result.
+    /// Generates a random result for a discovery command. Returns `None` to simulate a driver that never reports the
+    /// result.
     fn draw_output(&mut self, rng: &mut Rng, wan: bool, start: &str) -> Option<Result<Bytes, String>> {
         let (output, cause) = match rng.below(12) {
             0 => (None, "timed out"),
@@ -218,8 +220,8 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the reply to a join with a command", &site.call(US, request), &refusal)
 }
 
-/// Checks `retry_join` after a successful join. The agent must retry only while a required member is missing from its
-/// pool.
+/// Checks when `retry_join` runs again after a successful join. The agent may join again only while its gossip pool
+/// lacks a required member.
 pub(super) fn completeness(rng: &mut Rng) -> CheckOutcome {
     let (wan, has_leader, interval) = (rng.one_in(2), !rng.one_in(3), secs(2));
     let (mut config, join) = (site::wan_server(US, "dc1"), vec!["exec=list".to_owned()]);

@@ -9,7 +9,8 @@ use super::{CheckOutcome, RngExt as _, ms, same};
 
 const RULE: &str = "leave/duration";
 
-/// Makes a server leave. Each of its pools may have one other member, and its cluster may have one other server.
+/// Checks how long a server takes to leave the cluster. The test randomly varies whether the server has a WAN peer and
+/// whether it has a raft peer.
 pub(super) fn duration(rng: &mut Rng) -> CheckOutcome {
     let (has_wan_peer, has_raft_peer, wan_interval) = (rng.one_in(2), rng.one_in(2), ms(*rng.pick(&[100, 500])));
     let mut config = site::wan_server(US, "dc1");

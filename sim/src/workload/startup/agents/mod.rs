@@ -1,4 +1,5 @@
-//! Trials that drive whole agents while they join a pool, form a cluster and manage its members.
+//! Randomized tests of complete agents. They cover joining a gossip pool, forming a cluster and managing the cluster's
+//! members.
 
 mod autopilot;
 mod bootstrap;

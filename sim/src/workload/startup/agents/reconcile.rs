@@ -34,7 +34,7 @@ fn nodes(site: &Site) -> BTreeMap<String, (String, String)> {
     others.map(|node| (node.name.clone(), (node.address.clone(), status(&node.name)))).collect()
 }
 
-/// Changes members of the pool, and compares the catalog with the pool after each change.
+/// Makes random membership changes in the gossip pool, and checks after each change that the catalog matches the pool.
 pub(super) fn members(rng: &mut Rng) -> CheckOutcome {
     let mut site = elect(&leader(), rng)?;
     let mut model: BTreeMap<String, (String, String)> = BTreeMap::new();
@@ -87,7 +87,8 @@ pub(super) fn members(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the final nodes", &nodes(&site), &model)
 }
 
-/// Edits the catalog directly, and checks when the leader's periodic full reconciliation reverts each edit.
+/// Edits the catalog directly. Checks that the leader's periodic full reconciliation reverts the edits at the expected
+/// times.
 pub(super) fn full_passes(rng: &mut Rng) -> CheckOutcome {
     let mut site = elect(&leader(), rng)?;
     let count = *rng.pick(&[2, 2, 2, 140]);
@@ -116,7 +117,8 @@ pub(super) fn full_passes(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Announces a server, which the leader must add to the raft configuration unless the server is unsuitable.
+/// Announces a new server through gossip, and checks that the leader adds it to the raft configuration. The leader must
+/// refuse if the new server's protocol is too old, or if both servers have `bootstrap` set.
 pub(super) fn servers(rng: &mut Rng) -> CheckOutcome {
     let (mut config, mut other) = (leader(), site::server(10));
     (config.settings.bootstrap, other.settings.bootstrap) = (rng.one_in(2), rng.one_in(2));

@@ -13,8 +13,8 @@ use super::{CheckOutcome, RngExt as _, holds, ms, same};
 const RULE: &str = "join/former-members";
 const MEMBERS_FILE: &str = "agent/members";
 
-/// Refuses every join in one round of attempts. Checks that the agent contacts each member in `former` once, with up to
-/// three joins at a time.
+/// Makes one round of the agent's rejoin attempts fail. Checks that the agent tries each member in `former` exactly
+/// once, with up to three attempts at a time.
 fn refuse_round(site: &mut Site, former: &BTreeSet<usize>) -> CheckOutcome {
     let mut untried = former.clone();
     loop {
@@ -30,7 +30,8 @@ fn refuse_round(site: &mut Site, former: &BTreeSet<usize>) -> CheckOutcome {
     }
 }
 
-/// Restarts an agent that knew live, failed and departed members.
+/// Checks how an agent rejoins its gossip pool after a restart. Before the restart, its member list contains live,
+/// failed and departed members.
 pub(super) fn rejoin(rng: &mut Rng) -> CheckOutcome {
     let mut config = site::client(US);
     let (interval, has_left) = (secs(4), rng.one_in(4));

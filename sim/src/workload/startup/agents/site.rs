@@ -1,4 +1,5 @@
-//! A few agents whose network and disks have no delay. A trial plays the part of all other agents.
+//! A test harness that runs a few real agents with a zero-latency network and disks. The test code simulates all other
+//! agents.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -102,7 +103,8 @@ fn received(wan: bool, packet: Received) -> Input {
     }
 }
 
-/// The running agents, their files, and the outputs that the trial has not taken yet.
+/// A test harness that holds the running agents and their files. It buffers the agents' outputs until the test consumes
+/// them.
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) now: Instant,
@@ -114,9 +116,11 @@ pub(super) struct Site {
     pub(super) notices: Vec<(Instant, Notice)>,
     /// The gossip packets that were not delivered to a running agent. Only the first message of each packet is kept.
     pub(super) packets: Vec<(SocketAddr, Message)>,
-    /// The RPC messages that no running agent has received.
+    /// The RPC messages that were addressed to agents that are not running. Each is paired with the number of its
+    /// destination.
     pub(super) messages: Vec<(usize, Body)>,
-    /// The commands and host names that the driver was asked to run or resolve.
+    /// The address lookups that the agents have requested. Each entry is a discovery command to run or a host name to
+    /// resolve.
     pub(super) lookups: Vec<String>,
     replies: BTreeMap<CallId, Reply>,
     calls: u64,
@@ -157,7 +161,8 @@ impl Site {
         &self.agents[&US]
     }
 
-    /// Gives an input to an agent, and performs everything that follows from it at the current time.
+    /// Passes an input to an agent, and processes all resulting outputs and follow-up inputs. The clock does not
+    /// advance.
     pub(super) fn feed(&mut self, number: usize, input: Input) {
         self.inbox.push_back((number, input));
         while let Some((number, input)) = self.inbox.pop_front() {
@@ -215,7 +220,8 @@ impl Site {
         }
     }
 
-    /// Delivers or records a gossip packet. Returns the ack if the packet is a ping to an agent that is not running.
+    /// Delivers a gossip packet if its receiver is a running agent. For any other receiver, a ping gets a simulated
+    /// ack, which this method returns. Other messages to such a receiver are only recorded.
     fn send(&mut self, from: usize, wan: bool, transmit: Transmit) -> Option<Input> {
         let from = address(from, wan);
         let (to, bytes, packet) = match transmit {
@@ -237,7 +243,7 @@ impl Site {
         Some(received(wan, Received::Datagram { from: to, bytes: pack(wan, &[ack]) }))
     }
 
-    /// Runs the agents for `time`, including the timers that are due at its end.
+    /// Runs the agents for the duration `time`. Timers that are due exactly at the end also fire.
     pub(super) fn wait(&mut self, time: Duration) {
         let end = self.now + time;
         for _ in 0..100_000 {
@@ -263,7 +269,8 @@ impl Site {
         self.packets.drain(..).filter_map(join).collect()
     }
 
-    /// Ends a join of the agent `US`, either with a reply that lists no members or with a refused connection.
+    /// Completes a join attempt by the agent under test (`US`). If `answers` is true, the peer replies with an empty
+    /// member list. Otherwise the peer refuses the connection.
     pub(super) fn end_join(&mut self, wan: bool, (to, seq): (SocketAddr, u64), answers: bool) {
         let packet = if answers {
             let reply = Message::PushPull(rig::state(number_at(to), Some(seq), Vec::new()));
@@ -291,7 +298,8 @@ impl Site {
         self.replies.remove(&id)
     }
 
-    /// Takes all notices, and returns those about one pool. Leaves out the changes of single members.
+    /// Drains all notices and returns the events of the WAN pool if `wan` is set, or else of the LAN pool. Omits the
+    /// events that report that a member joined, changed, failed or left.
     pub(super) fn take_pool_events(&mut self, wan: bool) -> Vec<PoolEvent> {
         let event = |(_, notice)| match (notice, wan) {
             (Notice::Pool(event), false) | (Notice::Wan(event), true) => Some(event),

@@ -19,7 +19,7 @@ use super::{CheckOutcome, RngExt as _, holds, same};
 
 const RULE: &str = "gossip/broadcasts";
 
-/// Returns an event whose name and payload take `size` bytes, which must be at least 2.
+/// Returns a user event whose name and payload total `size` bytes. `size` must be at least 2.
 pub(super) fn event(time: u64, id: u64, size: usize) -> TimedEvent {
     let event = UserEvent { id: Uuid::from_u128(id.into()), name: "up".to_owned(), payload: vec![7; size - 2].into() };
     TimedEvent { time: LamportTime(time), event }
@@ -122,7 +122,7 @@ pub(super) fn rounds(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Makes a member leave, and checks both of its announcements.
+/// Makes a member leave the pool. Checks that the member broadcasts a leave intent, followed by a `Left` message.
 pub(super) fn leave(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "gossip/leave";
     let (mut options, peers, limit, fanout) = draw_pool(rng);
@@ -152,7 +152,7 @@ pub(super) fn leave(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the final state", &(rig.gossip.poll_timeout(), rig.gossip.is_contested()), &(None, true))
 }
 
-/// Compares the buffer of user events with a list of all accepted events.
+/// Tests the buffer of user events against a simple model, which keeps every accepted event in a list.
 pub(super) fn events(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "gossip/event-buffer";
     let (mut buffer, mut accepted) = (EventBuffer::default(), Vec::<TimedEvent>::new());

@@ -31,8 +31,8 @@ fn describe(event: &Event) -> String {
     }
 }
 
-/// Generates a counter value close to `known`. If `may_jump` is true, the value is occasionally much higher: at or just
-/// above a limit on how far one message may raise the counter.
+/// Generates a counter value close to `known`. If `may_jump` is true, occasionally generates a large jump instead.
+/// Gossip limits how far one message may raise a counter, and the jump lands on or just above such a limit.
 fn near(rng: &mut Rng, known: u64, may_jump: bool) -> u64 {
     if may_jump && rng.one_in(25) {
         known.max(FREE) + rng.between(1, 2) * STEP + rng.below(2)

@@ -13,7 +13,8 @@ const RULE: &str = "gossip/conflicts";
 /// The host number of the rival, a member that claims the same name or ID as the member under test.
 const RIVAL: usize = 77;
 
-/// Announces `rival` to the member, and returns the sequence number of the resulting vote.
+/// Causes a name conflict by announcing `rival` to the member under test. The member must start a vote on who owns the
+/// name. Returns the vote's sequence number.
 fn start_vote(rig: &mut Rig, rival: &Record, is_joining: bool) -> Result<u64, String> {
     let peers = rig.gossip.live() - 1;
     if is_joining {
@@ -39,7 +40,7 @@ fn start_vote(rig: &mut Rig, rival: &Record, is_joining: bool) -> Result<u64, St
     same(RULE, "the requests of a vote", &sent, &expected).map(|()| seq)
 }
 
-/// Confronts a member with a rival that has the member's name, ID or both.
+/// Tests the vote that resolves an identity conflict. A rival claims a member's name, its ID, or both.
 pub(super) fn vote(rng: &mut Rng) -> CheckOutcome {
     let peers = rng.below(6) as usize;
     let mut rig = Rig::new(Options { probe_interval: ms(1_000), ..rig::quiet() }, peers, rng);
@@ -120,7 +121,8 @@ pub(super) fn vote(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the exchanges after a vote", &rechecks, &vec![ms(5_000); usize::from(peers > 0 && !is_lost)])
 }
 
-/// Announces a member that has the ID of another member. Only one live member may hold the ID.
+/// Checks that at most one live member holds an ID. The test announces a new member that reuses an existing member's
+/// ID.
 pub(super) fn duplicate_id(rng: &mut Rng) -> CheckOutcome {
     let mut rig = Rig::new(rig::quiet(), 2, rng);
     let (fate, at) = (rng.below(4), *rng.pick(&[2, 3, 3]));

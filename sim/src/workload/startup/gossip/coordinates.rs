@@ -41,7 +41,8 @@ pub(super) struct Measurements {
 }
 
 impl Measurements {
-    /// Checks that one measurement has moved a coordinate from `before` to `after`.
+    /// Checks a Vivaldi coordinate update against the model. Applying the measured `round_trip` to `before` must
+    /// produce `after`.
     pub(super) fn check(
         &mut self,
         (before, after): (&Coordinate, &Coordinate),

@@ -109,7 +109,8 @@ pub(super) fn intervals(rng: &mut Rng) -> CheckOutcome {
     )
 }
 
-/// Tells a member about more new members than one packet may add.
+/// Checks the limit on how many new members one packet may add. The test sends packets that announce a random number of
+/// new members, sometimes more than the limit.
 pub(super) fn newcomers(rng: &mut Rng) -> CheckOutcome {
     let (most, count) = (rng.between(1, 4) as usize, rng.between(1, 7) as usize);
     let mut rig = Rig::new(Options { max_newcomers: most, ..rig::quiet() }, 1, rng);

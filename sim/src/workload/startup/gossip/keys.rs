@@ -71,7 +71,7 @@ struct Pool {
     /// The number of packets that will still be delivered to the pool's last member. All later packets to that member
     /// are dropped.
     receives: u64,
-    /// The time and the transport of each packet that the last member has missed. `true` stands for a stream.
+    /// The packets that were dropped on their way to the pool's last member, as `(time, is_stream)` pairs.
     missed: Vec<(Instant, bool)>,
 }
 
@@ -133,7 +133,8 @@ impl Pool {
     }
 }
 
-/// Runs one keyring operation. A member may lack a key, stop answering, have failed, or be unknown since a restart.
+/// Tests one keyring operation in a pool with random problems. A member may lack a key, stop responding or be marked as
+/// failed. A member may also not have been rediscovered after a restart.
 pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
     let (options, obstacle) = (rig::quiet(), rng.below(8));
     let (has_failed, has_unmet, is_silent) = (obstacle == 0, obstacle == 1, obstacle == 2 || obstacle == 3);

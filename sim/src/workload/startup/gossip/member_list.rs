@@ -11,9 +11,11 @@ use lictor_core::time::Duration;
 
 use super::rig::{US, name};
 
-/// The highest counter value that is always accepted.
+/// The highest incarnation or Lamport time that a message may jump to freely. Above this value, `STEP` limits each
+/// increase.
 pub(super) const FREE: u64 = 1 << 62;
-/// The amount by which one message can raise a counter above `FREE`.
+/// The limit on how far one message can raise an incarnation or a Lamport clock. It applies only to values above
+/// `FREE`.
 pub(super) const STEP: u64 = 1 << 20;
 
 /// The model of one member.
@@ -22,7 +24,7 @@ pub(super) struct Entry {
     pub(super) record: Record,
     /// The incarnation that the profile belongs to.
     described: Incarnation,
-    /// The accusers of a suspected member, and the maximum number of accusers that count.
+    /// The members that suspect this member, and the size limit of that set. Suspicions beyond the limit are ignored.
     accusers: (BTreeSet<Name>, usize),
 }
 
@@ -31,7 +33,8 @@ impl Entry {
         Self { described: record.incarnation, record, accusers: (BTreeSet::new(), 0) }
     }
 
-    /// Returns the kind of the intent that applies to the current incarnation.
+    /// Returns the member's announced intent, such as to leave. The result is `Stay` if there is no intent, or if the
+    /// intent is from an older incarnation.
     fn intends(&self) -> IntentKind {
         let intent = self.record.intent.filter(|intent| intent.incarnation >= self.record.incarnation);
         intent.map_or(IntentKind::Stay, |intent| intent.kind)
@@ -67,7 +70,7 @@ pub(super) fn message_of(record: &Record, from: &Name) -> Message {
 pub(super) struct MemberList {
     pub(super) options: Options,
     pub(super) members: BTreeMap<Name, Entry>,
-    /// The intents of unknown members, with their ages.
+    /// The intents (to stay or leave) that arrived before their member was known. Each intent is stored with its age.
     early: BTreeMap<Name, (Intent, Duration)>,
     /// The reported conflicts, with their ages.
     conflicts: BTreeMap<Name, (SocketAddr, Duration)>,
@@ -75,8 +78,8 @@ pub(super) struct MemberList {
     pub(super) health: u32,
     pub(super) counters: Counters,
     pub(super) events: Vec<String>,
-    /// The claim and the intent that are queued for broadcast. Each input concerns a single member, so each queue holds
-    /// at most one message.
+    /// The messages queued for broadcast: at most one claim and one intent. One slot for each is enough, because every
+    /// test input concerns a single member.
     pub(super) broadcasts: [Option<Message>; 2],
 }
 
@@ -90,7 +93,8 @@ impl MemberList {
         self.members.values().filter(|entry| entry.is_live()).count()
     }
 
-    /// Applies a claim. `has_profile` tells whether the claim includes the profile of `claim`.
+    /// Applies a gossip claim about a member to the model. `has_profile` is true if the gossip message includes the
+    /// member's profile (its address and tags).
     pub(super) fn claim(&mut self, mut claim: Record, has_profile: bool, from: &Name) {
         let known = self.members.get(&claim.name).cloned();
         let base = known.as_ref().map_or(0, |entry| entry.record.incarnation.0).max(FREE);
@@ -274,7 +278,7 @@ impl MemberList {
         self.events.extend(self.members.remove(subject).map(|entry| format!("reaped {}", entry.record.name)));
     }
 
-    /// Advances the time to the next removal of old members.
+    /// Advances the model by one reap interval, and removes the expired members.
     pub(super) fn reap(&mut self) {
         let Options { reap_interval, intent_timeout, .. } = self.options;
         let ages = self.members.values_mut().map(|entry| &mut entry.record.age);

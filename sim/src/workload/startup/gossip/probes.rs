@@ -1,4 +1,5 @@
-//! Checks failure detection: the schedule of probes, local health, indirect pings and the timeouts of suspicions.
+//! Checks gossip failure detection: probe scheduling, the local health multiplier, indirect pings and suspicion
+//! timeouts.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -64,7 +65,7 @@ impl Prober {
         Ok(helpers)
     }
 
-    /// Plays one probe from its ping to the next ping.
+    /// Simulates and checks one probe round, from the ping to `target` until the next round's ping.
     fn play(&mut self, rng: &mut Rng, seq: u64, target: usize) -> CheckOutcome {
         let Options { probe_interval, probe_timeout, awareness_max, .. } = self.rig.options;
         let (timeout, incarnation) = (probe_timeout * (self.health + 1), self.peers[target].0);
@@ -124,7 +125,7 @@ impl Prober {
     }
 }
 
-/// Answers a member's probes directly, indirectly or not at all.
+/// Checks a gossip member's probe schedule. Each probe randomly gets a direct ack, an indirect ack or no ack.
 pub(super) fn schedule(rng: &mut Rng) -> CheckOutcome {
     let options = Options {
         probe_interval: ms(*rng.pick(&[600, 1_000])),
@@ -170,7 +171,7 @@ pub(super) fn schedule(rng: &mut Rng) -> CheckOutcome {
     holds(RULE, count != 14 || orders.len() == 2, "two rounds probed 14 members in the same order")
 }
 
-/// Sends pings and requests for indirect pings to a member.
+/// Checks how a gossip member responds to direct pings and to indirect ping requests.
 pub(super) fn answers(rng: &mut Rng) -> CheckOutcome {
     let options = Options { probe_timeout: ms(rng.between(1, 60) * 50), buddy: !rng.one_in(3), ..rig::quiet() };
     let members = vec![rig::record(1, State::Alive), rig::record(2, State::Alive), rig::record(3, State::Dead)];
@@ -219,7 +220,8 @@ pub(super) fn answers(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "a suspicion on a stream", &rig.take_events(), &vec![Event::Refuted { incarnation: Incarnation(2) }])
 }
 
-/// Suspects a member, confirms the suspicion at random times, and checks the times of the warning and the verdict.
+/// Tests the suspicion timeout. Reports a member as suspect, and sends confirmations at random times. Checks when the
+/// suspected member is warned, and when it is declared dead.
 pub(super) fn suspicion(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "gossip/suspicion-timeout";
     let (mult, max_mult, interval) = (rng.between(1, 6), rng.between(1, 6), ms(*rng.pick(&[300, 1_000])));

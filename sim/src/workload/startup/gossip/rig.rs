@@ -1,4 +1,4 @@
-//! One gossip member with a virtual clock. A trial plays the part of all other members.
+//! A test harness that runs one real gossip member on a virtual clock. The test code simulates all other members.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -66,7 +66,8 @@ pub(in super::super) fn state(from: usize, answers: Option<u64>, members: Vec<Re
     })
 }
 
-/// Returns options with which a member starts no probes, exchanges or removals.
+/// Returns gossip options that disable a member's periodic tasks: probing, push/pull exchanges, reconnecting and
+/// reaping.
 pub(in super::super) fn quiet() -> Options {
     Options {
         probe_interval: DISABLED,
@@ -77,8 +78,10 @@ pub(in super::super) fn quiet() -> Options {
     }
 }
 
-/// Creates a member whose disabled timers do not fire during the first day. A disabled timer has a very long interval
-/// but a random first deadline, so this function tries seeds until it finds a suitable one.
+/// Creates the gossip member under test.
+///
+/// The tests disable a timer by giving it a very long interval, but its first deadline is random and could still come
+/// early. This function therefore picks a seed with which no disabled timer fires during the first day.
 pub(super) fn start(member: usize, options: &Options, rng: &mut Rng) -> Gossip {
     let Record { name, profile, .. } = record(member, State::Alive);
     let identity = Identity { name: name.to_string(), address: profile.address, tags: Tags::clone(&profile.tags) };
@@ -118,7 +121,7 @@ impl Sent {
     }
 }
 
-/// The member under test, and the outputs that the trial has not taken yet.
+/// A test harness for one gossip member. It buffers the member's sent messages and events until the test reads them.
 #[derive(Debug)]
 pub(super) struct Rig {
     pub(super) gossip: Gossip,
@@ -203,7 +206,7 @@ impl Rig {
         self.events.drain(..).map(|(_, event)| event).collect()
     }
 
-    /// Returns a packet that is sent at the current time.
+    /// Builds the record of a sent packet, with the current time as its send time.
     pub(super) fn packet(&self, to: usize, is_stream: bool, messages: Vec<Message>) -> Sent {
         Sent { at: self.now, to: address(to), is_stream, messages }
     }

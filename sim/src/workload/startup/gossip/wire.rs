@@ -31,7 +31,7 @@ fn plaintext(body: &[u8]) -> Vec<u8> {
     [&b"LCTG\x02\x00"[..], &pool[..], &sum[..], body].concat()
 }
 
-/// A generator that draws the fields of a message and encodes them.
+/// A generator that encodes a gossip message with random field values.
 struct Fields<'a> {
     rng: &'a mut Rng,
     bytes: Vec<u8>,
@@ -41,7 +41,7 @@ struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    /// Decides whether the next field is the invalid one.
+    /// Randomly decides whether to corrupt the next field. At most one field is corrupted.
     fn spoils(&mut self) -> bool {
         let spoils = self.may_spoil && self.is_valid && self.rng.one_in(6);
         self.is_valid &= !spoils;
@@ -59,7 +59,8 @@ impl Fields<'_> {
         number
     }
 
-    /// Draws a byte that must be less than `count`.
+    /// Picks a random number below `count`, appends it to the packet as one byte, and returns it. If this field is
+    /// chosen for corruption, appends the invalid value `count` instead.
     fn choice(&mut self, count: u8) -> usize {
         let choice = self.rng.below(count.into()) as u8;
         let byte = if self.spoils() { count } else { choice };
@@ -219,7 +220,8 @@ impl Fields<'_> {
     }
 }
 
-/// Encodes and decodes one message of each kind. Half of the messages may have an invalid field.
+/// Encodes and decodes one gossip message of each kind. About half of the messages are candidates for random
+/// corruption. The decoder must reject a corrupted message.
 pub(super) fn codec(rng: &mut Rng) -> CheckOutcome {
     let pool = rig::quiet().pool_tag();
     for kind in 1..=15 {
@@ -244,7 +246,8 @@ pub(super) fn codec(rng: &mut Rng) -> CheckOutcome {
     same("gossip/wire-format", "the messages in a packet", &decoded, &expected)
 }
 
-/// Sends damaged and foreign packets to a member, which must count each packet and report each sender once.
+/// Sends a member packets that are corrupt or belong to another gossip pool. Checks that the member counts every
+/// packet, but reports each sender only once.
 pub(super) fn refusals(rng: &mut Rng) -> CheckOutcome {
     let mut member = rig::start(US, &rig::quiet(), rng);
     let (has_key, verify_incoming) = (rng.one_in(2), rng.one_in(2));

@@ -16,7 +16,7 @@ pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
 pub(super) const SERVICES: [&str; 2] = ["web", "db"];
 pub(super) const STATES: [&str; 3] = ["passing", "warning", "critical"];
 
-/// The lowercase node name and ID of a service or check.
+/// The key of a service or check: `(node name, ID)`, both in lowercase.
 type Path = (String, String);
 
 pub(super) fn path(node: &str, id: &str) -> Path {
@@ -32,7 +32,7 @@ pub(super) struct Rows {
     pub(super) coordinates: BTreeMap<String, NodeCoordinate>,
 }
 
-/// A piece of data that the results of a topic depend on.
+/// An item of catalog data that can affect the result of a blocking query.
 #[derive(PartialEq)]
 enum Part<'a> {
     /// A node without its modify index.
@@ -60,7 +60,8 @@ impl Rows {
         of_node.filter(|check| check.service_id.is_empty() || check.service_id.eq_ignore_ascii_case(&service.id))
     }
 
-    /// Returns the checks that a topic lists, with their nodes.
+    /// Returns the health checks that match `topic`, such as the checks of one service. Each check is paired with its
+    /// node.
     pub(super) fn checks_in(&self, topic: &CatalogTopic) -> Vec<(&Arc<Node>, &Arc<Check>)> {
         let listed = self.checks.iter().filter(|((node, _), check)| match topic {
             CatalogTopic::NodeChecks(name) => node == name.as_str(),
@@ -76,7 +77,7 @@ impl Rows {
         service.and_then(|service| service.tags.as_deref()).unwrap_or_default()
     }
 
-    /// Returns a check with the tags of its service.
+    /// Returns a copy of `check` with `service_tags` filled in from the check's service.
     pub(super) fn with_tags(&self, check: &Check) -> Arc<Check> {
         Arc::new(Check { service_tags: self.tags_of(check).to_vec(), ..check.clone() })
     }
@@ -85,8 +86,8 @@ impl Rows {
         self.services.values().filter(move |service| service.node.eq_ignore_ascii_case(node))
     }
 
-    /// Returns the data that a topic's query results depend on. Before protocol 9, topics that list checks do not
-    /// depend on the tags of the checks' services.
+    /// Returns the catalog data that determines the query results for `topic`. For a list of checks, this includes the
+    /// service tags only from protocol 9 onward.
     fn parts<'a>(&'a self, topic: &'a CatalogTopic, has_tags: bool) -> Vec<Part<'a>> {
         let of_node = |node: &'a Arc<Node>| {
             Part::Node([&node.name, &node.id, &node.address], node.tagged_addresses.as_ref(), &node.meta)
@@ -126,8 +127,8 @@ impl Rows {
         parts
     }
 
-    /// Returns whether a topic has no rows. Only topics for a single node, service or check state can be vacant.
-    /// Catalog-wide topics always return `false`.
+    /// Returns whether a topic for a single node, service or check state has no rows. Always returns `false` for
+    /// catalog-wide topics.
     pub(super) fn is_vacant(&self, topic: &CatalogTopic) -> bool {
         use CatalogTopic::{AnyState, Coordinates, Nodes, ServiceNames};
         !matches!(topic, Nodes | ServiceNames | Coordinates | AnyState) && self.parts(topic, false).is_empty()
@@ -307,7 +308,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the indexes of the topics that no longer have rows.
+    /// Returns the modify index of each watch topic whose rows have all been deleted. These indexes act as tombstones.
     pub(super) fn tombstones(&self) -> impl Iterator<Item = Index> {
         self.indexes.iter().filter(|(topic, _)| self.rows.is_vacant(topic)).map(|(_, index)| *index)
     }

@@ -38,7 +38,7 @@ const NODE_IDS: [&str; 4] =
 const TAGS: [&str; 5] = ["v1", "V1", "v2", "Ä", "ä"];
 const QUERY_NAMES: [&str; 7] = ["", "", "q", "Q", "q-1", "q-1x", "é"];
 
-/// A generator of inputs for a store that has the contents of `model`.
+/// A generator of random inputs for the store. It consults `model` for the store's current contents.
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) model: &'a Model,
@@ -74,7 +74,8 @@ impl Draw<'_> {
         *self.rng.pick(&[exact, exact, exact, exact, Index(0), exact.next(), Index(exact.0.saturating_sub(1))])
     }
 
-    /// Picks one of `all`. Returns `None` if there is none, or with probability 1 in `n`.
+    /// Picks a random item from `all`, but returns `None` with a probability of 1 in `n`. Always returns `None` if
+    /// `all` is empty.
     fn existing<T: Clone>(&mut self, all: impl Iterator<Item = T>, n: u64) -> Option<T> {
         let all: Vec<T> = all.collect();
         (!all.is_empty() && !self.rng.one_in(n)).then(|| self.rng.pick(&all).clone())

@@ -78,7 +78,8 @@ struct Tables {
     store: Store,
     model: Model,
     sweeping: Sweeping,
-    /// Whether sweeping is known to have finished. Sweeping writes a large change to the store's rows in small steps.
+    /// Whether the store is known to have no deferred row updates. The store applies a large change to its rows in
+    /// small steps, which is called sweeping.
     is_swept: bool,
 }
 

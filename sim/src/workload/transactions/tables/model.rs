@@ -32,7 +32,7 @@ pub(super) struct Model {
     pub(super) protocol: Protocol,
     pub(super) keys: BTreeMap<Key, Arc<Entry>>,
     pub(super) tombstones: BTreeMap<Key, Index>,
-    /// The index of the newest reaped tombstone of a key.
+    /// The highest index among the key tombstones that have been reaped.
     pub(super) floor: Index,
     pub(super) keys_changed: Index,
     pub(super) delays: BTreeMap<Key, Delay>,
@@ -51,7 +51,8 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// Returns the visible index of the last command.
+    /// Returns the index of the last command as clients see it. This is the log index plus an offset, which a snapshot
+    /// restore can raise.
     pub(super) const fn index(&self) -> Index {
         Index(self.applied.0 + self.shift)
     }

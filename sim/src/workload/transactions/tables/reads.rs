@@ -1,5 +1,5 @@
-//! Compares the results of reads with the model. The comparison includes the index that the client receives, and the
-//! index of the result's last change.
+//! Compares the store's read results with the model. Also compares two indexes for each read: the index returned to the
+//! client, and the index at which the result last changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -216,8 +216,8 @@ impl Model {
     }
 }
 
-/// Checks a read against the model: its result, the index of its last change, and the store's estimate of its cost.
-/// `is_swept` is true if the store has finished writing all large changes to its rows.
+/// Checks a read against the model. Compares the result, the index at which the result last changed, and the store's
+/// cost estimate. `is_swept` is true if the store has no backlog of large changes left to write.
 pub(super) fn check(store: &Store, model: &Model, request: &Request, is_swept: bool) -> CheckOutcome {
     let (query, (expected, scanned)) =
         StoreQuery::of(request).zip(model.read(request)).expect("only reads of the store are generated");

@@ -80,8 +80,8 @@ impl Belongings {
         wanted.map(|service| Instance { node: Arc::clone(node), service: Arc::clone(service) }).collect()
     }
 
-    /// Applies a registration. Unchanged rows keep their indexes. The exception is the node, whose modify index also
-    /// advances when one of its services or checks changes.
+    /// Applies a registration, and updates the indexes of the rows that it changes. A change to a service or check also
+    /// advances the node's modify index.
     fn register(&mut self, number: Index, what: &Registration) -> Result<(), Error> {
         let before = self.clone();
         self.set_node(number, &what.node);

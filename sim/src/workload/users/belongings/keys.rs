@@ -1,4 +1,4 @@
-//! Models KV requests, and transactions on keys and on the catalog, for one user.
+//! Models one user's KV requests and transactions. The transactions may operate on both keys and the catalog.
 
 use std::sync::Arc;
 
@@ -49,8 +49,8 @@ impl Belongings {
         may
     }
 
-    /// Applies a put, and returns whether it succeeded. Fails if the put acquires a lock with a session that does not
-    /// exist.
+    /// Applies a put. Returns `false` if its check-and-set or lock condition is not met. Returns an error if the put
+    /// tries to acquire a lock with a nonexistent session.
     fn put(&mut self, number: Index, what: (&Key, &Bytes, u64), mode: &PutMode) -> Result<bool, Error> {
         let (key, value, flags) = what;
         let known = self.keys.get(key);
@@ -155,7 +155,7 @@ fn without_value(entry: &Entry) -> OpResult {
     OpResult::Kv { entry: Arc::new(Entry { value: Bytes::new(), ..entry.clone() }), with_value: false }
 }
 
-/// Truncates a key after a separator. Uses the first separator that follows the prefix.
+/// Truncates `key` just after the first `separator`. The search for the separator skips the first `prefix` bytes.
 fn folded(key: &Key, prefix: usize, separator: &Bytes) -> Key {
     let rest = &key[prefix..];
     let found = rest.windows(separator.len().max(1)).position(|part| part == &separator[..]);

@@ -25,10 +25,11 @@ pub(in crate::agent::calls) struct Buckets {
 /// A token bucket. Instead of a token count, it stores the time at which it will be full again.
 #[derive(Debug, Default)]
 struct Bucket {
-    /// The rate at the time when the last token was taken. If a reload changes the rate, the bucket is refilled.
+    /// The rate limit that applied when a token was last taken from the bucket. If a configuration reload changes the
+    /// limit, the bucket is refilled.
     rate: Option<Rate>,
-    /// The time at which the bucket will be full, in nanoseconds. `u128` can hold the product of any interval and any
-    /// burst size.
+    /// The time at which the token bucket will be full again, in nanoseconds. The type is `u128` so that
+    /// `interval * burst` cannot overflow.
     full_at: u128,
 }
 
@@ -123,7 +124,7 @@ fn is_index_probe(request: &Request) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns how many of 100 simultaneous requests get a token.
+    /// Tries to take 100 tokens from the bucket at time `millis`, and returns how many attempts succeeded.
     fn taken(bucket: &mut Bucket, millis: u64, rate: Rate) -> usize {
         (0..100).filter(|_| bucket.take(Instant::from_millis(millis), rate)).count()
     }

@@ -16,14 +16,14 @@ pub(crate) struct Lookahead(Option<Ahead>);
 
 #[derive(Debug)]
 struct Ahead {
-    /// The leader's term and the real store's index when the copy was made.
+    /// The point at which `store` was cloned from the real store, as the leader's term and the real store's index.
     base: (Term, Index),
     store: Store,
 }
 
 impl Lookahead {
-    /// Returns a copy of `store` with the rest of the log applied. `entries_from` iterates over the log starting at an
-    /// index.
+    /// Returns a copy of `store` as it will be once all entries in the log are applied. `entries_from(index)` must
+    /// return the log entries from `index` onwards.
     pub(crate) fn store<'a, I: Iterator<Item = &'a Entry>>(
         &mut self,
         term: Term,
@@ -45,7 +45,8 @@ impl Lookahead {
         &ahead.store
     }
 
-    /// Drops the copy if the term or the real store has advanced, so that the copy does not keep old rows in memory.
+    /// Drops the lookahead copy of the store if the term or the real store has changed since the copy was made. An
+    /// outdated copy would keep old rows in memory.
     pub(crate) fn drop_outdated(&mut self, term: Term, store: &Store) {
         self.0.take_if(|ahead| ahead.base != (term, store.index()));
     }

@@ -47,8 +47,8 @@ pub(crate) struct WriteValidator<'a> {
     pub(crate) limits: &'a Limits,
     pub(crate) store: &'a Store,
     pub(crate) lock_delays: &'a LockDelays,
-    /// The caller's permissions. They are needed for checks that depend on the store, such as the checks of a
-    /// transaction's operations.
+    /// The caller's ACL permissions. They are used for authorization that depends on the store's contents, for example
+    /// of the operations in a transaction.
     pub(crate) authority: &'a Authority,
     /// The ID for a new session, query or token.
     pub(crate) fresh: Uuid,
@@ -136,7 +136,8 @@ impl WriteValidator<'_> {
         Ok(Validated::Propose(Command::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp: None }))))
     }
 
-    /// Converts a put's mode into its form for the log. Returns `None` if the put is certain to fail.
+    /// Converts the mode of a put request to the `Mode` that is stored in the log entry. Returns `None` if the put is
+    /// certain to have no effect.
     fn put_mode(&self, key: &Key, mode: &kv::PutMode) -> Result<Option<Mode>, Error> {
         Ok(match mode {
             kv::PutMode::Set => Some(Mode::Set),

@@ -33,8 +33,8 @@ pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
     Err(Error::TokenTooLarge { limit })
 }
 
-/// Returns whether a replicated token is valid enough to be written to this datacenter's log. The servers of the other
-/// datacenter should already have validated the token, but this server does not rely on that.
+/// Returns whether a replicated token can safely be written to this datacenter's log. Checks the token's ID, size and
+/// rules, in case the source datacenter did not validate them.
 pub(crate) fn is_storable(token: &Token) -> bool {
     let is_named = !token.id.is_empty() && !is_built_in(&token.id);
     let limit = if token.details.is_some() { REPLICATED_TOKEN_BYTES } else { TOKEN_BYTES };

@@ -27,7 +27,7 @@ impl OwnSnapshot {
         self.encoder.into_store()
     }
 
-    /// Returns the log growth that the snapshot covers.
+    /// Returns how much the log grew between the previous snapshot and this one.
     pub(super) const fn growth(&self) -> Growth {
         self.growth
     }
@@ -79,8 +79,8 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Adds back the entries and bytes that an aborted snapshot would have covered, so that they count towards the
-    /// threshold for the next snapshot.
+    /// Restores the entry and byte counts after a snapshot is aborted, so that they count towards triggering the next
+    /// snapshot. `before` holds the counts from when the aborted snapshot started.
     pub(super) const fn take_back(&mut self, before: Self) {
         self.entries += before.entries;
         self.bytes += before.bytes;

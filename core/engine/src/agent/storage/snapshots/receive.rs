@@ -109,8 +109,9 @@ impl Receiver {
 
     /// Returns the number of chunks to acknowledge to the leader.
     ///
-    /// The last chunk is never acknowledged, so the leader keeps resending it until the follower confirms the
-    /// installation. This is necessary because the confirmation can be lost.
+    /// The count never includes the last chunk. The follower reports that it has installed the snapshot instead, and
+    /// that report can be lost. Because the last chunk stays unacknowledged, the leader keeps resending it until a
+    /// report arrives.
     pub(super) const fn acknowledged(&self) -> u32 {
         if self.complete && self.durable == self.next { self.durable.saturating_sub(1) } else { self.durable }
     }

@@ -47,8 +47,9 @@ impl Senders {
         Some((bytes, is_last))
     }
 
-    /// Drops a transfer if raft has ended it, or if its follower has been silent for `timeout`. This frees memory,
-    /// because each transfer keeps an old store alive. Returns the stores of the dropped transfers.
+    /// Drops the snapshot transfers that are no longer needed, and returns their stores. A transfer is dropped if raft
+    /// has ended it or the follower has been silent for `timeout`. Dropping a transfer frees memory, because each
+    /// transfer keeps an old store alive.
     pub(super) fn retain_wanted(&mut self, raft: &RaftView<'_>, timeout: Duration) -> Vec<Store> {
         if self.by_peer.is_empty() {
             return Vec::new();

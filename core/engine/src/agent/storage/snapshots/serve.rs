@@ -41,7 +41,8 @@ impl Downloads {
         number == 0 && !self.by_id.contains_key(&id)
     }
 
-    /// Starts a download. If the limit is reached, evicts a finished download and returns its store.
+    /// Starts serving a snapshot download. If there are already `MAX_DOWNLOADS` downloads, evicts a finished one and
+    /// returns the copy of the store that it held.
     ///
     /// # Errors
     /// Fails if the limit is reached and no download has finished.

@@ -1,9 +1,10 @@
-//! The coordinator's cleanup phase, which removes the job's session and keys from the store.
+//! The coordinator's cleanup phase, which removes the job's session and keys from the store. The steps are, in order:
 //!
-//! The coordinator first destroys the session, which deletes the locked keys and stops agents from writing more. If the
-//! job was written, the coordinator then deletes any remaining keys. (Until the job is written, every key is locked, so
-//! no key can remain.) If the session is still being created, the coordinator waits for the response and then destroys
-//! the session. Finally, the coordinator closes the inbox.
+//! - Wait for the session to be created, if that request is still pending.
+//! - Destroy the session. This deletes the keys that the session has locked, and stops agents from writing more.
+//! - Delete any remaining keys. This step is skipped if the job itself was never written to the store, because all keys
+//!   are locked until that point.
+//! - Close the inbox that collects the job's output.
 
 use super::{Coordinator, CoordinatorEvent, Outcome, Output, Phase, Purpose, RETRY_INTERVAL, RequestError};
 use crate::api::Response;

@@ -20,7 +20,7 @@ pub enum Output {
     /// Makes a request. The driver passes the response to
     /// [`Coordinator::handle_answer`](super::Coordinator::handle_answer).
     Request {
-        /// The ID that matches the response to this request.
+        /// The request's ID. The response must carry the same ID.
         id: RequestId,
         /// The request.
         call: Box<Call>,
@@ -59,10 +59,10 @@ pub enum CoordinatorEvent {
     Expected {
         /// The names of the live nodes that match the filters.
         nodes: Vec<String>,
-        /// Whether the list is complete. If so, the job ends as soon as all these nodes have finished.
+        /// Whether `nodes` is known to be complete. If so, the job ends as soon as all listed nodes have finished.
         certain: bool,
     },
-    /// The job runs in a remote datacenter. The job's session will be attached to this server in that datacenter.
+    /// The job runs in a remote datacenter. Its session will be attached to the remote server `node`.
     Bound {
         /// The name of the server.
         node: String,
@@ -110,7 +110,7 @@ pub enum CoordinatorEvent {
     Finished(Summary),
     /// The job has failed for this reason, and the cleanup is starting.
     Failed(String),
-    /// The cleanup failed for this reason. The job's keys remain until the session expires.
+    /// The job's keys could not be cleaned up, so they remain until the session expires. The string gives the reason.
     LeftBehind(String),
 }
 
@@ -162,8 +162,10 @@ impl Summary {
 /// The outcome of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The job succeeded. All required nodes acknowledged the job, and the command succeeded on every node that
-    /// acknowledged it. A node is required if it advertises remote execution. In a rollout, all nodes are required.
+    /// The job succeeded, which means both of the following:
+    ///
+    /// - Every node that advertises remote execution acknowledged the job. In a rollout, all nodes must acknowledge it.
+    /// - The command succeeded on every node that acknowledged the job.
     Success,
     /// The job did not succeed on at least one node.
     Unsuccessful,

@@ -46,7 +46,7 @@ pub(super) enum LookupRequest {
     Services(String),
 }
 
-/// The state of the lookup of expected nodes. A node is expected if it should respond to the job.
+/// The state of the lookup that determines which nodes should respond to the job.
 #[derive(Debug)]
 pub(super) struct Lookup {
     audience: Audience,
@@ -69,7 +69,7 @@ pub(super) struct Lookup {
     /// Whether the catalog may hide services.
     has_access_control: bool,
     read: ReadOptions,
-    /// The initial requests that have not been sent yet. They do not depend on any response.
+    /// The unsent requests that start the lookup. They can be sent without waiting for any response.
     first_requests: Vec<LookupRequest>,
     /// The members that cannot run the job.
     unavailable: BTreeMap<String, SkipReason>,

@@ -251,7 +251,8 @@ impl Coordinator {
         self.advance(now);
     }
 
-    /// Confirms that the oldest unconfirmed event has been shown to the user.
+    /// Tells the coordinator that one more of its events has been shown to the user. Call this once for each event, in
+    /// order.
     pub fn told(&mut self, now: Instant) {
         self.undelivered = self.undelivered.saturating_sub(1);
         if self.undelivered > 0 {
@@ -501,7 +502,8 @@ impl Coordinator {
         }
     }
 
-    /// Writes the job to the store. If there is an inbox for the output, the job includes it.
+    /// Writes the job's description to the store. If `inbox` is set, the description names it as the destination for
+    /// streamed output.
     fn write_job(&mut self, inbox: Option<Inbox>) {
         let Some(path) = &self.path else { return };
         let spec = Spec { order: self.command.clone(), wait: self.options.wait, inbox };
@@ -580,7 +582,8 @@ impl Coordinator {
         }
     }
 
-    /// Reads new keys, starts the next batch of nodes, and finishes the job if it is complete.
+    /// Advances a running job. Reads the keys that the nodes have newly written, starts the command on the next nodes,
+    /// and finishes the job if it is complete.
     fn continue_running(&mut self, now: Instant) {
         self.continue_collecting(now);
         if self.undelivered > 0 {

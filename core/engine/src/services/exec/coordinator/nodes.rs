@@ -40,7 +40,8 @@ pub(super) struct Nodes {
     all: BTreeMap<String, Node>,
     /// The number of keys that are being read.
     reading: usize,
-    /// The number of chunks that have been reported, counting only nodes that use the direct stream.
+    /// The number of output chunks reported so far. Only nodes that stream their output directly contribute to this
+    /// count.
     acknowledged_pieces: u64,
     pub(super) acknowledged: usize,
     pub(super) completed: usize,
@@ -214,7 +215,8 @@ impl Nodes {
         self.take_events(name)
     }
 
-    /// Handles a chunk from the direct stream and returns any new events.
+    /// Handles a chunk of command output that a node streamed directly, bypassing the KV store. Returns the resulting
+    /// events.
     pub(super) fn handle_piece(&mut self, now: Instant, piece: Piece) -> Vec<CoordinatorEvent> {
         let Piece { node: name, number, output } = piece;
         if !self.all.contains_key(&name) && self.all.len() >= MAX_NODES {
@@ -227,8 +229,8 @@ impl Nodes {
         self.take_events(&name)
     }
 
-    /// Returns each node's progress for the next request to the collector. `taken` acknowledges all chunks reported to
-    /// the user so far. Nodes that send output only through the store are omitted.
+    /// Returns the per-node acknowledgements to include in the next request for output. Each `taken` field covers the
+    /// chunks that have been reported to the user. Omits nodes that send their output only through the KV store.
     pub(super) fn progress(&self) -> BTreeMap<String, Progress> {
         let collected = self.all.iter().filter_map(|(name, node)| {
             let have = node.collected?;
@@ -410,8 +412,8 @@ mod tests {
     }
 
     proptest! {
-        /// Each chunk arrives through the store, over the direct stream, or by both routes. The direct stream delivers
-        /// its chunks in order.
+        /// Checks that output chunks are reported exactly once and in order. Each chunk may arrive through the KV
+        /// store, over the direct stream, or both ways. The direct stream delivers its chunks in order.
         #[test]
         fn chunks_from_both_routes_are_reported_once_and_in_order(routes in prop::collection::vec(0..3u8, 1..40), picks in prop::collection::vec(0..4u8, 300)) {
             let (mut nodes, at) = (Nodes::default(), path());

@@ -201,8 +201,8 @@ impl Options {
         }
     }
 
-    /// Returns the job's extension fields, which older agents ignore. If `details` is set, the job asks the agents for
-    /// the details of their results.
+    /// Returns the job's extension fields, which older agents ignore. `details` asks each agent to report a detailed
+    /// result.
     pub(super) fn extensions(&self, details: bool) -> Extensions {
         let health = self.wait_healthy.map(|limit| HealthGate { service: self.service_name.clone(), limit });
         Extensions { details, timeout: self.timeout, health }

@@ -52,7 +52,7 @@ impl Coordinator {
         self.push_request(purpose, datacenter, request.into());
     }
 
-    /// Makes a request that the coordinator's agent answers itself.
+    /// Queues a request for the coordinator's own agent, which answers without forwarding it.
     pub(super) fn request_from_agent(&mut self, purpose: Purpose, request: impl Into<Request>) {
         self.push_request(purpose, None, request.into());
     }

@@ -69,8 +69,8 @@ impl Rollout {
         names
     }
 
-    /// Resets the start time of these nodes to `now`, when the job was announced to them. They could not have responded
-    /// earlier.
+    /// Records that the job has just been announced to the nodes in `names`. Resets their start times to `now`, because
+    /// they could not have responded before the announcement.
     pub(super) fn handle_fired(&mut self, names: &[String], now: Instant) {
         for name in names {
             if let Some(started_at) = self.running.get_mut(name) {
@@ -91,7 +91,8 @@ impl Rollout {
         stops
     }
 
-    /// Records activity from a node. If the node had timed out, it occupies a slot again and the job waits for it.
+    /// Records activity from a node. If the node had timed out, it counts as running again: it occupies a concurrency
+    /// slot, and the job waits for it.
     pub(super) fn handle_activity(&mut self, name: &str, now: Instant) {
         if self.timed_out.contains(name) {
             self.running.entry(name.to_owned()).or_insert(now);

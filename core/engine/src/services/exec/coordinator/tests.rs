@@ -33,7 +33,8 @@ struct World {
     now: Instant,
     coordinator: Coordinator,
     members: Vec<&'static str>,
-    /// Whether each member has remote execution enabled. Members that advertise nothing have no entry.
+    /// Whether remote execution is enabled on each member, according to its gossip tag. Members without that tag have
+    /// no entry.
     exec_tags: BTreeMap<&'static str, bool>,
     /// The member count that the agent reports.
     counted: usize,
@@ -67,8 +68,8 @@ struct World {
     /// Whether listing responses omit the index.
     no_index: bool,
     listings: usize,
-    /// Whether to delay the next request that fires an event. If so, the request is stored in `held` and is not
-    /// answered.
+    /// Whether the test withholds its reply to the next request that fires an event. That request is stored in `held`
+    /// instead.
     holds_event: bool,
     held: Option<(RequestId, Call)>,
 }

@@ -81,7 +81,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Creates a stamp from a random secret and the leader's wall-clock time.
+    /// Creates a stamp from a random secret and the leader's wall-clock time. The stamp's ID is a hash of the secret.
     pub(crate) fn new(secret: Uuid, time: Option<Duration>) -> Self {
         // The hash does not reveal the secret.
         Self { id: Uuid::new_v5(&secret, b"accessor"), secret, time: time.unwrap_or_default(), reset_index: Index(0) }

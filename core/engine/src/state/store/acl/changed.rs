@@ -1,5 +1,5 @@
-//! Computes the index at which a token's rules last changed. A filtered list depends on those rules, so the list's
-//! index must also advance when the rules change.
+//! Computes the index at which a token's rules last changed. New rules can change which items the token sees in a list,
+//! so the index reported for the list must advance too.
 
 use crate::api::acl::Link;
 use crate::id::Index;

@@ -22,7 +22,8 @@ use crate::peers::layout::{Layout, Writer};
 use crate::protocol::Protocol;
 use crate::state::store::{QueryResult, Store};
 
-/// The limits of a page. A page can exceed them by at most one record, or by the changes of one log entry.
+/// The row and byte limits of an ACL replication page. A page may exceed a limit, but only by one record or by the
+/// changes from one log entry.
 const PAGE_ROWS: usize = 1024;
 const PAGE_BYTES: usize = 512 << 10;
 
@@ -122,8 +123,8 @@ impl Builder {
         list(&mut self.page).push(item);
     }
 
-    /// Adds changes in index order until the page is full, and advances `cursor`. If all changes fit, `cursor` advances
-    /// to `newest`.
+    /// Adds changes to the page in index order until the page is full. Sets `cursor` to the index of the last added
+    /// change, or to `newest` if all changes fit.
     fn fill<T>(
         &mut self,
         cursor: &mut Index,
@@ -162,8 +163,8 @@ impl Tokens {
         policies.chain(roles).chain(tokens.filter(|token| !token.is_stored_locally()).map(Record::Token))
     }
 
-    /// Builds a page of ACL changes, beginning at `start`. `start` is either `from`, the cursor that the replica
-    /// requested, or the beginning of a full copy.
+    /// Builds a page of ACL changes for a replica. `from` is the cursor that the replica requested. The page begins at
+    /// `start`, which equals `from` unless the replica has to start a full copy.
     fn page(&self, from: &Cursor, start: Cursor, newest: Index) -> Page {
         let (mut builder, mut to) = (Builder::default(), start);
         let deleted = self.tombstones.since(to.deleted).filter_map(|(index, key)| Some((index, record_of(key)?)));

@@ -60,11 +60,11 @@ impl Origins {
 }
 
 impl Tokens {
-    /// Returns the secrets of the tokens that an auth method has issued, as one set of local tokens and one of global
-    /// tokens. Empty sets are omitted.
+    /// Returns the secrets of the tokens issued by an auth method. Yields one set for local tokens and one for global
+    /// tokens, but skips an empty set.
     ///
-    /// A replica returns only local tokens. Its global tokens were issued by the primary datacenter's auth method,
-    /// which only shares the name.
+    /// If this store replicates the primary datacenter, only local tokens are returned. The global tokens then come
+    /// from the primary's auth method, which is a different method with the same name.
     pub(super) fn issued_by(&self, method: &str) -> impl Iterator<Item = &OrdSet<String>> {
         let of = |is_local| self.origins.by_method.get(&(method.to_owned(), is_local));
         of(true).into_iter().chain(of(false).filter(|_| self.replica.is_none()))

@@ -11,10 +11,11 @@ use crate::api::acl::{AuthMethod, BindingRule, Change, Grants, Records, Syntax, 
 use crate::api::{Error, Reply, Response};
 use crate::id::Index;
 
-/// The maximum number of tokens per auth method. Deleting the method deletes all of its tokens in one log entry.
+/// The maximum number of tokens per auth method. The number is limited because deleting a method deletes all of its
+/// tokens in one log entry.
 const MAX_TOKENS: usize = 65_536;
 
-/// A change to the ACL records that belong to this datacenter.
+/// A change to this datacenter's own ACL records: its auth methods, binding rules and tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AuthCommand {
@@ -131,8 +132,8 @@ impl Writer<'_> {
         Ok(self.written(records))
     }
 
-    /// Creates the token for a login. The login's auth method or roles may have been deleted since the leader verified
-    /// the login.
+    /// Creates the token for a verified login. Looks up the auth method and the roles again, because they may have been
+    /// deleted since the leader verified the login.
     fn login(&mut self, mut login: VerifiedLogin, stamp: Stamp) -> Result<Token, Error> {
         let name = &login.token.auth_method;
         if self.tables.auth.method(name).is_none_or(|method| method.create_index != login.method_created) {

@@ -24,8 +24,8 @@ const MAX_RULES: usize = 1024;
 pub(in crate::state::store) struct Methods {
     methods: OrdMap<String, Arc<AuthMethod>>,
     rules: OrdMap<Uuid, Arc<BindingRule>>,
-    /// The index of the last change to a method or rule. Creating the first local token also sets this index, so 0
-    /// means that the datacenter has never stored a local record.
+    /// The index of the last change to an auth method or binding rule. Creating the first local token also counts as a
+    /// change. A value of 0 therefore means that the datacenter has never stored ACL records of its own.
     pub(in crate::state::store) changed: Index,
 }
 
@@ -178,8 +178,8 @@ impl Store {
         self.tokens.auth.rules_after(None).filter(move |rule| rule.auth_method == method)
     }
 
-    /// Returns the auth method of a binding rule that is about to be written. Fails if the method or the rule does not
-    /// exist.
+    /// Returns the auth method for a binding rule that is being created or updated. Fails if the method does not exist.
+    /// An update also fails if the rule does not exist, or if it would move the rule to another method.
     pub(crate) fn method_of_rule(&self, rule: &BindingRule) -> Result<&Arc<AuthMethod>, Error> {
         self.tokens.auth.method_of(rule)
     }

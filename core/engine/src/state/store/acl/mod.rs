@@ -235,9 +235,11 @@ impl Tokens {
         Self { tombstones: Tombstones::default(), changed: index, reset_index, replica: None, ..self }
     }
 
-    /// Marks access control as bootstrapped during a protocol upgrade, if a snapshot was restored earlier at `index`.
-    /// That restore may have removed the tokens that prove a bootstrap, and versions before [`Protocol::V9`] keep no
-    /// other record of it.
+    /// Marks ACLs as bootstrapped at `index`, the index of an earlier snapshot restore. This is called during a
+    /// protocol upgrade.
+    ///
+    /// Before [`Protocol::V9`], tokens were the only evidence of a bootstrap, and the restore may have removed those
+    /// tokens.
     pub(super) fn assume_bootstrapped(&mut self, index: Index) {
         if self.bootstrapped_at() == Index(0) && self.rows.contains_key(ANONYMOUS) {
             self.reset_index = index;
@@ -317,7 +319,8 @@ impl Store {
         self.authority_in(Scope { datacenter: "", keeps_tokens: true, allows_by_default: allow_by_default }, token)
     }
 
-    /// Returns the permissions of a token like [`authority`](Self::authority), but for the datacenter in `scope`.
+    /// Returns a token's permissions in the datacenter given by `scope`. In all other respects, this method works like
+    /// [`authority`](Self::authority).
     pub(crate) fn authority_in(&self, scope: Scope<'_>, token: Option<&str>) -> Result<Authority, Error> {
         let id = token.filter(|id| !id.is_empty()).unwrap_or(ANONYMOUS);
         match self.tokens.get(id) {

@@ -13,7 +13,7 @@ use crate::state::store::{QueryResult, Store, StoreChange, Topic};
 /// The ACL records that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TokenTopic {
-    /// All tokens, and the records that they link to.
+    /// All tokens, together with their linked policies and roles.
     All,
     /// The token with this ID.
     One(String),
@@ -81,7 +81,7 @@ impl Store {
 }
 
 impl Tokens {
-    /// Returns whether a request lists tokens and the table has at least `rows` tokens.
+    /// Returns whether `request` is a token listing that has to scan at least `rows` tokens.
     pub(in crate::state::store) fn lists(&self, request: &Request, rows: usize) -> bool {
         matches!(
             request,

@@ -18,14 +18,16 @@ const MAX_DELETED_PER_PAGE: usize = 2048;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::state::store) struct Replica {
     pub(in crate::state::store) cursor: Cursor,
-    /// The primary's index when the replica last matched the primary, or 0 if the replica has never matched.
+    /// The primary datacenter's index as of the last time that this replica was fully up to date. 0 if the replica has
+    /// never caught up.
     pub(in crate::state::store) index: Index,
     /// Whether all tokens have been copied at least once, either incrementally or by replicating the full token list.
     pub(in crate::state::store) is_complete: bool,
 }
 
 impl Tokens {
-    /// Applies a page at the local `index`, and returns the topics that changed.
+    /// Applies a page of ACL records from the primary datacenter. `index` is the index of this write in the local
+    /// datacenter. Returns the watch topics that changed.
     pub(super) fn replicate(&mut self, index: Index, page: &Page) -> Vec<TokenTopic> {
         let first = || Replica { is_complete: self.rows.contains_key(ANONYMOUS), ..Replica::default() };
         let mut replica = self.replica.clone().unwrap_or_else(first);
@@ -82,7 +84,7 @@ impl Tokens {
     }
 }
 
-/// A marker of the replica's state. Comparing it with a later state shows whether the replica has changed.
+/// A version stamp of the ACL replica. Compare two stamps to learn whether the replica has changed in between.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaMark {
     /// The local index of the last change.
@@ -111,17 +113,19 @@ impl Store {
         self.tokens.replica.as_ref().map(|replica| &replica.cursor)
     }
 
-    /// Returns whether a page confirms that the replica is up to date, and so does not need to be applied.
+    /// Returns whether this replica already matches the cursor and digest of a replication page. If so, the page does
+    /// not need to be applied.
     pub(crate) fn is_confirmed_by(&self, page: &Page) -> bool {
         self.replica_cursor() == Some(&page.to) && page.digest == Some(self.tokens.digest())
     }
 
-    /// Returns a marker of the replica's current state.
+    /// Returns a version marker for the replicated tokens. Comparing it with a later marker shows whether the replica
+    /// has changed.
     pub(crate) fn replica_mark(&self) -> ReplicaMark {
         ReplicaMark { changed: self.tokens.changed, replicated: self.replicated_index() }
     }
 
-    /// Returns whether a token may have lost permissions in the replica since `mark`.
+    /// Returns whether the changes replicated since `mark` may have reduced the permissions of the token `id`.
     pub(crate) fn replica_changed(&self, id: &str, mark: ReplicaMark) -> bool {
         let is_first_copy =
             |token: &Arc<Token>| token.create_index > mark.changed && token.create_index == token.modify_index;
@@ -129,10 +133,10 @@ impl Store {
             || self.token_changed(id, mark) && !self.token(id).is_some_and(is_first_copy)
     }
 
-    /// Compares two copies of a token: the replica's, and one fetched from the primary datacenter. Returns whether the
-    /// replica's copy is at least as recent.
+    /// Returns whether this replica's copy of a token is at least as recent as a copy fetched from the primary
+    /// datacenter.
     ///
-    /// `index` comes from the primary's response. `mark` is the replica's state when the request was sent.
+    /// `mark` is the replica's state when the fetch started. `index` is the index in the primary's response.
     pub(crate) fn replica_supersedes(&self, id: &str, mark: ReplicaMark, index: Index) -> bool {
         let (is_missing, replicated) = (self.token(id).is_none(), self.replicated_index());
         if is_missing && self.token_changed(id, mark) {

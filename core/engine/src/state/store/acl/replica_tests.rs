@@ -67,7 +67,8 @@ fn step(primary: &Store, replica: &mut Store) -> Box<Page> {
     read.value
 }
 
-/// Replicates until the stores have the same records, and returns the pages.
+/// Replicates from `primary` to `replica` until both have the same ACL records. Returns the pages of records that were
+/// transferred.
 fn sync(primary: &Store, replica: &mut Store) -> Vec<Page> {
     let mut pages: Vec<Page> = Vec::new();
     while pages.last().is_none_or(|page| !replica.is_confirmed_by(page)) {

@@ -172,13 +172,14 @@ impl Tokens {
     }
 }
 
-/// Returns whether the rules are exactly those of a management token. Any additional rule could deny something.
+/// Returns whether the rule sets in `all` amount to a management token. There must be at least one set, and every set
+/// must allow everything, because any other rule could deny access.
 fn allow_everything<'a>(mut all: impl Iterator<Item = &'a Parsed>) -> bool {
     all.next().is_some_and(|first| first.allows_everything) && all.all(|rules| rules.allows_everything)
 }
 
-/// Merges rules into one text. The text grants a permission only if the rules grant it in every datacenter. Returns
-/// `None` if a rule is unparsable or the text is too long for a token.
+/// Merges several rule sets and returns the result as rule text. A permission is kept only if it applies in every
+/// datacenter. Returns `None` if a rule is unparsable or the text is too long for a token.
 fn merged<'a>(all: impl Iterator<Item = &'a Parsed>) -> Option<String> {
     let mut merged = Policy::default();
     for rules in all {

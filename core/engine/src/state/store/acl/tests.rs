@@ -1,4 +1,4 @@
-//! Tests of the token table: permissions, query results, images and restores.
+//! Tests of the token table: permissions, query results, and saving and restoring snapshots.
 
 use super::*;
 use crate::api::acl::Request;
@@ -178,7 +178,7 @@ fn token_with_unparsable_rules_is_stored_and_allows_nothing() {
     assert_eq!(unparsable(&store), []);
 }
 
-/// Encodes a store as an image and decodes it again.
+/// Returns a copy of a store, made by encoding the store as a snapshot and decoding the result.
 pub(super) fn through_image(store: &Store, piece_bytes: usize) -> Result<Store, image::Damaged> {
     let mut decoder = Decoder::new();
     Encoder::new(Bytes::new(), store.clone(), piece_bytes).try_for_each(|piece| decoder.feed(&piece))?;

@@ -14,7 +14,8 @@ pub(crate) fn registration(registration: &Registration) -> Result<Registration, 
     if registration.node.address.is_empty() { Err(Error::MissingNodeOrAddress) } else { keeping_node(registration) }
 }
 
-/// Validates and completes a registration that leaves its node unchanged. Such a registration needs no node address.
+/// Validates a registration that does not update its node, and fills in the defaults. Such a registration needs no node
+/// address.
 pub(crate) fn keeping_node(registration: &Registration) -> Result<Registration, Error> {
     let mut registration = registration.clone();
     if registration.node.name.is_empty() {

@@ -1,4 +1,5 @@
-//! Loads the catalog from the rows of an image, and iterates over the catalog in the same order for encoding.
+//! Loads the catalog from the rows of a snapshot. Also provides the iterators for writing a snapshot, which yield the
+//! rows in loading order.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ const ORDER: &str = "catalog entries are out of order";
 const NO_NODE: &str = "a service or check is registered on a node that does not exist";
 
 impl Catalog {
-    /// Creates an empty catalog with the indexes from an image's header. The rows are loaded afterwards.
+    /// Creates an empty catalog, into which a snapshot's rows are then loaded. Both indexes come from the snapshot:
+    /// `changed` is the index of the last change, and `floor` is the index of the newest reaped tombstone.
     pub(in crate::state::store) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { modify_indexes: ModifyIndexes::above(floor), changed, ..Self::default() }
     }
@@ -73,7 +75,8 @@ impl Catalog {
         })
     }
 
-    /// Returns the services that have details, ordered by node and ID. Starts after `path` if given.
+    /// Returns the services that have `ServiceDetails` (the rarely used fields), ordered by node and ID. If `path` is
+    /// set, starts after that service.
     pub(in crate::state::store) fn details_after(
         &self,
         path: Option<&Path>,
@@ -117,7 +120,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a service from an image. All nodes must be loaded first.
+    /// Restores a service from a snapshot. All nodes must be restored first.
     pub(in crate::state::store) fn load_service(&mut self, service: Service) -> Result<(), &'static str> {
         self.check_indexes(service.create_index, service.modify_index)?;
         let path = (Name::of(&service.node), Name::of(&service.id));
@@ -147,7 +150,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a check's definition from an image. The check must be loaded first.
+    /// Restores a check's definition from a snapshot. The check itself must already be loaded.
     pub(in crate::state::store) fn load_definition(
         &mut self,
         path: Path,
@@ -162,7 +165,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a service's details from an image. The service must be loaded first.
+    /// Restores a service's `ServiceDetails` from a snapshot. The service itself must be restored first.
     pub(in crate::state::store) fn load_details(
         &mut self,
         path: Path,
@@ -189,7 +192,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a modify index from an image. All other rows must be loaded first.
+    /// Restores the modify index of `topic` from a snapshot. Call this only after all other rows have been loaded.
     pub(in crate::state::store) fn load_modify_index(
         &mut self,
         topic: CatalogTopic,

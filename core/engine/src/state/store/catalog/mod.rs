@@ -133,7 +133,8 @@ impl Catalog {
         self.modify_indexes.reap(up_to);
     }
 
-    /// Returns the number of tombstones. A tombstone is the modify index of a topic that has no results.
+    /// Returns the number of tombstones. When a query topic no longer has any results, the catalog keeps the topic's
+    /// modify index as a tombstone.
     pub(in crate::state::store) fn tombstone_len(&self) -> usize {
         self.modify_indexes.tombstones()
     }
@@ -148,8 +149,8 @@ impl Catalog {
         self.modify_indexes.oldest()
     }
 
-    /// Returns the catalog after a restore at `index`. The restore counts as a change to every topic. All modify
-    /// indexes are dropped, because queries never again report an index below `index`.
+    /// Marks the whole catalog as changed at `index`, the log index of a snapshot restore. Drops the per-topic modify
+    /// indexes. They are no longer needed, because every later query reports at least `index`.
     pub(in crate::state::store) fn restored(self, index: Index) -> Self {
         Self { modify_indexes: ModifyIndexes::default(), changed: index, ..self }
     }

@@ -10,9 +10,9 @@ use super::topic::CatalogTopic;
 use crate::id::Index;
 use crate::state::store::table::after;
 
-/// The modify indexes of all topics. Invariants:
+/// The index at which each catalog topic last changed. Invariants:
 ///
-/// - `vacant` holds exactly the modify indexes of the topics without results.
+/// - `vacant` contains a topic and its index if and only if the topic's result is empty.
 /// - All indexes in `vacant` are above `floor`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ModifyIndexes {
@@ -32,7 +32,7 @@ impl ModifyIndexes {
         self.by_subject.get(topic).copied().unwrap_or(self.floor)
     }
 
-    /// Sets the modify index of a topic. `vacant` is true if the topic has no results after the change.
+    /// Sets the modify index of a topic. `vacant` is true if a query for the topic now returns nothing.
     pub(super) fn set(&mut self, topic: CatalogTopic, index: Index, vacant: bool) {
         if let Some(previous) = self.by_subject.insert(topic.clone(), index) {
             // Most topics were not vacant. Checking first avoids copying a path of the tree.
@@ -75,7 +75,7 @@ impl ModifyIndexes {
         self.vacant.len()
     }
 
-    /// Returns the last topic, in sort order, that has a modify index.
+    /// Returns the topic that sorts last in this table of modify indexes.
     pub(super) fn last(&self) -> Option<&CatalogTopic> {
         self.by_subject.get_max().map(|(topic, _)| topic)
     }

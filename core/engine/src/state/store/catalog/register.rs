@@ -265,8 +265,8 @@ fn add_node_service_topics(row: &Row, topics: &mut Topics) {
     }
 }
 
-/// Adds the topics that list a node's service names and checks. A change to the node affects these topics, because
-/// queries can filter the lists by node metadata.
+/// Adds the topics of all list queries that cover this node's service names or checks. These queries can filter by node
+/// metadata, so a change to the node can change their results.
 fn add_filtered_topics(row: &Row, topics: &mut Topics) {
     if !row.services.is_empty() {
         topics.insert(CatalogTopic::ServiceNames);

@@ -103,7 +103,7 @@ impl CatalogTopic {
         })
     }
 
-    /// Returns the topic's encoding in an image, which is a number and a name. This encoding must never change.
+    /// Returns the number and the name that represent this topic in a snapshot. This encoding must never change.
     pub(in crate::state::store) fn parts(&self) -> (u8, &str) {
         match self {
             Self::Nodes => (0, ""),

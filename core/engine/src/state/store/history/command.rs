@@ -39,8 +39,8 @@ pub enum Command {
         to: Index,
         /// The caller's check-and-set index.
         cas: Option<Index>,
-        /// The visible index at which the leader authorized the rollback. The rollback fails if a key in the scope has
-        /// changed since that index. This field is `None` if the caller may write every key in the scope.
+        /// The index, as clients see it, at which the leader authorized the rollback. The rollback fails if any of the
+        /// selected keys has changed since then. `None` if the caller may write every key in the scope.
         judged_at: Option<Index>,
     },
     /// Discards the earlier versions of keys.
@@ -70,8 +70,8 @@ pub struct Stamp {
     pub accessor: Option<Uuid>,
 }
 
-/// A command with a stamp. The leader stamps only commands that may change keys, and only while at least one prefix has
-/// history.
+/// A command together with its time and author, which key history records. The leader wraps a command this way only if
+/// the command may change keys and history is enabled for some prefix.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stamped {
@@ -82,7 +82,8 @@ pub struct Stamped {
 }
 
 impl store::Command {
-    /// Wraps the command in a stamp. A command that cannot change keys is returned as it is.
+    /// Attaches a time and an author to the command, for key history. `accessor` identifies the author's token. A
+    /// command that cannot change keys is returned unchanged.
     #[must_use]
     pub fn stamped(self, time: Option<Duration>, accessor: Option<Uuid>) -> Self {
         if !self.may_change_keys() {
@@ -100,7 +101,8 @@ impl store::Command {
         }
     }
 
-    /// Returns a reference to the command without its stamp.
+    /// Returns the inner command if this command is wrapped in a stamp (its time and author). Otherwise returns the
+    /// command itself.
     pub(crate) fn as_unstamped(&self) -> &Self {
         match self {
             Self::Stamped(stamped) => &stamped.command,

@@ -10,11 +10,12 @@ use crate::id::Index;
 use crate::state::store::kv::Table;
 use crate::state::store::rows::OwnedRow;
 
-/// The fixed overhead of each change and each log, in bytes. It counts towards the size limit, in addition to keys and
-/// values. All servers must use the same value, so changing it requires a new protocol version.
+/// The fixed number of bytes charged for each recorded change, and once more for each key's change log. These bytes
+/// count towards the history size limit, along with the keys and values. All servers must use the same number, so
+/// changing it requires a new protocol version.
 const OVERHEAD_BYTES: usize = 256;
 
-/// The visible index, time and author of a log entry.
+/// The metadata of one change in a key's history: its index as clients see it, its time and its author.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Event {
     pub(in crate::state::store) index: Index,
@@ -46,7 +47,8 @@ impl Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct KeyLog {
     pub(in crate::state::store) key: Key,
-    /// The last discarded change, or the last purge. The log has no information about earlier indexes.
+    /// The event at which this key's retained history starts: the last discarded change, or the last purge. Nothing is
+    /// known about the key before this event.
     pub(in crate::state::store) base: Option<Event>,
     /// Whether `base` is a purge.
     pub(in crate::state::store) is_purged: bool,
@@ -63,20 +65,20 @@ impl KeyLog {
         self.changes.len()
     }
 
-    /// Returns the size that counts towards the byte limit of the prefix.
+    /// Returns the size of this key's history in bytes, as counted against its prefix's size limit.
     pub(super) fn size(&self) -> u64 {
         let own = OVERHEAD_BYTES + self.key.len() * (1 + self.len());
         if self.oldest().is_some() { own as u64 + self.changes.bytes() } else { 0 }
     }
 
-    /// Returns the next event to discard: the first change, or `base` if there are no changes. Returns `None` if the
-    /// log has neither. The caller removes such a log.
+    /// Returns the event that will be discarded next from this key's history. This is the first change, or `base` if no
+    /// changes remain. Returns `None` if the history is empty, in which case the caller removes it.
     pub(super) fn oldest(&self) -> Option<&Event> {
         self.changes.get(0).map(|change| &change.event).or(self.base.as_ref())
     }
 
-    /// Returns whether the age limit applies to the [oldest](Self::oldest) event. The limit does not apply to an idle
-    /// log, which is a log whose changes have all expired.
+    /// Returns whether the [oldest](Self::oldest) event of this key's history is subject to the age limit. Returns
+    /// false once all of the key's changes have expired.
     pub(super) fn can_expire(&self) -> bool {
         self.is_purged || !self.changes.is_empty()
     }
@@ -100,8 +102,11 @@ impl KeyLog {
         self.changes.push(change);
     }
 
-    /// Discards the [oldest](Self::oldest) event. A discarded change becomes the new `base`. However, the last
-    /// remaining change becomes the `base` only if `may_idle` is set. Otherwise the log ends up empty.
+    /// Discards the [oldest](Self::oldest) event of the key's history. If that event is a change, its metadata is kept
+    /// as the new `base`.
+    ///
+    /// `may_idle` matters only when the last change is discarded: `true` keeps the `base`, and `false` leaves the
+    /// history empty.
     pub(super) fn discard_oldest(&mut self, may_idle: bool) {
         let event = self.changes.get(0).map(|change| change.event);
         self.changes.remove_first();
@@ -121,7 +126,8 @@ impl KeyLog {
         *self = Self { base: Some(event), is_purged: true, ..Self::new(self.key.clone()) };
     }
 
-    /// Returns the number of the version that was current at an index.
+    /// Returns the number of retained changes up to and including `index`. This count identifies the version that was
+    /// current at `index`.
     fn number_at(&self, index: Index) -> usize {
         self.changes.partition_point(|change| change.event.index <= index)
     }
@@ -138,7 +144,7 @@ impl KeyLog {
         }
     }
 
-    /// Returns the change that produced a version, if it is known.
+    /// Returns the index, time and author of the change that created version `number`, or `None` if they are unknown.
     fn event_of(&self, number: usize) -> Option<Event> {
         match number.checked_sub(1) {
             Some(position) => self.changes.get(position).map(|change| change.event),
@@ -146,8 +152,9 @@ impl KeyLog {
         }
     }
 
-    /// Returns the index at which version `number` was written. Only version 0 can have no index. This happens if the
-    /// key is absent in that version, and the log has no record of its deletion.
+    /// Returns the index at which version `number` of the key was written.
+    ///
+    /// Returns `None` only for version 0, when the key does not exist in that version and no deletion is recorded.
     pub(super) fn index_of(&self, table: &Table, number: usize) -> Option<Index> {
         let known = self.event_of(number).map(|event| event.index);
         known.or_else(|| self.entry_of(table, number).map(|entry| entry.modify_index))

@@ -118,11 +118,11 @@ impl History {
         }
     }
 
-    /// Adjusts the history from a snapshot for a restore at the index `at`. `image_index` is the snapshot's index, and
-    /// `former` is the history that the restore replaces.
+    /// Returns the key history to use after a snapshot is restored at the index `at`. `self` is the history in the
+    /// snapshot, `image_index` is the snapshot's index, and `former` is the history before the restore.
     ///
-    /// If the snapshot has no history, the prefixes of `former` stay enabled. Without this rule, restoring an older
-    /// archive would silently stop the recording of changes.
+    /// If the snapshot has no history, the prefixes of `former` stay enabled. This keeps the restore of an older
+    /// archive from silently turning history off.
     pub(super) fn restored(mut self, image_index: Index, at: Index, former: &Self) -> Self {
         if !self.is_on() {
             let restarted = former.prefixes().iter().map(|old| Tracked::new(old.prefix.clone(), old.settings, at));
@@ -134,7 +134,8 @@ impl History {
         self
     }
 
-    /// Adds a prefix from an image. `visible` is the image's visible index.
+    /// Restores a history-enabled prefix from a snapshot. `visible` is the snapshot's index as clients see it, and is
+    /// used to validate the indexes in `tracked`.
     pub(super) fn load_prefix(&mut self, tracked: Tracked, visible: Index) -> Result<(), &'static str> {
         let follows = |last: &Tracked| last.prefix < tracked.prefix && overlap(&last.prefix, &tracked.prefix).is_none();
         if self.prefixes().len() >= MAX_PREFIXES || !self.prefixes().last().is_none_or(follows) {
@@ -162,7 +163,8 @@ impl Store {
         self.history.is_on()
     }
 
-    /// Returns whether a read of history must first replay recent changes.
+    /// Returns whether some recent changes have not been applied to the key history yet. A history read must replay
+    /// these changes first.
     pub(crate) fn has_deferred_history(&self) -> bool {
         self.history.0.is_deferred()
     }
@@ -173,8 +175,8 @@ impl Store {
         self.history.0.take_checkpoint()
     }
 
-    /// Returns the earliest wall-clock time at which a change may exceed the age limit of its prefix. This is a lower
-    /// bound, which is exact after a [`Command::Prune`].
+    /// Returns a lower bound on the wall-clock time at which the next change expires from the key history. A change
+    /// expires when it exceeds the age limit of its prefix. The bound is exact right after a [`Command::Prune`].
     pub(crate) fn next_history_expiry(&self) -> Option<Duration> {
         self.history.0.next_expiry()
     }

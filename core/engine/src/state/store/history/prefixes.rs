@@ -18,20 +18,23 @@ use super::tree_key::TreeKey;
 use crate::api::kv::Key;
 use crate::time::Duration;
 
-/// The maximum number of changes since the last checkpoint. This limits a replay to a few tens of milliseconds.
+/// The maximum number of changes that are buffered before the next checkpoint is built. A read must replay the buffered
+/// changes, and this limit keeps the replay within a few tens of milliseconds.
 const MAX_CHANGES: usize = 16_384;
 
-/// The maximum total size of the changes since the last checkpoint. This bounds how far memory use can exceed the size
-/// limits of the prefixes.
+/// The maximum total size of the changes that are waiting to be added to the key history. Memory use can exceed the
+/// per-prefix size limits by at most this amount.
 const MAX_BYTES: u64 = 8 << 20;
 
-/// The prefixes with history, in byte order. At least one of the fields is set.
+/// The key prefixes for which history is enabled, sorted bytewise.
+///
+/// Invariant: at least one of `current` and `deferred` is set.
 #[derive(Clone, Debug)]
 pub(super) struct Prefixes {
     /// The current state, if it has been built since the last change.
     current: OnceLock<Vec<Tracked>>,
-    /// The data from which `current` is built. This field is set only if the last change came from
-    /// [`record`](Self::record).
+    /// The checkpoint and later changes from which `current` is built on demand. This field is set only if the last
+    /// change came from [`record`](Self::record).
     deferred: Option<Deferred>,
 }
 
@@ -43,12 +46,13 @@ struct Deferred {
     /// A lower bound for the wall-clock time at which the next change expires.
     next_expiry: Option<Duration>,
     checkpoint: Checkpoint,
-    /// Whether [`Prefixes::take_checkpoint`] has yet to return this checkpoint.
+    /// Whether the checkpoint is new, meaning that [`Prefixes::take_checkpoint`] has not returned it yet.
     is_new: bool,
     changes: Changes,
 }
 
-/// The state of all prefixes at one point. The state is built on first use, and clones share the result.
+/// A point-in-time copy of the key history for all tracked prefixes. The copy is built lazily on first use, and is
+/// shared between clones.
 #[derive(Clone)]
 pub(crate) struct Checkpoint(Arc<LazyLock<Vec<Tracked>, Build>>);
 
@@ -59,7 +63,8 @@ impl Checkpoint {
         Self(Arc::new(LazyLock::new(Box::new(build))))
     }
 
-    /// Builds the state, or waits while another thread builds it.
+    /// Builds the checkpoint if it has not been built yet. If another thread is already building it, waits for that
+    /// thread.
     pub(crate) fn build(&self) {
         LazyLock::force(&self.0);
     }
@@ -130,7 +135,8 @@ impl Drop for Link {
 }
 
 impl Prefixes {
-    /// Returns the prefixes. The first call after a [`record`](Self::record) replays the deferred changes.
+    /// Returns the prefixes for which key history is enabled, with their histories. If [`record`](Self::record) has
+    /// deferred any changes since the last call, applies those changes first.
     pub(super) fn get(&self) -> &[Tracked] {
         self.current.get_or_init(|| {
             let deferred = self.deferred.as_ref().expect("a state that is not built is deferred");
@@ -138,7 +144,8 @@ impl Prefixes {
         })
     }
 
-    /// Returns the prefixes for modification. This drops the checkpoint, which could otherwise retain a purged value.
+    /// Returns mutable access to the tracked prefixes. Also drops the checkpoint (an older copy of the history), so
+    /// that a purged value cannot survive in it.
     pub(super) fn get_mut(&mut self) -> &mut Vec<Tracked> {
         self.get();
         self.deferred = None;
@@ -198,7 +205,8 @@ impl Prefixes {
         }
     }
 
-    /// Makes the current state the checkpoint, so that later changes can be deferred.
+    /// Switches to deferring changes. The current state becomes a checkpoint, and later changes are queued instead of
+    /// being applied to it.
     fn defer(&mut self) {
         let next_expiry = self.next_expiry();
         let built = self.current.take().expect("the state is built");
@@ -207,7 +215,8 @@ impl Prefixes {
         self.deferred = Some(Deferred { outline, next_expiry, checkpoint, is_new: false, changes: Changes::default() });
     }
 
-    /// Returns a checkpoint that is worth building in the background. Each checkpoint is returned once.
+    /// Returns a new checkpoint of key history for a background task to build. Returns `None` if there is no
+    /// checkpoint, or if an earlier call has already returned it.
     pub(super) fn take_checkpoint(&mut self) -> Option<Checkpoint> {
         let deferred = self.deferred.as_mut()?;
         std::mem::take(&mut deferred.is_new).then(|| deferred.checkpoint.clone())

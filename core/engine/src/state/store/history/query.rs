@@ -30,17 +30,17 @@ impl Store {
         self.history.prefixes().iter().map(Tracked::summary)
     }
 
-    /// Returns whether a history read of `scope` is large: the scope has about `count` or more existing keys, or about
-    /// `count` or more keys with earlier versions.
+    /// Returns whether reading the history of `scope` involves at least roughly `count` keys. Existing keys and keys
+    /// with earlier versions are counted separately, and either count can reach the threshold.
     pub(crate) fn has_history_rows(&self, scope: &Scope, count: usize) -> bool {
         let Ok(tracked) = self.history.containing(scope) else { return false };
         self.has_rows(scope.name(), count) || tracked.logs_in(scope, None).nth(count).is_some()
     }
 
-    /// Selects the history of the visible keys in a scope.
+    /// Selects the history of the keys in `scope` for which `is_visible` is true.
     ///
     /// # Errors
-    /// Fails unless one prefix with history contains the whole scope.
+    /// Fails if `scope` does not lie entirely within a single prefix that has history enabled.
     pub(crate) fn history_of<'a>(
         &'a self,
         scope: &'a Scope,
@@ -56,20 +56,20 @@ impl<'a> Selection<'a> {
         self.tracked.logs_in(self.scope, after).filter(move |log| (self.is_visible)(&log.key))
     }
 
-    /// Returns an empty placeholder log for a single key without recorded history. Returns `None` if the key has a log,
-    /// or if the scope is a prefix.
+    /// Returns an empty `KeyLog` as a placeholder if the queried key has no recorded history. Returns `None` if the key
+    /// has history, or if the query is for a prefix.
     fn missing_log(self) -> Option<KeyLog> {
         let Scope::Key(key) = self.scope else { return None };
         self.tracked.log(key).is_none().then(|| KeyLog::new(key.clone()))
     }
 
-    /// Returns the *floor*: the index after which history still has every change to the selected keys.
+    /// Returns the *floor* of the selected keys' history. Every change after this index is still retained.
     fn floor(self) -> Index {
         self.logs(None).map(KeyLog::floor).fold(self.tracked.since, Index::max)
     }
 
-    /// Returns the index of the selected key's oldest version, or `None` if the scope is a prefix. The index may be
-    /// lower than `floor()`.
+    /// Returns the index of the oldest retained version of the queried key, or `None` if the query is for a prefix.
+    /// This version may predate `floor()`, the index after which the history is complete.
     fn oldest_version(self) -> Option<Index> {
         let Scope::Key(key) = self.scope else { return None };
         let missing = self.missing_log();
@@ -82,7 +82,7 @@ impl<'a> Selection<'a> {
         self.oldest_version().map_or(floor, |oldest| oldest.min(floor))
     }
 
-    /// Fails unless history has the state of the selected keys at `index`.
+    /// Checks that the retained history can reconstruct the selected keys as they were at `index`.
     pub(super) fn check_covered(self, index: Index) -> Result<(), Error> {
         let (scope, current) = (self.scope, self.store.visible_index());
         if index > current {
@@ -176,8 +176,8 @@ impl<'a> Selection<'a> {
         Ok(Answer::Diff { from, to, differences, next })
     }
 
-    /// Returns the differences between two indexes, starting after the key `after` if given. History must cover both
-    /// indexes.
+    /// Returns the keys whose content differs between the log indexes `from` and `to`. The retained history must cover
+    /// both indexes. For paging, skips all keys up to and including `after`.
     pub(super) fn differences(
         self,
         from: Index,

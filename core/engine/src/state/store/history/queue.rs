@@ -17,7 +17,7 @@ use super::key_log::Change;
 /// A queue of changes, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    /// The oldest changes. If this buffer is present, it is not empty.
+    /// The buffer with the oldest changes. This is `None` rather than an empty buffer.
     older: Option<Buffer>,
     newer: Buffer,
     /// The size of the changes in the queue.
@@ -59,7 +59,7 @@ impl Queue {
         self.bytes
     }
 
-    /// Returns the slots of the older and of the newer changes.
+    /// Returns the slots that hold this queue's changes, as two slices: `[older, newer]`.
     fn own_slots(&self) -> [&[OnceLock<Change>]; 2] {
         [self.older.as_ref().map_or(&[], Buffer::own_slots), self.newer.own_slots()]
     }

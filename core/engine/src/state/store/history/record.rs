@@ -16,8 +16,8 @@ use crate::state::store::{Applied, Command, Store, StoreChange, expiry};
 pub(super) const MAX_RECORDED_KEYS: usize = 100_000;
 
 impl Store {
-    /// Applies a command and records its effect in key history. `index` is the visible index. Used while at least one
-    /// prefix has history.
+    /// Applies a command and records its effect in key history. `index` is the entry's index as clients see it. Called
+    /// only while history is enabled for at least one prefix.
     pub(in crate::state::store) fn execute_with_history(&mut self, index: Index, command: Command) -> Applied {
         let (stamp, command) = match command {
             Command::Stamped(stamped) => (stamped.stamp, stamped.command),
@@ -34,8 +34,9 @@ impl Store {
         }
     }
 
-    /// Applies and records a command that changes at most one key. This fast path avoids cloning the key-value table,
-    /// because a clone would force each write to copy a path of the tree.
+    /// Applies a command that changes at most one key, and records the change in key history. This fast path does not
+    /// clone the key-value table. The table is a copy-on-write tree, so a clone would force each write to copy tree
+    /// nodes.
     fn record_one(&mut self, event: Event, key: &Key, command: Command) -> Applied {
         let Some(position) = self.history.0.position(key) else { return self.execute(event.index, command) };
         let previous = self.kv.entry(key).map(OwnedRow::from);
@@ -80,11 +81,12 @@ fn only_key(command: &Command) -> Option<&Key> {
     }
 }
 
-/// Finds the keys under `prefix` that the log entry at `index` has changed. Returns each key with its previous row, or
+/// Returns the keys under `prefix` that were changed by the log entry at `index`, each with its previous row. Returns
 /// `None` if more than [`MAX_RECORDED_KEYS`] keys changed.
 ///
-/// The result comes from comparing the tables `before` and `after`. `touched` only narrows the search, because it can
-/// differ between servers: one server may report a large change as a tree, and another as single keys.
+/// The function compares the tables `before` and `after`. It uses `touched` only to narrow the search, because that
+/// list can differ between servers. For a large change, one server may list a whole subtree while another lists
+/// individual keys.
 fn changed_keys<'a>(
     prefix: &'a [u8],
     [before, after]: [&'a Table; 2],

@@ -8,11 +8,13 @@ use crate::state::store::kv::{Command, Mode};
 use crate::state::store::{Applied, Store};
 
 impl Store {
-    /// Returns the changes that a rollback would make, in key order. Returns `None` if the `cas` or `judged_at`
-    /// condition does not hold.
+    /// Returns the changes that a rollback to the index `to` would make, in key order.
+    ///
+    /// Returns `None` if the check-and-set condition `cas` does not hold. Also returns `None` if a key in `scope` has
+    /// changed since `judged_at`, the index at which the rollback was authorized.
     ///
     /// # Errors
-    /// Fails if history does not cover the index, or if the rollback exceeds a limit.
+    /// Fails if the retained history does not cover `to`, or if the rollback exceeds a limit.
     pub(crate) fn plan_rollback(
         &self,
         scope: &Scope,

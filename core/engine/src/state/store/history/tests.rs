@@ -44,7 +44,8 @@ fn enable(store: &mut Store, prefix: &'static str, settings: Settings) -> Result
     apply(store, Command::Enable { prefix: prefix.into(), settings })
 }
 
-/// Stamps, encodes, decodes and applies a command. The stamp's time in seconds equals the log index.
+/// Adds a timestamp and an author to a command, and applies it after an encoding round trip. The command at log index
+/// `n` gets a timestamp of `n` seconds.
 fn apply(store: &mut Store, command: impl Into<AnyCommand>) -> Result<Response, Error> {
     let index = store.index().next();
     let (bytes, needed) = command.into().stamped(Some(Duration::from_secs(index.0)), Some(WRITER)).encode();

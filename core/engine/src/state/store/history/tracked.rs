@@ -1,4 +1,4 @@
-//! The history of one prefix, and the enforcement of its retention limits.
+//! Stores the key history of one prefix, and enforces its retention limits.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use crate::time::Duration;
 /// The maximum number of restores that the history of a prefix can span.
 const MAX_GAPS: usize = 64;
 
-/// The indexes that a restore skipped, for which there is no history. They lie strictly between the index of the
-/// restored snapshot (`after`) and the index of the restore itself (`before`).
+/// A range of indexes that has no history, because a snapshot restore skipped over it. `after` is the index of the
+/// restored snapshot, and `before` is the index of the restore itself. Both bounds are exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Gap {
     pub(in crate::state::store) after: Index,
     pub(in crate::state::store) before: Index,
 }
 
-/// The position of a key's log in the eviction order. Idle logs, whose changes have all expired, are evicted first
-/// because they hold no earlier version.
+/// The sort key that decides which key's history log is evicted next. A log is *idle* if all its changes have expired.
+/// Idle logs are evicted first, because they no longer hold any earlier version of their key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionRank {
     can_expire: bool,
@@ -35,7 +35,7 @@ struct EvictionRank {
 }
 
 impl EvictionRank {
-    /// Returns a log's position in the eviction order, or `None` if the log has no event.
+    /// Returns the eviction rank of one key's history, or `None` if that history is empty.
     fn of(log: &KeyLog) -> Option<Self> {
         Some(Self { can_expire: log.can_expire(), index: log.oldest()?.index })
     }
@@ -78,7 +78,7 @@ impl Tracked {
         self.logs.get(key).map(|log| &**log)
     }
 
-    /// Returns the logs in key order, beginning at `start`.
+    /// Returns the history of each key in key order, beginning at `start`.
     pub(in crate::state::store) fn logs_from<'a>(
         &'a self,
         start: Bound<&[u8]>,
@@ -86,7 +86,7 @@ impl Tracked {
         self.logs.range::<_, [u8]>((start, Bound::Unbounded)).map(|(_, log)| &**log)
     }
 
-    /// Returns the logs in a scope, starting after the key `after` if given.
+    /// Returns the change log of each key in `scope`. If `after` is set, skips all keys up to and including that key.
     pub(super) fn logs_in<'a>(
         &'a self,
         scope: &'a Scope,
@@ -107,7 +107,8 @@ impl Tracked {
         self.enforce_size();
     }
 
-    /// Records many changes, which are given oldest first. The result is the same as from [`record`](Self::record).
+    /// Records a batch of changes, which must be ordered oldest first. This is equivalent to calling
+    /// [`record`](Self::record) for each change.
     pub(super) fn record_all(&mut self, changes: &[(&TreeKey, &Change)]) {
         // A prefix that is at its size limit would almost certainly exceed the limit again.
         let has_room = self.bytes < self.settings.max_bytes - self.settings.max_bytes / 128;
@@ -117,9 +118,11 @@ impl Tracked {
         }
     }
 
-    /// Records changes sorted by key instead of by time, so that each log is visited once and in tree order. Returns
-    /// `None` if any change would push the prefix over its size limit, because the result then depends on the order of
-    /// the changes.
+    /// Records `changes` in key order instead of time order, so that each key's log is visited once, in a single pass
+    /// through the tree.
+    ///
+    /// Returns `None` if any change would push the prefix over its size limit. In that case, reordering the changes
+    /// could alter the result.
     fn record_by_key(mut self, changes: &[(&TreeKey, &Change)]) -> Option<Self> {
         let (versions, mut bytes) = (self.settings.max_versions, self.bytes);
         let mut by_key: Vec<_> =
@@ -160,7 +163,8 @@ impl Tracked {
         *self = Self::new(self.prefix.clone(), self.settings, index);
     }
 
-    /// Discards the changes to the keys in a scope. Each key keeps an empty log, so that reads at earlier indexes fail.
+    /// Discards the history of the keys in `scope`. Each key keeps an empty change log, which makes reads at indexes
+    /// before the purge fail.
     pub(super) fn purge(&mut self, event: Event, scope: &Scope) {
         if matches!(scope, Scope::Prefix(prefix) if self.prefix.starts_with(prefix)) {
             return self.restart(event.index);
@@ -183,8 +187,7 @@ impl Tracked {
         }
     }
 
-    /// Returns the item in `order` for the next event to expire. This is the oldest event to which the age limit
-    /// applies.
+    /// Finds the oldest history event that is subject to the age limit, and returns its entry in `order`.
     fn next_to_expire(&self) -> Option<&(EvictionRank, TreeKey)> {
         self.order.get_next(&(EvictionRank { can_expire: true, index: Index(0) }, TreeKey::new(&[])))
     }
@@ -196,14 +199,14 @@ impl Tracked {
         Some(self.log(key)?.oldest()?.stamp.time.unwrap_or_default().saturating_add(self.settings.max_age))
     }
 
-    /// Discards the oldest event because it has exceeded the age limit. If the event's key exists in `table`, the log
-    /// keeps the time and author of the key's current version.
+    /// Discards the oldest history event, which has exceeded the age limit. If the event's key still exists in `table`,
+    /// the key's history keeps the time and author of the current version.
     pub(super) fn expire_oldest(&mut self, table: &Table) {
         let Some((place, key)) = self.next_to_expire().cloned() else { return };
         self.discard(place, &key, table.entry(&key).is_some());
     }
 
-    /// Discards the oldest event of the prefix to free capacity.
+    /// Discards the oldest event in this prefix's history, to make room for new events.
     fn discard_oldest(&mut self) {
         let Some((place, key)) = self.order.get_min().cloned() else { return };
         self.discard(place, &key, false);
@@ -247,8 +250,12 @@ impl Tracked {
         }
     }
 
-    /// Validates a prefix from a snapshot. Returns `true` if there are at most `MAX_GAPS` gaps, they are in order, and
-    /// neither they nor `since` exceed the snapshot's index `visible`.
+    /// Validates a prefix's history after it is loaded from a snapshot. `visible` is the snapshot's index. Returns
+    /// `true` if all of these hold:
+    ///
+    /// - The history has at most `MAX_GAPS` gaps.
+    /// - The gaps are in order, and none extends past `visible`.
+    /// - `since` is at most `visible`.
     pub(super) fn has_valid_indexes(&self, visible: Index) -> bool {
         let bounds = self.gaps.iter().flat_map(|gap| [gap.after, gap.before]);
         self.since <= visible && self.gaps.len() <= MAX_GAPS && bounds.chain([visible]).is_sorted()
@@ -260,7 +267,8 @@ impl Tracked {
         self.update(key, |log| (log.base, log.is_purged) = (Some(base), is_purged));
     }
 
-    /// Adds a change from an image. The change must be newer than all other events of its key.
+    /// Restores one change of a key's history from a snapshot. The change must be newer than all other events in that
+    /// history.
     pub(in crate::state::store) fn load_change(&mut self, key: &[u8], change: Change) -> Result<(), &'static str> {
         let index = change.event.index;
         let is_late = index >= self.since && self.log(key).map_or(Index(0), KeyLog::newest) < index;
@@ -272,8 +280,8 @@ impl Tracked {
         Ok(())
     }
 
-    /// Returns whether the key logs that were loaded from a snapshot are complete. A log may be empty only if it was
-    /// purged, or if its changes have expired.
+    /// Returns whether all key histories were loaded completely from a snapshot. An empty history is valid only if it
+    /// was purged or its changes have expired.
     pub(in crate::state::store) fn is_complete(&self) -> bool {
         self.order.iter().take_while(|(place, _)| !place.can_expire).all(|(place, _)| place.index <= self.since)
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The maximum length of a key that is stored inline. Such a key fills 48 bytes, including its length and the enum tag.
 const INLINE_BYTES: usize = 46;
 
-/// A key that is cheap to clone. It compares like its bytes.
+/// A key that is cheap to clone. Equality and ordering depend only on the key's bytes.
 #[derive(Clone, Debug)]
 pub(super) enum TreeKey {
     Inline(InlineKey),

@@ -42,7 +42,7 @@ pub(super) trait Output {
     fn put(&mut self, bytes: &[u8]);
 }
 
-/// An output that appends the fields to a buffer.
+/// An `Output` that appends the encoded bytes to a buffer.
 pub(super) struct Appended<'b>(pub(super) Protocol, pub(super) &'b mut Vec<u8>);
 
 impl Output for Appended<'_> {
@@ -55,7 +55,7 @@ impl Output for Appended<'_> {
     }
 }
 
-/// An output that only sums the sizes of the fields.
+/// An `Output` that counts the encoded bytes instead of storing them.
 pub(super) struct Size(pub(super) Protocol, pub(super) usize);
 
 impl Output for Size {
@@ -263,7 +263,7 @@ impl<'a> Field<'a> for Uuid {
     }
 }
 
-/// Encoded with a fixed size: a flag, followed by an ID that is all zeros for `None`.
+/// Encodes an optional ID in a fixed number of bytes: an `is_some` flag, then the ID. For `None`, the ID is all zeros.
 impl<'a> Field<'a> for Option<Uuid> {
     fn encode(&self, out: &mut impl Output) {
         self.is_some().encode(out);

@@ -32,13 +32,14 @@ pub struct Decoder {
     failed: Option<Damaged>,
     meta: Bytes,
     store: Store,
-    /// Whether to load the unfinished restore that an image may contain.
+    /// Whether to load the partial data of an unfinished restore. A snapshot contains such data if it was taken while a
+    /// restore was in progress.
     keep_staging: bool,
-    /// The newest protocol version that the image may have.
+    /// The newest protocol version that this decoder accepts in a snapshot.
     newest: Protocol,
     /// The kind of the last row.
     kind: Kind,
-    /// The key of the last row, if rows of its kind must be sorted by key.
+    /// The key of the last decoded row. It is set only for row kinds that must be sorted by key.
     key: Option<Key>,
     complete: bool,
     pieces: u32,
@@ -84,8 +85,9 @@ impl Decoder {
         }
     }
 
-    /// Creates a decoder for a restore. The image may itself contain an unfinished restore. This decoder ignores the
-    /// unfinished restore, because it belongs to a different log.
+    /// Creates a decoder for restoring a snapshot. If the snapshot was taken in the middle of another restore, it
+    /// contains that restore's partial data. This decoder skips the partial data, which belongs to a different raft
+    /// log.
     pub(in crate::state::store) fn without_staging() -> Self {
         Self { keep_staging: false, ..Self::new() }
     }

@@ -18,8 +18,8 @@ use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::kv::Sweeping;
 
-/// The number of rows to sweep before encoding each chunk. Sweeping updates the rows that a large change, such as a
-/// tree deletion, has not reached yet.
+/// The number of rows to sweep before encoding each chunk. The store applies large changes, such as tree deletions,
+/// lazily. Sweeping applies these pending changes to the rows.
 const SWEPT_ROWS: usize = 4096;
 
 /// An encoder that produces a store's image in chunks. Cloning is O(1), and a clone continues from the same chunk. A
@@ -126,7 +126,7 @@ impl Encoder {
         bytes.into()
     }
 
-    /// Encodes the first chunk, which holds the rows that occur at most once.
+    /// Encodes the snapshot's first chunk. It holds singleton rows, such as the metadata and the autopilot settings.
     fn head(&mut self) -> Piece {
         let store = &self.store;
         let mut piece = Piece::new(self.store.protocol, 0);
@@ -195,7 +195,8 @@ impl fmt::Debug for Encoder {
     }
 }
 
-/// Adds sessions, keys and staged chunks to `piece` until the chunk is full. Returns the next position.
+/// Fills the snapshot chunk `piece` with sessions, keys and the data of an unfinished restore, starting at `next`.
+/// Returns the position at which encoding continues.
 fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     match next {
         Next::Sessions(after) => {
@@ -222,7 +223,8 @@ fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds catalog rows to `piece` until the chunk is full. Returns the next position.
+/// Fills the snapshot chunk `piece` with catalog rows, starting at `next`. Returns the position at which encoding
+/// continues.
 fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let catalog = &store.catalog;
     match next {
@@ -260,8 +262,8 @@ fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds rows to `piece` until the chunk is full, and returns the next position. This function covers the change indexes
-/// of sessions, lock delays, prepared queries and tokens.
+/// Adds rows to the chunk `piece` until it is full, and returns the position at which encoding continues. The rows
+/// include lock delays, prepared queries, tokens, and the indexes at which sessions last changed.
 fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let Store { sessions, queries, tokens, .. } = store;
     match next {
@@ -325,8 +327,8 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds ACL rows to `piece` until the chunk is full, and returns the next position. This function covers policies,
-/// roles, the replication state and auth methods.
+/// Adds ACL rows to the chunk `piece` until it is full, and returns the position at which encoding continues. The rows
+/// hold policies, roles, the replication state and auth methods.
 fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let tokens = &store.tokens;
     match next {
@@ -394,7 +396,8 @@ fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds the expiry clock and key TTLs to `piece` until the chunk is full. Returns the next position.
+/// Adds the expiry clock and key TTLs to the chunk `piece`, as far as they fit. Returns the position at which encoding
+/// continues.
 fn expiry_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let Clock { time, changed } = store.kv.expiries.clock;
     match next {
@@ -432,9 +435,11 @@ impl Piece {
         self.rows += 1;
     }
 
-    /// Adds `rows` until the chunk is full, and returns the position at which encoding continues. That position is
-    /// `then` if all rows fit. Otherwise it is `more(key)`, where `key` is the last key added, or `after` if no row
-    /// fit.
+    /// Adds `rows` until the chunk is full. Returns the position at which encoding continues:
+    ///
+    /// - `then`, if all rows fit.
+    /// - `more(last_added_key)`, if only some rows fit.
+    /// - `more(after)`, if no row fit.
     fn fill<'a, K: Clone, B: Borrow<K>>(
         &mut self,
         rows: impl Iterator<Item = (B, Row<'a>)>,
@@ -445,7 +450,8 @@ impl Piece {
         self.fill_with(rows, after, |key: B| key.borrow().clone(), more, then)
     }
 
-    /// Works like [`fill`](Self::fill), and converts the key of the last row with `to_owned`.
+    /// Like [`fill`](Self::fill), but for rows with borrowed keys. If the chunk becomes full, `to_owned` copies the
+    /// last written key, so that the next chunk can continue after that key.
     fn fill_with<'a, K: Clone, B>(
         &mut self,
         rows: impl Iterator<Item = (B, Row<'a>)>,
@@ -478,7 +484,8 @@ impl Piece {
         self.fill(rows, &None, more, then)
     }
 
-    /// Adds a single row if it fits. Returns `then` if the row was added, and `again` otherwise.
+    /// Adds one row to the chunk if it fits, and returns where the encoder should continue. The result is `then` if the
+    /// row was added, or `again` if the row must be retried in the next chunk.
     fn fill_one(&mut self, row: Row<'_>, again: Next, then: Next) -> Next {
         self.fill([((), row)].into_iter(), &None, |_| again, then)
     }

@@ -10,8 +10,8 @@ pub const HEADER_BYTES: usize = 24;
 /// are bounded by the size limit of [`wire`](crate::wire).
 pub const MAX_PAYLOAD_BYTES: usize = (64 << 20) + (64 << 10);
 
-/// The format version of images that use the base protocol version. For later protocol versions, the format version
-/// equals the protocol version.
+/// The store image format version for the base protocol. If an image uses a later protocol, its format version is that
+/// protocol's version number.
 const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"LICTORIM";

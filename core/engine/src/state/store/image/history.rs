@@ -1,4 +1,4 @@
-//! Encodes and loads the key history rows of an image.
+//! Converts key history to and from the rows of a snapshot.
 
 use std::ops::Bound;
 
@@ -18,16 +18,16 @@ pub(super) fn prefix_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl 
     })
 }
 
-/// Returns one row for each key whose history has a base event, which is the last discarded change or purge. Starts
-/// after the key `after`, and pairs each row with its key.
+/// Returns the snapshot rows for the base events of key histories, as `(key, row)` pairs. A key's base event is its
+/// last discarded change or purge. Starts after the key `after`, and skips keys without a base event.
 pub(super) fn base_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Row<'a>)> {
     logs_from(store, after.map_or(Bound::Unbounded, |key| Bound::Excluded(&key[..]))).filter_map(|log| {
         Some((&log.key, Row::HistoryBase { key: &log.key, event: log.base?, is_purged: log.is_purged }))
     })
 }
 
-/// Returns one row for each change, starting after the change `after`. Each row is paired with the change's key and
-/// index.
+/// Returns the snapshot rows for the changes in key history. Each row comes with its position, which is the change's
+/// key and index. Iteration resumes after the position `after`.
 pub(super) fn change_rows<'a>(
     store: &'a Store,
     after: Option<&'a (Key, Index)>,

@@ -233,8 +233,12 @@ impl Model {
         }
     }
 
-    /// Stops replicating to a removed server once that server has received its removal, has stopped replying, or needs
-    /// a snapshot.
+    /// Stops replicating to servers that were removed from the configuration. Replication to such a server ends in any
+    /// of these cases:
+    ///
+    /// - The server has received the entry that removes it.
+    /// - The server has stopped replying.
+    /// - The server needs a snapshot.
     fn drop_removed(&mut self) {
         let Some(removal) = self.settled_membership() else { return };
         let is_removed = |id: &PeerId| !self.members().servers.contains_key(id);
@@ -334,10 +338,10 @@ impl Model {
         self.send(peer, Kind::Piece(piece));
     }
 
-    /// Drops the oldest entries until the log fits in `bytes`, but drops none after the index `limit`.
+    /// Drops the oldest entries until the log fits in `bytes`. Entries after the index `limit` are never dropped.
     ///
-    /// Entries that a follower still needs have a separate budget: `kept` bytes plus the size of the largest snapshot
-    /// in transfer.
+    /// An entry that a follower still needs is dropped only if the log also exceeds a second size limit. That limit is
+    /// `kept` bytes plus the size of the largest snapshot being sent.
     fn evict(&mut self, limit: Index, bytes: usize, kept: usize) {
         let needed = self.responsive().map(|(_, flow)| flow.needs_from()).min().unwrap_or(Index(u64::MAX));
         let kept = kept + self.lead.flows.values().map(|flow| flow.snapshot_bytes).max().unwrap_or(0);

@@ -1,5 +1,7 @@
-//! Plays the leader and the disk of one agent, and predicts all of the agent's storage work: writes, reservations, the
-//! log mark, snapshots and notices. The expected log writes come from a second writer, which [`super::writer`] tests.
+//! Tests one follower by acting as both its leader and its disk. The test predicts all of the follower's storage
+//! activity: log writes, space reservations, log mark updates, snapshots and notices.
+//!
+//! A second log writer produces the expected log writes. The log writer itself is tested in [`super::writer`].
 
 mod snapshots;
 
@@ -40,7 +42,7 @@ counts! {
         installed: "snapshots installed",
         /// Invalid snapshots from the leader.
         refused: "snapshots refused",
-        /// Times that the disk had no room for the log.
+        /// The number of times that the disk was too full for a log write.
         full: "full disks",
     }
 }
@@ -55,7 +57,8 @@ struct Mark {
 }
 
 impl Mark {
-    /// Returns the time at which the next update is due.
+    /// Returns when the log mark (the file that records where the log ends) should be written next. Returns `None` if
+    /// the mark is up to date or a write is in progress.
     fn due(&self) -> Option<Instant> {
         (self.pending.is_none() && self.wanted != self.on_disk).then_some(self.not_before)
     }
@@ -83,7 +86,8 @@ struct Trial<'a> {
     /// The entries that the agent has received but not yet applied.
     unapplied: VecDeque<Entry>,
     applied: SnapshotMeta,
-    /// The base and the entries of the write that the current step must make.
+    /// The log write expected in the current step, if any. It consists of the log's new base position (set only after
+    /// installing a snapshot) and the entries to append.
     unwritten: Option<(Option<Position>, Vec<Entry>)>,
     persisted: WriteSeq,
     jobs: VecDeque<(JobId, Task)>,
@@ -285,7 +289,8 @@ impl Trial<'_> {
         Some(Input::JobDone { id, outcome: if has_room { JobOutcome::Done } else { JobOutcome::NoRoom } })
     }
 
-    /// Ends the step in the model, and returns the expected write to the log.
+    /// Updates the model at the end of a step. Returns the log write that the real follower is expected to issue, if
+    /// any.
     fn end_step(&mut self) -> Option<lictor_core::io::Write> {
         let (now, has_log, commit) = (self.now, self.has_log(), self.applied.position.index);
         self.snapshots.poll(now, &self.config.snapshots, &self.applied, has_log);

@@ -18,7 +18,7 @@ use super::super::directory::snapshot_name;
 const OWN: &str = "raft/snapshot.new";
 const RECEIVED: &str = "raft/snapshot.received";
 
-/// How long the follower suspends snapshot work after a full disk or an invalid snapshot.
+/// How long the follower pauses its work on snapshots after it runs out of disk space or receives an invalid snapshot.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns the chunks of a snapshot of an empty store.
@@ -92,13 +92,13 @@ impl Incoming {
     }
 }
 
-/// The expected state of the snapshots, and the expected results of the current step.
+/// A model of the follower's snapshots. It also holds the results that the current test step must produce.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     /// The sizes of the entries that have been applied since the last snapshot.
     pub(super) growth: Vec<u64>,
-    /// The follower's own snapshot while it is being written: its position, its size, and the entry sizes that it took
-    /// over from `growth`.
+    /// The snapshot that the follower is taking of its own state, as `(position, size, entry_sizes)`. `entry_sizes` is
+    /// moved out of `growth` when the snapshot starts, and is put back if the snapshot is abandoned.
     own: Option<(Position, u64, Vec<u64>)>,
     own_tasks: usize,
     incoming: Option<Incoming>,
