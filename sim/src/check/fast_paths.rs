@@ -172,8 +172,11 @@ impl Checker for FastPaths {
         }
         let may_repeat = call.call.request.read_options().is_some();
         let is_lost = *error == Error::NoLeader || *error == Error::LeaderUnreachable && may_repeat;
-        // A remote datacenter has its own leader and its own faults.
-        let has_led = self.led.filter(|(_, since)| *since <= call.invoked && call.call.datacenter.is_none());
+        // A remote datacenter has its own leader and its own faults. A secondary datacenter forwards ACL requests to the
+        // primary, even if the call names no datacenter.
+        let is_remote = call.call.datacenter.is_some()
+            || world.plan.is_secondary() && matches!(call.call.request, lictor_core::api::Request::Acl(_));
+        let has_led = self.led.filter(|(_, since)| *since <= call.invoked && !is_remote);
         require!(
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
             "fast-path/no-error-with-leader",

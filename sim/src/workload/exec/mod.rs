@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::timers::Timers;
 use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
+use crate::check::access::{AccessPlan, DownPolicy};
 use crate::check::exec::Jobs;
 use crate::check::exec::deadline::Deadline;
 use crate::check::exec::intent::SOME_NODES;
@@ -647,12 +648,17 @@ pub(super) fn is_transient(error: &Error) -> bool {
 }
 
 /// Returns whether an agent's reason for abandoning a job is consistent with the state of the simulation.
-fn is_valid_reason(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
+pub(super) fn is_valid_reason(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
     match why {
         Loss::SessionEnded => !world.record.model.sessions.is_alive(place.session()),
         Loss::ServersUnreachable(_) => !world.plan.is_flawless(),
-        // Every agent's token may write the keys of all jobs.
-        Loss::Denied(_) => false,
+        // Every agent's token may write the keys of all jobs. Only the down policy can deny these writes, when a
+        // secondary datacenter cannot resolve the token.
+        Loss::Denied(error) => {
+            *error == Error::PermissionDenied
+                && world.plan.is_secondary()
+                && matches!(AccessPlan::of(&world.plan), Ok(Some(access)) if access.down_policy != DownPolicy::Allow)
+        }
         Loss::Leaving => world.hosts[host].leaving.is_some(),
     }
 }

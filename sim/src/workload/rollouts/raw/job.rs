@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use lictor_core::api::Request;
+use lictor_core::exec::JobEvent;
 use lictor_core::exec::child::{Action, Ended, Event, Signal};
-use lictor_core::exec::{JobEvent, Loss};
 use lictor_core::id::{PeerId, RunId};
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
@@ -23,6 +23,7 @@ use crate::check::CheckOutcome;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
+use crate::workload::exec::is_valid_reason;
 
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -383,9 +384,7 @@ impl Job {
                 *limit == OUTPUT_BYTES as u64 && self.output.len() > OUTPUT_BYTES && !self.is_truncated
             }
             JobEvent::Uncollected { .. } => order.has("Inbox") && !self.has_fallen_back,
-            JobEvent::Lost { why: Loss::SessionEnded, .. } => has_ended,
-            JobEvent::Lost { why: Loss::ServersUnreachable(_), .. } => has_faults,
-            JobEvent::Lost { why: Loss::Leaving, .. } => world.hosts[host].leaving.is_some(),
+            JobEvent::Lost { place, why } => is_valid_reason(world, host, place, why),
             JobEvent::Ended { .. } => is_accepted,
             _ => false,
         };
