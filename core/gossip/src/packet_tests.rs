@@ -200,7 +200,7 @@ fn invalid_bodies_are_rejected_despite_a_correct_checksum() {
         sealed(&framed.0)
     };
     assert!(open(POOL, &pairs(128)).is_ok());
-    assert_eq!(open(POOL, &pairs(129)), Err(Malformed::Body), "too many tags, if of nothing");
+    assert_eq!(open(POOL, &pairs(129)), Err(Malformed::Body), "empty tags count toward the limit");
     let tags = Tags::from([("k".to_owned(), "v".repeat(MAX_TAG_BYTES))]);
     let profile = Profile { address: "127.0.0.1:1".parse().unwrap(), tags: Arc::new(tags) };
     let alive = Message::Alive { name: Name::from("a"), incarnation: Incarnation(1), profile };
@@ -219,7 +219,7 @@ fn random_bodies_never_panic() {
             (0..rng.below(60)).map(|_| if rng.one_in(2) { rng.below(16) } else { rng.below(256) } as u8).collect();
         understood += usize::from(open(POOL, &sealed(&body)).is_ok());
     }
-    assert!(understood > 1000, "the draws are too wild to test anything: {understood}");
+    assert!(understood > 1000, "too few random packets are valid: {understood}");
 }
 
 #[test]

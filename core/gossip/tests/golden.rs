@@ -177,7 +177,11 @@ fn dead_member_is_detected_within_serfs_bounds() {
         assert!(took >= least, "{count} machines: {took:?} leaves no time for a refutation");
         let wrongly = pool.count(|event| matches!(event, Event::Failed(member) if member.name.as_str() != "n2"));
         assert_eq!(wrongly, 0, "somebody else was declared dead");
-        assert_eq!(pool.count(|event| matches!(event, Event::Failed(_))), count - 1, "each notices it once");
+        assert_eq!(
+            pool.count(|event| matches!(event, Event::Failed(_))),
+            count - 1,
+            "each member reports the failure once"
+        );
     }
 }
 
@@ -216,7 +220,7 @@ fn partition_heals() {
         pool.partition(&[]);
         pool.run_until(seconds(300), Pool::agree);
         pool.run(seconds(120));
-        assert!(pool.agree(), "it does not last:\n{}", pool.views());
+        assert!(pool.agree(), "the members diverged again:\n{}", pool.views());
         assert_eq!(pool.count(|event| matches!(event, Event::UserEvent(_))), count, "the event reached the other side");
     }
 }
@@ -347,7 +351,7 @@ fn coordinates_converge_to_round_trips() {
         }
     }
     let mean = sum / pairs;
-    assert!((0.015..0.025).contains(&mean), "round trips of 20 ms are taken for {mean} s");
+    assert!((0.015..0.025).contains(&mean), "round trips of 20 ms are estimated at {mean} s");
     assert!(machines[0].coordinate_of("n2").is_some());
 }
 

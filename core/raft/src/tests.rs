@@ -252,6 +252,6 @@ fn snapshot_chunks_are_dropped_when_the_term_changes() {
         raft.handle_message(Instant::ZERO, peer(2), message(6, heartbeat()));
         raft.handle_message(Instant::ZERO, peer(2), piece(6, position(9, 6)));
         raft.handle_message(Instant::ZERO, peer(3), message(term, heartbeat()));
-        assert_eq!(raft.take_pieces().len(), pieces, "of term 6 in term {term}");
+        assert_eq!(raft.take_pieces().len(), pieces, "chunks from term 6 that remain in term {term}");
     }
 }

@@ -39,7 +39,7 @@ impl Model {
             FileOp::Truncate { file, size } => self.0.entry(file.clone()).or_default().resize(*size as usize, 0),
             FileOp::Remove { file } => drop(self.0.remove(file)),
             FileOp::Rename { file, to } => {
-                let content = self.0.remove(file).expect("only a file that is there gets another name");
+                let content = self.0.remove(file).expect("the file to rename exists");
                 self.0.insert(to.clone(), content);
             }
         }
@@ -231,7 +231,7 @@ fn renamed_file_frees_preallocated_space() {
         background.apply(&[write("raft/draft", n * 100_000, vec![1; 100_000])]).unwrap();
     }
     let needed = 2_000_000 / 512;
-    assert!(blocks("raft/draft") > needed + 500, "nothing was set aside ahead of what is written");
+    assert!(blocks("raft/draft") > needed + 500, "no space was preallocated");
     let rename = FileOp::Rename { file: "raft/draft".to_owned(), to: "raft/done".to_owned() };
     background.apply(&[rename]).unwrap();
     assert!(blocks("raft/done") < needed + 100, "{} blocks for {needed}", blocks("raft/done"));
@@ -249,7 +249,7 @@ fn small_overwrite_does_not_close_the_current_file() {
     background.apply(&[write("agent/log", 0, "later")]).unwrap();
     assert!(background.is_writing("raft/draft"));
     background.apply(&[write("raft/draft", 100_000, vec![2; 100_000])]).unwrap();
-    assert_eq!(blocks(), ahead, "it had these blocks before");
+    assert_eq!(blocks(), ahead, "the write uses preallocated blocks");
     assert_eq!(std::fs::read(directory.path().join("agent/log")).unwrap(), b"later");
 }
 

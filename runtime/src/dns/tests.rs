@@ -22,7 +22,7 @@ fn question(name: &str, kind: RecordType) -> Message {
 }
 
 fn refusal(bytes: &[u8]) -> Option<ResponseCode> {
-    let refused = Request::parse(bytes).expect_err("it is no question");
+    let refused = Request::parse(bytes).expect_err("the message is not a valid query");
     refused.map(|bytes| Message::from_vec(&bytes).unwrap().metadata.response_code)
 }
 
@@ -56,7 +56,7 @@ fn agent_recognizes_its_own_address_as_a_recursor() {
     assert!(serves("127.0.71.1:8600", "127.0.71.1:8600"));
     assert!(serves("0.0.0.0:8600", "127.0.71.1:8600") && serves("[::]:8600", "127.0.71.1:8600"));
     assert!(!serves("127.0.71.1:8600", "127.0.71.2:8600") && !serves("0.0.0.0:8600", "127.0.71.1:53"));
-    assert!(!serves("0.0.0.0:53", "192.0.2.1:53"), "it is another machine");
+    assert!(!serves("0.0.0.0:53", "192.0.2.1:53"), "the address belongs to another host");
 }
 
 #[test]
@@ -162,12 +162,16 @@ fn recursor_response_is_classified_as_answer_or_failure() {
     assert_eq!(reply(ResponseCode::NXDomain, |_| {}), whole);
     for code in [ResponseCode::ServFail, ResponseCode::Refused, ResponseCode::FormErr, ResponseCode::NotImp] {
         assert_eq!(reply(code, |_| {}), Some(Reply::Failure(code)));
-        assert_eq!(reply(code, |reply| reply.queries.clear()), Some(Reply::Failure(code)), "a header says enough");
+        assert_eq!(
+            reply(code, |reply| reply.queries.clear()),
+            Some(Reply::Failure(code)),
+            "an error reply needs no question section"
+        );
     }
     assert_eq!(reply(ResponseCode::NoError, |reply| reply.queries.clear()), None);
     assert_eq!(reply(ResponseCode::NoError, |reply| reply.metadata.id = 8), None);
     assert_eq!(reply(ResponseCode::ServFail, |reply| reply.queries[0].query_type = RecordType::AAAA), None);
-    assert_eq!(request.reply_in(&asked.to_vec().unwrap()), None, "it is the question");
+    assert_eq!(request.reply_in(&asked.to_vec().unwrap()), None, "an echoed query is not a reply");
     // This truncated response ends in the middle of a record.
     let mut cut = Message::response(7, OpCode::Query);
     cut.queries.clone_from(&asked.queries);
@@ -212,7 +216,7 @@ fn responses_are_truncated_to_the_client_limit() {
     let (answers, additionals, length, truncated) = answered(200, Some(1232), Transport::Udp);
     assert!(answers > 10 && answers == additionals && length <= 1232 && truncated, "{answers} {additionals} {length}");
     let (answers, _, length, _) = answered(255, Some(u16::MAX), Transport::Udp);
-    assert!(answers > 100 && (4097..=8192).contains(&length), "nobody is sent more over UDP: {length}");
+    assert!(answers > 100 && (4097..=8192).contains(&length), "UDP responses are capped at 8192 bytes: {length}");
     let (answers, additionals, _, truncated) = answered(200, None, Transport::Tcp);
     assert_eq!((answers, additionals, truncated), (200, 200, false));
 }
@@ -221,7 +225,7 @@ fn responses_are_truncated_to_the_client_limit() {
 fn parsed(bytes: &[u8]) -> Message {
     let mut decoder = BinDecoder::new(bytes);
     let message = Message::read(&mut decoder).unwrap();
-    assert!(decoder.is_empty(), "bytes stand behind the message");
+    assert!(decoder.is_empty(), "the message has trailing bytes");
     message
 }
 
@@ -307,7 +311,7 @@ fn random_answers_include_every_record_that_fits() {
         };
         let possible: Vec<&Record> = answers.iter().filter(can_be).collect();
         let got: Vec<Record> = message.answers.iter().map(record_of).collect();
-        assert!(got.iter().eq(possible.iter().take(got.len()).copied()), "they come in their order");
+        assert!(got.iter().eq(possible.iter().take(got.len()).copied()), "the records keep their order");
         let targets: BTreeSet<&str> = got.iter().filter_map(Record::target).collect();
         let addresses: BTreeSet<Record> = message.additionals.iter().map(record_of).collect();
         let expected = additionals.iter().filter(|record| targets.contains(&*record.name)).cloned().collect();

@@ -109,7 +109,7 @@ async fn certificate_name_determines_the_peer_identity() {
     assert_eq!(connect(&client, &server, Proof::Server).await, Ok(PeerIdentity::Agent));
     assert_eq!(connect(&elsewhere, &server, Proof::ServerOf("dc1".into())).await, Ok(PeerIdentity::ServerElsewhere));
     assert_eq!(connect(&server, &elsewhere, Proof::ServerOf("dc2".into())).await, Ok(PeerIdentity::Server));
-    assert!(connect(&server, &elsewhere, Proof::Server).await.is_err(), "it is no server of this datacenter");
+    assert!(connect(&server, &elsewhere, Proof::Server).await.is_err(), "the peer is not a server of this datacenter");
     let [ours, theirs] = connect(&server, &client, Proof::Server).await.unwrap_err();
     assert_eq!(ours, "the certificate is valid for client.dc1.consul, not for server.dc1.consul");
     assert!(theirs.contains("the peer refused the connection"), "{theirs}");
@@ -217,7 +217,10 @@ async fn trusted_self_signed_certificate_is_accepted_from_a_peer() {
         let both = agent(&files(&own), true);
         assert_eq!(connect(&both, &both, Proof::Server).await, Ok(PeerIdentity::Server), "{number}");
         let untrusting = agent(&files(&Authority::new().sign(SERVER, 4000).cert_file.unwrap()), true);
-        assert!(connect(&both, &untrusting, Proof::Agent).await.is_err(), "{number}: nobody else trusts it");
+        assert!(
+            connect(&both, &untrusting, Proof::Agent).await.is_err(),
+            "{number}: an agent with another CA rejects the certificate"
+        );
     }
 }
 

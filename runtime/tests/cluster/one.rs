@@ -63,7 +63,7 @@ async fn dropping_a_call_cancels_it() {
 /// Polls a future once and asserts that it is still pending.
 async fn begin<F: Future + Unpin>(future: &mut F) {
     let once = |context: &mut Context<'_>| Poll::Ready(Pin::new(&mut *future).poll(context).is_pending());
-    assert!(std::future::poll_fn(once).await, "it is over already");
+    assert!(std::future::poll_fn(once).await, "the future completed on its first poll");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

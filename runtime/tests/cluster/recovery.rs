@@ -61,7 +61,7 @@ async fn fill_until_compacted(handle: &Handle, directory: &Path, prefix: &str) -
         if forgot && files(directory, "snapshot-").len() == 2 {
             break;
         }
-        assert!(round < 50, "the disk never forgets the log's beginning");
+        assert!(round < 50, "the log was never compacted on disk");
     }
     keys
 }
@@ -83,7 +83,7 @@ async fn lagging_server_installs_snapshot_and_restarts_from_it() {
 
     cluster.restart(victim).await;
     has_all(&cluster.handle(victim), &keys).await;
-    assert!(snapshot_index(&cluster.handle(victim)).await > missed, "it came by another way");
+    assert!(snapshot_index(&cluster.handle(victim)).await > missed, "the server caught up without a snapshot");
 
     // When restarted without its peers, the server must recover from the snapshot and the log entries after it.
     let leader = cluster.leader().await;
@@ -92,7 +92,7 @@ async fn lagging_server_installs_snapshot_and_restarts_from_it() {
     for n in cluster.up() {
         cluster.kill(n).await;
     }
-    assert!(files(&cluster.directory(victim), "snapshot.received").is_empty(), "it still has its first name");
+    assert!(files(&cluster.directory(victim), "snapshot.received").is_empty(), "the received snapshot was not renamed");
     cluster.restart(victim).await;
     assert!(snapshot_index(&cluster.handle(victim)).await > missed);
     for n in (0..3).filter(|n| *n != victim) {

@@ -98,7 +98,7 @@ impl Lone {
                     _ => {}
                 }
             }
-            assert!(!self.agent.open_batch, "something is left that nobody would ask for");
+            assert!(!self.agent.open_batch, "the agent left a batch open");
         }
     }
 
@@ -163,7 +163,7 @@ fn server_that_lost_its_log_does_not_bootstrap() {
     let recovered = Recovered { must_rejoin: true, ..Recovered::default() };
     let mut lone = Lone::recovered(config::Local::default(), recovered);
     lone.wait_until(Instant::from_millis(60_000));
-    assert!(!lone.agent.raft().is_leader(), "its cluster has what it lost");
+    assert!(!lone.agent.raft().is_leader(), "a server that lost its log must not bootstrap");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn log_mark_follows_each_write_and_stops_when_idle() {
         let marked = |lone: &Lone| lone.agent.has_marked(last);
         assert!(n == 0 || !marked(&lone), "renewals have pauses between them");
         lone.wait_until(lone.now + Duration::from_millis(60));
-        assert!(marked(&lone), "the last write, too, though nothing else happened");
+        assert!(marked(&lone), "the log mark covers the last write without further input");
     }
     assert_eq!(lone.agent.storage.poll_timeout(), None, "an idle agent writes nothing");
 }
@@ -254,7 +254,7 @@ fn hangup_removes_the_blocked_query() {
     assert_eq!(
         next_timeout_without_gossip(&lone.agent),
         Some(Instant::from_millis(60_000)),
-        "the look at all members, and no more"
+        "only the member reconciliation timer remains"
     );
 }
 
@@ -292,7 +292,7 @@ fn full_disk_rejects_writes_but_serves_reads() {
         });
         lone.reply(id) == Some(Err(Error::DiskFull))
     });
-    assert!(refused, "written {} times without room", lone.written - before);
+    assert!(refused, "{} writes were accepted on a full disk", lone.written - before);
     let id = lone.call(get("a", Index(0), Consistency::Default));
     assert_eq!(value(lone.reply(id)).0, Some("1".into()));
     lone.room = true;
@@ -318,7 +318,7 @@ fn tombstones_are_reaped_after_their_ttl() {
     assert_eq!(
         next_timeout_without_gossip(&lone.agent),
         Some(Instant::from_millis(960_000)),
-        "the look at all members, and no more"
+        "only the member reconciliation timer remains"
     );
 }
 
@@ -504,7 +504,7 @@ fn long_blocked_query_gets_the_full_wait_for_the_next_leader() {
     server.agent.handle_input(server.now, Input::Timeout);
     server.hear(3, 3, heartbeat());
     server.agent.handle_input(server.now, Input::Timeout);
-    assert_eq!(server.drain(), [PeerId::numbered(3)], "it is not given up before");
+    assert_eq!(server.drain(), [PeerId::numbered(3)], "the request is not abandoned early");
 }
 
 /// Checks that a read sees all writes that were acknowledged before a restart. This test covers an edge case found by

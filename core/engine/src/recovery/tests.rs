@@ -37,7 +37,7 @@ impl Disk {
                 FileOp::Truncate { file, size } => self.0.get_mut(file).unwrap().truncate(*size as usize),
                 FileOp::Remove { file } => drop(self.0.remove(file)),
                 FileOp::Rename { file, to } => {
-                    let bytes = self.0.remove(file).expect("a file is renamed that is there");
+                    let bytes = self.0.remove(file).expect("the file to rename exists");
                     self.0.insert(to.clone(), bytes);
                 }
             }
@@ -126,7 +126,7 @@ fn single_server_does_not_rejoin_automatically() {
     disk.0.get_mut(&last).unwrap().truncate(*frames.last().unwrap());
     assert!(!disk.restart().unwrap_err().can_rejoin());
     disk.0.remove("agent/log");
-    assert!(!disk.restart().expect("the operator says so").log.entries.is_empty());
+    assert!(!disk.restart().expect("the operator's override allows recovery").log.entries.is_empty());
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn unreadable_mark_fails_recovery() {
             let bytes = std::iter::from_fn(|| encoder.next_piece()).flatten().collect();
             disk.0.insert(snapshot::file_name(meta.position), bytes);
         }
-        assert_eq!(disk.clone().restart().expect("it is whole").log.last().index, Index(12));
+        assert_eq!(disk.clone().restart().expect("the undamaged disk recovers").log.last().index, Index(12));
         let mark = disk.0.get_mut("agent/log").unwrap();
         // Zero the mark, or give it the version of a later release.
         if damage == 0 {
@@ -201,12 +201,12 @@ fn unreadable_mark_fails_recovery() {
         } else {
             mark[4] = damage;
         }
-        let failure = disk.restart().expect_err("the log may be longer");
+        let failure = disk.restart().expect_err("an unreadable log mark prevents recovery");
         assert_eq!(failure.can_rejoin(), has_peers && damage == 0);
         let text = failure.to_string();
         assert!(text.contains("agent/log") && text.contains("entry 12 of term 1"), "{text}");
         disk.0.remove("agent/log");
-        assert_eq!(disk.restart().expect("the operator says so").log.last().index, Index(12));
+        assert_eq!(disk.restart().expect("the operator's override allows recovery").log.last().index, Index(12));
     }
 }
 
@@ -220,15 +220,15 @@ fn write_peers_json(disk: &mut Disk, id: PeerId) {
 fn operator_can_continue_from_the_remainder_of_the_log() {
     let (mut disk, _) = disk(true);
     zero_end(&mut disk, 60);
-    let Failure::LogLost { last, .. } = disk.restart().unwrap_err() else { panic!("its end is missing") };
+    let Failure::LogLost { last, .. } = disk.restart().unwrap_err() else { panic!("expected `Failure::LogLost`") };
     assert!(last.index > Index(3) && last.index < Index(12), "{last}");
     let (old, new) = (PeerId::numbered(1), PeerId::numbered(9));
 
     // Case 1: the server refused to start, and still has its old ID.
     let mut refused = disk.clone();
     write_peers_json(&mut refused, old);
-    assert!(recover_server(&mut refused, new).is_err(), "another server is meant");
-    let recovered = recover_server(&mut refused, old).expect("the operator says so");
+    assert!(recover_server(&mut refused, new).is_err(), "peers.json names another server");
+    let recovered = recover_server(&mut refused, old).expect("the operator's override allows recovery");
     assert_eq!((recovered.log.last(), recovered.forced.unwrap().voters().collect()), (last, vec![old]));
 
     // Case 2: the server set its log aside and has a new ID. The repairs may be interrupted at any point.
@@ -251,9 +251,9 @@ fn operator_can_continue_from_the_remainder_of_the_log() {
         disk.apply(&repairs[..second.min(repairs.len())]);
         let recovered = recover_server(&mut disk, new).unwrap();
         assert_eq!(recovered.log.last(), last);
-        assert!(recovered.log.hard_state.term > Term(1000), "others may have led in the next terms");
+        assert!(recovered.log.hard_state.term > Term(1000), "recovery skips terms that other leaders may have used");
         assert_eq!(recovered.forced.unwrap().voters().collect::<Vec<_>>(), [new]);
-        assert!(!recovered.files.contains_key("agent/log"), "the former mark is of a longer log");
+        assert!(!recovered.files.contains_key("agent/log"), "the outdated log mark is removed");
     }
 }
 
@@ -265,7 +265,7 @@ fn server_without_a_log_ignores_peers_json() {
     disk.apply(&repairs);
     write_peers_json(&mut disk, PeerId::numbered(2));
     let recovered = recover_server(&mut disk, PeerId::numbered(9)).unwrap();
-    assert!(recovered.forced.is_none() && recovered.must_rejoin, "it has nothing to vote by");
+    assert!(recovered.forced.is_none() && recovered.must_rejoin, "a server without a log must rejoin");
     assert!(recovered.warnings[0].contains("has lost its log"), "{:?}", recovered.warnings);
     disk.apply(&recovered.repairs);
     assert!(!disk.0.contains_key(PEERS));
@@ -285,6 +285,6 @@ fn required_protocol_is_derived_from_commands_if_the_header_is_outdated() {
         writer.write(writer.last_seq(), Some(HardState { term: Term(1), ..HardState::default() }), None, &[entry]);
     disk.apply(&write.ops);
     let recovered = disk.restart().unwrap();
-    assert_eq!(recovered.log.protocol(), Protocol::V7, "no segment says so");
+    assert_eq!(recovered.log.protocol(), Protocol::V7, "no segment records a newer protocol");
     assert_eq!(recovered.protocol(), Protocol::V8);
 }

@@ -60,7 +60,7 @@ fn nodes_without_the_key_are_rejected_and_counted_by_reason() {
     assert_eq!(pool.machines["n1"].gossip.as_ref().unwrap().live(), 3);
     let is_refused = |event: &Event| matches!(event, Event::RefusedPacket { .. });
     let is_answered = |event: &Event| matches!(event, Event::JoinFailed { .. });
-    assert_eq!((pool.count(is_refused), pool.count(is_answered)), (2, 2), "both sides tell");
+    assert_eq!((pool.count(is_refused), pool.count(is_answered)), (2, 2), "both sides report the failure");
     // Claims in an unencrypted packet are ignored too.
     pool.inject("n1", &Message::Left { name: Name::from("n2"), incarnation: Incarnation(9) });
     assert!(pool.all_see("n2", Status::Alive) || pool.machines["n1"].gossip.as_ref().unwrap().live() == 3);
@@ -105,7 +105,7 @@ fn key_is_not_activated_while_a_member_lacks_it() {
         let rings = pool.up().map(|(_, gossip)| gossip.encryption().unwrap().keyring.primary().clone());
         rings.collect::<Vec<_>>()
     };
-    assert_eq!(primary(&pool), vec![key(1); 5], "somebody uses a key that not all have");
+    assert_eq!(primary(&pool), vec![key(1); 5], "a member uses a key that other members lack");
     assert!(operate(&mut pool, "n2", KeyOperation::Install(key(2))).errors.is_empty());
     assert!(operate(&mut pool, "n2", KeyOperation::Use(key(2))).errors.is_empty());
     assert_eq!(primary(&pool), vec![key(2); 5]);
@@ -247,7 +247,7 @@ fn concurrent_or_interrupted_key_operations_never_lock_a_member_out() {
             |event| matches!(event, Event::KeysAnswered { id, outcome } if *id == used && outcome.errors.is_empty()),
         );
         if dies_after.is_none() {
-            assert_eq!(rings.len(), 1, "seed {seed}: what one has refused is left on others");
+            assert_eq!(rings.len(), 1, "seed {seed}: a rejected change remains on some members");
         }
     }
     assert!(done > 20 && halves > 3, "{done} succeeded, {halves} ended half-way: the test tests nothing");
@@ -276,7 +276,10 @@ fn failed_member_is_reported_and_keeps_its_key() {
     pool.kill("n4");
     pool.run_until(seconds(60), |pool| pool.all_see("n4", Status::Failed));
     pool.with("n1", |gossip, now| gossip.force_leave(now, "n4", false));
-    assert!(operate(&mut pool, "n1", KeyOperation::Use(key(2))).errors.is_empty(), "it does not come back");
+    assert!(
+        operate(&mut pool, "n1", KeyOperation::Use(key(2))).errors.is_empty(),
+        "a force-left member does not block a key change"
+    );
 }
 
 #[test]
@@ -312,7 +315,7 @@ fn staged_change_is_applied_kept_or_rolled_back_by_the_driver() {
         let begin = |gossip: &mut Gossip, now| gossip.begin_keys(now, KeyOperation::Use(key(2)), &terms);
         let id = pool.with("n2", begin).unwrap();
         assert!(answer(&mut pool, "n2", id).errors.is_empty());
-        assert_eq!(primaries(&pool), vec![key(1); 3], "it is not made before its owner has decided");
+        assert_eq!(primaries(&pool), vec![key(1); 3], "a staged change waits for the driver's decision");
         // Other keyring changes are rejected while this change is staged.
         let refused = operate(&mut pool, "n1", KeyOperation::Remove(key(2)));
         assert!(member_errors(&refused).1.starts_with("the member is running another keyring change"), "{refused:?}");

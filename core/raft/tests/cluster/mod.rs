@@ -140,7 +140,7 @@ impl Cluster {
         while let Some(entry) = raft.poll_committed() {
             node.applied.push(entry.position());
             let first = *self.history.entry(entry.index).or_insert(entry.position());
-            assert_eq!(first, entry.position(), "{id} applies something else than the others");
+            assert_eq!(first, entry.position(), "{id} applied a different entry than its peers");
             if let Payload::Command(value) = &entry.payload {
                 lines.push(format!("{id} applies {} {}", entry.position(), String::from_utf8_lossy(value)));
             }
@@ -151,7 +151,7 @@ impl Cluster {
             node.applied = snapshot.applied;
             assert!(
                 node.applied.iter().all(|at| self.history.get(&at.index) == Some(at)),
-                "{id} installs another past"
+                "{id} installed a snapshot with a conflicting history"
             );
         }
         node.transfers.send(raft, &node.applied);

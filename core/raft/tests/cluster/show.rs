@@ -96,7 +96,11 @@ impl Cluster {
             let (status, disk) = (raft.status(), &self.nodes[id].disk);
             assert!(status.durable <= status.last.index, "{id} {status}");
             for entry in raft.log().from(Index(1)).take_while(|entry| entry.index <= status.durable) {
-                assert!(disk.holds(entry.position()), "{id} takes {} for durable", entry.position());
+                assert!(
+                    disk.holds(entry.position()),
+                    "{id} reports {} as durable, but the entry is not on disk",
+                    entry.position()
+                );
             }
             if raft.lease_until() > self.now {
                 let rival = up.iter().find(|(_, other)| other.is_leader() && other.status().term > status.term);
@@ -118,7 +122,7 @@ impl Cluster {
                 let both = ours.iter().filter_map(|(index, position)| Some((position, theirs.get(index)?)));
                 let agree: Vec<bool> = both.map(|(x, y)| x == y).collect();
                 let shared = agree.iter().rposition(|agree| *agree).map_or(0, |n| n + 1);
-                assert!(agree[..shared].iter().all(|agree| *agree), "{a} and {b} share an entry but not all before");
+                assert!(agree[..shared].iter().all(|agree| *agree), "{a} and {b} share an entry but differ before it");
             }
         }
     }

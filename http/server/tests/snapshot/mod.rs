@@ -90,7 +90,7 @@ async fn snapshot_round_trips() {
         state.extend_from_slice(bytes);
     }
     assert_eq!(last.1, Step::Finish { pieces: pieces.len() as u32 });
-    assert!(state == bytes(&image), "another state came back");
+    assert!(state == bytes(&image), "the restored state differs from the image");
 }
 
 #[tokio::test]
@@ -150,7 +150,7 @@ async fn oversized_archive_is_rejected() {
     let many_zeros = Bytes::from(vec![0; 1 << 20]);
     let mut small = Vec::new();
     archive::write(&image(vec![many_zeros]), &mut small).unwrap();
-    assert!(small.len() < 1 << 16, "it is small while it is packed");
+    assert!(small.len() < 1 << 16, "the compressed archive is small");
     assert_eq!(client.request("PUT", "/v1/snapshot", &small).await.status, 413);
     assert!(steps.lock().unwrap().is_empty());
 }
@@ -225,7 +225,7 @@ async fn disconnected_client_frees_its_permit() {
     let mut answer = last.get("/v1/snapshot").await;
     let deadline = Instant::now() + Duration::from_secs(30);
     while answer.status == 503 {
-        assert!(Instant::now() < deadline, "no place became free");
+        assert!(Instant::now() < deadline, "no snapshot slot became free");
         tokio::time::sleep(Duration::from_millis(10)).await;
         answer = last.get("/v1/snapshot").await;
     }

@@ -33,7 +33,7 @@ async fn respond(outcome: Outcome) -> (u16, String, Option<String>, String) {
     let answer = server.client().request("PUT", "/v1/txn", b"[]").await;
     let kind = answer.header("content-type").unwrap_or_default().to_owned();
     let leader = answer.header("x-consul-knownleader").map(str::to_owned);
-    assert_eq!(answer.header("x-consul-index"), None, "nobody can wait for it");
+    assert_eq!(answer.header("x-consul-index"), None, "transactions do not support blocking queries");
     (answer.status, kind, leader, answer.text().to_owned())
 }
 

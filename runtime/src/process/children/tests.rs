@@ -45,7 +45,7 @@ impl Fixture {
     fn follow_through(&mut self) -> (Vec<u8>, Ended) {
         let mut written = Vec::new();
         loop {
-            match self.next_event(TIMEOUT).expect("it goes on") {
+            match self.next_event(TIMEOUT).expect("the next process event arrives in time") {
                 Event::Wrote(bytes) => {
                     assert!(!bytes.is_empty());
                     self.children.carry_out(Action::Read { id: ID, bytes: bytes.len() });
@@ -154,7 +154,7 @@ async fn output_is_read_up_to_the_credit() {
     fixture.start(line("yes"), 10_000);
     let mut count = 0;
     while count < 10_000 {
-        let Some(Event::Wrote(bytes)) = fixture.next_event(TIMEOUT) else { panic!("it has ended") };
+        let Some(Event::Wrote(bytes)) = fixture.next_event(TIMEOUT) else { panic!("expected output from the process") };
         count += bytes.len();
     }
     assert_eq!((count, fixture.next_event(Duration::from_millis(200))), (10_000, None), "it waits");
@@ -175,7 +175,7 @@ async fn output_is_read_up_to_the_credit() {
 async fn discarded_output_does_not_block_command() {
     let mut fixture = Fixture::new();
     fixture.start(line("head -c 10000000 /dev/zero; exit 4"), 1000);
-    let Some(Event::Wrote(bytes)) = fixture.next_event(TIMEOUT) else { panic!("it has ended") };
+    let Some(Event::Wrote(bytes)) = fixture.next_event(TIMEOUT) else { panic!("expected output from the process") };
     assert!(bytes.len() <= 1000);
     fixture.children.carry_out(Action::Discard { id: ID });
     let (written, ended) = fixture.follow_through();

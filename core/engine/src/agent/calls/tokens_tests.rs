@@ -86,10 +86,10 @@ fn age_of_an_answer_is_part_of_its_ttl() {
     assert!(!bench.ask("t", &reply(true, 1, SECOND * 3), &SILENT));
     bench.pass(2);
     assert_eq!(bench.may_read("t"), None);
-    assert!(bench.ask("t", &reply(true, 1, SECOND * 5), &missing(2)), "a lagging server is not believed");
+    assert!(bench.ask("t", &reply(true, 1, SECOND * 5), &missing(2)), "a lagging server's reply is not trusted");
     assert_eq!(bench.may_read("t"), Some(false));
     bench.pass(5);
-    assert!(bench.ask("t", &found(1), &SILENT), "nor is one that knows less than this agent");
+    assert!(bench.ask("t", &found(1), &SILENT), "a reply older than the cached token is not trusted");
     assert_eq!(bench.may_read("t"), Some(false));
 }
 

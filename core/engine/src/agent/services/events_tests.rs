@@ -111,7 +111,7 @@ fn fired_event_is_delivered_and_listed() {
     let mut lone = Lone::new(9);
     let forged = Event { id: Uuid::from_u128(1), time: LamportTime(9), payload: "p".into(), ..named("a") };
     let fired = lone.fire(forged.clone()).unwrap();
-    assert_eq!(fired.id.get_version_num(), 4, "the agent draws the ID");
+    assert_eq!(fired.id.get_version_num(), 4, "the agent generates the ID");
     assert_eq!(fired, Event { id: fired.id, time: LamportTime(0), ..forged });
     let second = lone.fire_named("a");
     lone.fire_named("b");
@@ -132,7 +132,10 @@ fn firing_is_answered_once_the_event_is_listed() {
     let mut lone = Lone::new(9);
     lone.jobs = Some(Vec::new());
     let fired = lone.call(asked::Request::Fire(named("a")));
-    assert!(lone.reply(fired).is_none() && lone.list("a").events.is_empty(), "the disk does not have its time");
+    assert!(
+        lone.reply(fired).is_none() && lone.list("a").events.is_empty(),
+        "the event must wait until its Lamport time is on disk"
+    );
     while let Some(id) = lone.jobs.as_mut().unwrap().pop() {
         lone.input(Input::JobDone { id, outcome: JobOutcome::Done });
     }
@@ -201,14 +204,18 @@ fn listing_blocks_until_a_newer_matching_event_arrives() {
     let (waiting, no_events_yet) = (lone.ask("a", first, None), lone.ask("none", 1, None));
     assert_eq!(lone.agent.open_calls(), (2, 0));
     lone.fire_named("b");
-    assert_eq!((lone.listed(waiting), lone.listed(no_events_yet)), (None, None), "another's event wakes nobody");
+    assert_eq!(
+        (lone.listed(waiting), lone.listed(no_events_yet)),
+        (None, None),
+        "an event with another name wakes no query"
+    );
     let second = index_of(lone.fire_named("a"));
-    let listed = lone.listed(waiting).expect("its own event wakes it");
+    let listed = lone.listed(waiting).expect("a matching event wakes the query");
     assert_eq!((listed.index, listed.events.len()), (second, 2));
     let stale = lone.ask("a", first, None);
     assert!(lone.listed(stale).is_some(), "an older index does not block");
     lone.fire_named("none");
-    assert_eq!(lone.listed(no_events_yet).expect("the first of its name").events.len(), 1);
+    assert_eq!(lone.listed(no_events_yet).expect("the first event with this name wakes the query").events.len(), 1);
     assert_eq!(lone.agent.open_calls(), (0, 0));
 }
 
@@ -236,7 +243,7 @@ fn listing_times_out_after_its_wait_plus_jitter() {
     assert_eq!(lone.listed(waiting), Some(EventList { index: 1, events: Vec::new() }));
     assert_eq!(lone.listed(longest), None);
     lone.wait_until(Instant::from_millis(64_000));
-    assert!(lone.listed(longest).is_some(), "no longer than any query may block");
+    assert!(lone.listed(longest).is_some(), "the wait is capped at the maximum query time");
     assert_eq!(lone.agent.open_calls(), (0, 0));
 }
 

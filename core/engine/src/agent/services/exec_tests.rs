@@ -44,7 +44,7 @@ fn job_begins_only_once_its_event_is_durable() {
     let event = Event { name: layout::EVENT.to_owned(), payload: place.event_payload(), ..Event::default() };
     let call = Call::new(Request::Fire(event));
     let jobs = feed(&mut before, Input::Call { id: CallId(1), call });
-    assert!(!jobs.is_empty() && before.exec().is_empty(), "it has begun");
+    assert!(!jobs.is_empty() && before.exec().is_empty(), "the job must not start before its event is durable");
     for job in jobs {
         for op in &job.ops {
             match op {

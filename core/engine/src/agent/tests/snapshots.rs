@@ -137,7 +137,7 @@ impl Server {
                 self.files.insert(to.clone(), content);
             }
             FileOp::Remove { file } => drop(self.files.remove(file)),
-            FileOp::Truncate { .. } => panic!("nobody cuts a file: {op:?}"),
+            FileOp::Truncate { .. } => panic!("unexpected truncation: {op:?}"),
         }
     }
 
@@ -171,7 +171,7 @@ impl Server {
     fn write_until_snapshot(&mut self, mut key: u64) -> u64 {
         while !self.is_writing(snapshot::UNFINISHED) {
             key += 1;
-            assert!(key < 1000, "no snapshot is cut");
+            assert!(key < 1000, "no snapshot was started");
             self.put(key);
         }
         key
@@ -216,7 +216,7 @@ fn received_snapshot_is_renamed_only_when_fully_on_disk() {
     // The last chunk is small, so it fits even though the previous chunk did not.
     server.finish_all_jobs();
     assert_eq!((server.snapshots(), server.agent.store().index()), (vec![], Index(0)));
-    assert_eq!(server.files.len(), 0, "what is of no use is removed");
+    assert_eq!(server.files.len(), 0, "unusable files are removed");
     // The disk has space again.
     server.now = server.now + Duration::from_secs(6);
     server.receive(2, heartbeat());
@@ -326,7 +326,7 @@ fn local_snapshot_is_renamed_only_when_fully_on_disk_and_is_retried() {
     }
     assert_eq!(server.snapshots(), []);
     server.put(key + 1);
-    assert!(server.jobs.is_empty(), "the disk gets time to find room");
+    assert!(server.jobs.is_empty(), "the retry is delayed after the disk was full");
     server.now = server.now + Duration::from_secs(6);
     server.put(key + 2);
     server.finish_all_jobs();
@@ -345,7 +345,7 @@ fn transfer_to_a_silent_follower_is_dropped() {
         server.put(key);
         server.lead(1);
     }
-    assert!(server.agent.raft().log().base().index > Index(1), "the log is cut off");
+    assert!(server.agent.raft().log().base().index > Index(1), "the log is compacted");
     let rejected = |server: &mut Server| {
         let prev = server.agent.raft().log().last().index;
         server.receive_from(3, 2, MessageKind::Rejected { prev, hint: Position::START });

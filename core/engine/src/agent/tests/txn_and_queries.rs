@@ -21,7 +21,7 @@ fn txn(ops: Vec<KvOp>) -> txn::Request {
 
 fn ask(lone: &mut Lone, request: impl Into<crate::api::Request>) -> Reply {
     let id = lone.call(request);
-    lone.reply(id).expect("it is answered at once")
+    lone.reply(id).expect("the request is answered immediately")
 }
 
 fn outcome(reply: Reply) -> Outcome {
@@ -86,7 +86,11 @@ fn limits_apply_to_read_and_write_transactions() {
     let many = |verb: Verb, count| txn(vec![op(verb, "a"); count]);
     for verb in [Verb::Get, Verb::Set] {
         let request = many(verb.clone(), 129);
-        assert_eq!(lone.agent.view().answer(lone.now, &Call::new(request.clone())), None, "the core says why");
+        assert_eq!(
+            lone.agent.view().answer(lone.now, &Call::new(request.clone())),
+            None,
+            "the view leaves the error to the agent"
+        );
         assert_eq!(ask(&mut lone, request), Err(Error::TxnTooLong { count: 129, limit: 128 }));
         let key = Bytes::from(vec![b'k'; (64 << 10) + 1]);
         let long = KvOp { key, ..op(verb.clone(), "") };
@@ -114,7 +118,7 @@ fn lock_delay_fails_a_transaction_until_it_expires() {
     let index = lone.agent.store().index();
     let what = "failed to lock key \"k\" due to lock delay".to_owned();
     assert_eq!(outcome(ask(&mut lone, lock(second))).faults, [OpError { op: 1, what }]);
-    assert_eq!(lone.agent.store().index(), index, "it has not even entered the log");
+    assert_eq!(lone.agent.store().index(), index, "the transaction is rejected before it enters the log");
     lone.wait_until(lone.now + Duration::from_secs(16));
     assert_eq!(outcome(ask(&mut lone, lock(second))).faults, []);
 }
@@ -144,15 +148,21 @@ fn get(id: &str, index: Index) -> prepared::Request {
 fn prepared_query_is_stored_executed_and_deleted_with_its_session() {
     let mut lone = Lone::new();
     let session = with_session(&mut lone, Duration::ZERO).to_string();
-    let Ok(Response::QueryCreated(id)) = ask(&mut lone, query("q", &session)) else { panic!("it is kept") };
+    let Ok(Response::QueryCreated(id)) = ask(&mut lone, query("q", &session)) else {
+        panic!("expected the query to be created")
+    };
     let id = id.to_string();
     for name in ["q", "Q", &id] {
         let request = execute(name, Some("_agent"));
-        assert_eq!(lone.agent.view().answer(lone.now, &Call::new(request.clone())), None, "a view has no dice");
+        assert_eq!(
+            lone.agent.view().answer(lone.now, &Call::new(request.clone())),
+            None,
+            "`answer` has no RNG to execute a query with"
+        );
         let executed = lone.agent.view().execute(lone.now, &Call::new(request.clone()), &mut Rng::seeded(1));
         let reply = ask(&mut lone, request);
-        assert_eq!(executed.as_ref(), Some(&reply), "with dice, it answers as the agent does");
-        let Ok(Response::Executed(read)) = reply else { panic!("it is asked") };
+        assert_eq!(executed.as_ref(), Some(&reply), "given an RNG, the view answers as the agent does");
+        let Ok(Response::Executed(read)) = reply else { panic!("expected `Response::Executed`") };
         assert_eq!((read.value.instances.len(), &*read.value.datacenter), (1, "dc1"));
     }
     assert_eq!(ask(&mut lone, execute("other", None)), Err(Error::NoSuchQuery));
@@ -160,18 +170,24 @@ fn prepared_query_is_stored_executed_and_deleted_with_its_session() {
         let read = ReadOptions::default();
         prepared::Request::Explain { name: name.to_owned(), agent: String::new(), read }
     };
-    let Ok(Response::Explained(read)) = ask(&mut lone, explain("q")) else { panic!("it is explained") };
+    let Ok(Response::Explained(read)) = ask(&mut lone, explain("q")) else { panic!("expected `Response::Explained`") };
     assert_eq!(read.value.id.to_string(), id);
 
-    let Ok(Response::Queries(read)) = ask(&mut lone, get(&id, Index(0))) else { panic!("it is read") };
+    let Ok(Response::Queries(read)) = ask(&mut lone, get(&id, Index(0))) else {
+        panic!("expected `Response::Queries`")
+    };
     let waiting = lone.call(get(&id, read.meta.index));
     ask(&mut lone, query("another", "")).unwrap();
-    assert_eq!(lone.reply(waiting), None, "another query is no news of this one");
+    assert_eq!(lone.reply(waiting), None, "creating another query does not wake the read");
     ask(&mut lone, session::Request::Destroy { id: session }).unwrap();
     assert_eq!(lone.reply(waiting), Some(Err(Error::NoSuchQuery)));
-    assert_eq!(ask(&mut lone, get(&id, Index(1 << 40))), Err(Error::NoSuchQuery), "nobody waits for what is not there");
+    assert_eq!(
+        ask(&mut lone, get(&id, Index(1 << 40))),
+        Err(Error::NoSuchQuery),
+        "a read of a missing query does not block"
+    );
     let Ok(Response::Queries(read)) = ask(&mut lone, prepared::Request::List { read: ReadOptions::default() }) else {
-        panic!("they are listed")
+        panic!("expected a list of queries")
     };
     assert_eq!(read.value.iter().map(|query| query.name.as_str()).collect::<Vec<_>>(), ["another"]);
 }
@@ -187,12 +203,12 @@ fn invalid_query_returns_consuls_error() {
     assert_eq!(says(update("x")), format!("Prepared Query lookup failed: {malformed}"));
     let zero = uuid::Uuid::nil().to_string();
     let missing = format!("Cannot modify non-existent prepared query: '{zero}'");
-    assert_eq!(says(update(&zero)), missing, "that goes before what is wrong with it");
+    assert_eq!(says(update(&zero)), missing, "a missing query is reported before validation errors");
     assert_eq!(says(prepared::Request::Delete { id: zero }), missing);
     let unnamed = "Invalid prepared query: Must provide a Service name to query";
     assert_eq!(says(prepared::Request::Create(nothing())), unnamed);
     let large = query(&"x".repeat(1 << 20), "");
     assert!(says(large).ends_with("byte limit"));
     let key = kv::Request::Get { key: "a".into(), read: ReadOptions::default() };
-    assert!(ask(&mut lone, key).is_ok(), "all of that has harmed nobody");
+    assert!(ask(&mut lone, key).is_ok(), "the agent still serves reads after the invalid requests");
 }

@@ -46,7 +46,7 @@ fn service_query_blocks_until_its_own_check_changes() {
         done(&mut lone, register("a", &format!("other-{n}"), health::CRITICAL));
     }
     done(&mut lone, register("a", "web", health::PASSING));
-    assert_eq!(lone.reply(waiting), None, "nothing that it asked for has changed");
+    assert_eq!(lone.reply(waiting), None, "an unrelated change does not wake the query");
     let again = lone.call(health_of("web", Index(0), None));
     assert_eq!(found(&mut lone, again).meta.index, index);
     done(&mut lone, register("a", "web", health::CRITICAL));
@@ -70,7 +70,7 @@ fn coordinates_are_batched_and_sort_by_distance() {
     }
     assert_eq!(lone.agent.store().index(), before);
     lone.wait_until(lone.now + Duration::from_secs(5));
-    assert_eq!(lone.agent.store().index(), before.next(), "one entry for all");
+    assert_eq!(lone.agent.store().index(), before.next(), "the updates share one log entry");
     let nodes = |read: Read<Vec<health::Instance>>| -> Vec<String> {
         read.value.iter().map(|instance| instance.node.name.clone()).collect()
     };
@@ -133,7 +133,7 @@ fn queries_for_the_same_large_list_share_a_result_until_it_changes() {
     let list = || kv::Request::List { prefix: "a/".into(), read: read() };
     let waiting = [keys(), keys(), keys(), keys(), list(), list()].map(|request| lone.call(request));
     lone.wait_until(lone.now);
-    assert!(lone.replies.is_empty(), "there is no news");
+    assert!(lone.replies.is_empty(), "the queries block until something changes");
     // The queries are evaluated one per batch, so later queries see the writes made in between.
     let written = [put(&mut lone, "a/new".to_owned()), put(&mut lone, "a/newer".to_owned())];
     lone.wait_until(lone.now);
@@ -144,5 +144,5 @@ fn queries_for_the_same_large_list_share_a_result_until_it_changes() {
     });
     let (first, second) = ((written[0], 301), (written[1], 302));
     assert!(found.iter().all(|answer| [first, second].contains(answer)), "{found:?}");
-    assert_eq!((found[0], found[3]), (first, second), "the last of those who want the keys see what came between");
+    assert_eq!((found[0], found[3]), (first, second), "the last key listing includes the second write");
 }

@@ -31,8 +31,7 @@ fn in_version<T: Layout>(value: &T, version: Protocol) -> Option<(Vec<u8>, bool)
 fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl Iterator<Item = (String, T)> {
     let mut seen = BTreeSet::new();
     each_variant::<T>().into_iter().filter_map(move |(mut name, value)| {
-        let known =
-            read(&in_version(&value, version)?.0, version).unwrap_or_else(|_| panic!("{name} does not come back"));
+        let known = read(&in_version(&value, version)?.0, version).unwrap_or_else(|_| panic!("{name} fails to decode"));
         // The variants nested in a health report belong to fields that protocol 10 added, so older versions have only
         // one sample.
         if let Some(at) = name.find("/Ok/Health/").filter(|_| version < Protocol::V10) {
@@ -76,7 +75,7 @@ fn commands_match_the_samples_of_each_version() {
                 assert_eq!(
                     Command::decode(&bytes, Protocol(needed.0 - 1)),
                     Err(Invalid),
-                    "{name} is not for an earlier build"
+                    "{name} must not decode in an earlier protocol"
                 );
             }
             (needed == version).then(|| (name, bytes.to_vec()))
@@ -97,7 +96,7 @@ fn reply_omits_fields_that_the_receiver_does_not_support() {
                 left_out += 1;
             }
             Some((_, false)) => assert_eq!(version, Protocol::V7, "{name}"),
-            _ => assert_eq!(version, needed(&envelope), "{name} would be another message without it"),
+            _ => assert_eq!(version, needed(&envelope), "{name} must use the protocol version it requires"),
         }
     }
     assert!(left_out > 0);

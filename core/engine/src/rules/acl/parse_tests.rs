@@ -148,7 +148,7 @@ fn malformed_rules_are_rejected() {
 fn on_a_small_stack(test: impl FnOnce() + Send) {
     std::thread::scope(|threads| {
         let thread = std::thread::Builder::new().stack_size(192 << 10);
-        thread.spawn_scoped(threads, test).expect("a thread").join().expect("a stack that suffices");
+        thread.spawn_scoped(threads, test).expect("a thread").join().expect("the test passes on a small stack");
     });
 }
 

@@ -203,7 +203,7 @@ proptest! {
         writer.fields(fields);
         prop_assert_eq!(read_config(&writer.text), Ok(tree.clone()), "{}", &writer.text);
         if let Ok(rules) = read(&writer.text) {
-            prop_assert_eq!(rules, tree, "what rules may have means the same: {}", &writer.text);
+            prop_assert_eq!(rules, tree, "the text parses to the same tree as ACL rules: {}", &writer.text);
         }
     }
 

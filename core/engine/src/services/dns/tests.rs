@@ -108,7 +108,7 @@ fn answer_uses_the_queried_domain() {
                         other => panic!("{name}: {other:?}"),
                     },
                     Lookup::Answer(answer) => answer,
-                    Lookup::Elsewhere(_) => panic!("{name} is the cluster's"),
+                    Lookup::Elsewhere(_) => panic!("{name} must not be forwarded to a recursor"),
                 }
             };
             let found =
@@ -193,8 +193,10 @@ fn udp_is_a_tag_if_an_instance_has_it() {
     let found = |instances| ask().answer(&options, Ok(Response::HealthOf(read(instances))), &mut Rng::seeded(1));
     let Lookup::Ask(all) = found(Vec::new()) else { panic!("no instance has the tag") };
     assert_eq!(tag_of(&all), None);
-    let Lookup::Answer(down) = found(vec![instance(1, "", CRITICAL)]) else { panic!("one has it") };
-    assert_eq!(down.code, Code::NoSuchName, "those without the tag are something else");
+    let Lookup::Answer(down) = found(vec![instance(1, "", CRITICAL)]) else {
+        panic!("expected an answer, since an instance has the tag")
+    };
+    assert_eq!(down.code, Code::NoSuchName, "instances without the tag are not a fallback");
 }
 
 #[test]
@@ -223,7 +225,7 @@ fn cname_instance_does_not_hide_address_instances() {
     assert_eq!(data(&answer("web.service.consul", Kind::A, found())), both);
     assert_eq!(data(&answer("web.service.consul", Kind::Any, found())), both);
     for kind in [Kind::Aaaa, Kind::Cname] {
-        assert_eq!(data(&answer("web.service.consul", kind, found())), [], "a name has addresses or another name");
+        assert_eq!(data(&answer("web.service.consul", kind, found())), [], "a name with addresses has no CNAME");
     }
     assert_eq!(answer("web.service.consul", Kind::Srv, found()).answers.len(), 3);
     let only_down = vec![instance(1, "", CRITICAL), instance(2, "db.example.com", PASSING)];
@@ -280,7 +282,7 @@ fn hosts_have_an_address_of_each_family() {
     assert_eq!(ask(&of_node, Kind::Aaaa), [v6("2001:db8::1")]);
     assert_eq!(ask(&host("10.9.0.1", &[]), Kind::Aaaa), [], "the node's addresses are not the service's");
     let named = host("lb.example.com", &[("lan_ipv4", "10.9.0.7")]);
-    assert_eq!(ask(&named, Kind::A), [v4(7)], "an address is better than another name");
+    assert_eq!(ask(&named, Kind::A), [v4(7)], "an address takes precedence over a CNAME");
     let hosts = answer("web.service.consul", Kind::Srv, Ok(Response::HealthOf(read(vec![of_node]))));
     assert_eq!(hosts.additionals.len(), 2);
 }
@@ -307,7 +309,11 @@ fn targets_are_resolved_until_the_answer_is_complete() {
 
     for kind in [Kind::Cname, Kind::Any] {
         let asked = question("search.service.consul", kind);
-        assert_eq!(Following::new(&asked, first.clone()).questions(), [], "the other name is what was asked for");
+        assert_eq!(
+            Following::new(&asked, first.clone()).questions(),
+            [],
+            "a CNAME that answers the question is not followed"
+        );
     }
 
     let srv = |target: &str| record("web.service.consul", Data::Srv { weight: 1, port: 80, target: target.into() });
@@ -328,7 +334,7 @@ fn targets_are_resolved_until_the_answer_is_complete() {
         ("n1.example", Kind::Aaaa),
     ];
     assert_eq!(names(&open), expected.map(|(name, kind)| (name.to_owned(), kind)));
-    assert_eq!(following.questions(), [], "nothing is asked twice");
+    assert_eq!(following.questions(), [], "no question is repeated");
     following.add(&open[0], vec![record("LB.example.com", Data::A([10, 0, 0, 9].into()))]);
     assert_eq!(following.into_answer().additionals[2], record("lb.example.com", Data::A([10, 0, 0, 9].into())));
 }
@@ -345,7 +351,7 @@ fn endless_cname_chain_is_abandoned() {
     let mut count = 0;
     while let [next] = &following.questions()[..] {
         count += 1;
-        assert!(count < 100, "it goes on for ever");
+        assert!(count < 100, "the CNAME chain is followed without limit");
         following.add(next, vec![alias(count)]);
     }
 }
@@ -402,7 +408,7 @@ fn reverse_lookup_falls_back_to_services() {
         let Lookup::Ask(nodes) = look_up(&options, question("9.0.9.10.in-addr.arpa", Kind::Ptr)) else { panic!() };
         let none = Ok(Response::Nodes(read(Vec::new())));
         let Lookup::Ask(services) = nodes.answer(&options, none, &mut Rng::seeded(1)) else {
-            panic!("services are next")
+            panic!("expected a service lookup after the node lookup")
         };
         let call = services.call(&options).request;
         assert!(
@@ -411,23 +417,30 @@ fn reverse_lookup_falls_back_to_services() {
         services.answer(&options, Ok(Response::Instances(read(found))), &mut Rng::seeded(1))
     };
     let Instance { node, service, .. } = instance(1, "10.9.0.9", PASSING);
-    let Lookup::Answer(found) = reverse(vec![catalog::Instance { node, service }]) else { panic!("it is there") };
+    let Lookup::Answer(found) = reverse(vec![catalog::Instance { node, service }]) else {
+        panic!("expected the lookup to find a result")
+    };
     assert_eq!(data(&found), [Data::Ptr("web.service.dc1.consul".into())]);
-    assert!(matches!(reverse(Vec::new()), Lookup::Elsewhere(_)), "others may know it");
+    assert!(matches!(reverse(Vec::new()), Lookup::Elsewhere(_)), "an unknown address is forwarded to a recursor");
 }
 
 #[test]
 fn stale_reply_is_retried_on_the_leader() {
     let options = Options { max_stale: Duration::from_secs(5), ..Options::default() };
     let Lookup::Ask(query) = look_up(&options, question("web.service.consul", Kind::A)) else {
-        panic!("it needs a call")
+        panic!("expected `Lookup::Ask`")
     };
     assert_eq!(query.call(&options).request.read_options().unwrap().consistency, Consistency::Stale);
     let meta = ReadMeta { last_contact: Duration::from_secs(6), ..ReadMeta::default() };
     let old = Ok(Response::HealthOf(Read { meta, value: vec![instance(1, "", PASSING)] }));
-    let Lookup::Ask(again) = query.answer(&options, old.clone(), &mut Rng::seeded(1)) else { panic!("it is too old") };
+    let Lookup::Ask(again) = query.answer(&options, old.clone(), &mut Rng::seeded(1)) else {
+        panic!("expected a retry after a stale reply")
+    };
     assert_eq!(again.call(&options).request.read_options().unwrap().consistency, Consistency::Default);
-    assert!(matches!(again.answer(&options, old, &mut Rng::seeded(1)), Lookup::Answer(_)), "the leader knows best");
+    assert!(
+        matches!(again.answer(&options, old, &mut Rng::seeded(1)), Lookup::Answer(_)),
+        "the leader's reply is accepted"
+    );
 }
 
 #[test]

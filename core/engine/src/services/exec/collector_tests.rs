@@ -98,7 +98,7 @@ fn out_of_order_chunks_are_delivered_in_order() {
     for number in [2, 1, 2, 4] {
         assert_eq!(acks(&piece(&mut collector, 1, number, 5)), [(true, 0, 0, MAX_WINDOW as u32)]);
     }
-    assert_eq!(collect(&mut collector, 1, &[]), Ok(None), "none of them is the next one");
+    assert_eq!(collect(&mut collector, 1, &[]), Ok(None), "the next chunk in order is still missing");
     assert_eq!(acks(&piece(&mut collector, 1, 0, 5)), [(true, 0, 3, MAX_WINDOW as u32)]);
     assert_eq!(
         collect(&mut collector, 2, &[(1, 0, 1)]).unwrap().unwrap(),
@@ -107,7 +107,7 @@ fn out_of_order_chunks_are_delivered_in_order() {
     assert_eq!(
         acks(&piece(&mut collector, 1, MAX_PIECES, 5)),
         [(true, 0, 3, MAX_WINDOW as u32)],
-        "that is too far ahead"
+        "a chunk beyond the window is dropped"
     );
     assert_eq!(collector.holds().sum::<usize>(), 20);
 }
@@ -206,11 +206,11 @@ fn unknown_source_is_rejected() {
     collector.close(&path(1));
     let outputs = outputs(&mut collector);
     assert!(outputs.contains(&CollectorOutput::Refuse(Ticket(7))), "{outputs:?}");
-    assert_eq!(acks(&outputs), [(false, 0, 0, 0)], "those who send hear it at once");
+    assert_eq!(acks(&outputs), [(false, 0, 0, 0)], "senders are notified as soon as the inbox closes");
     let to = outputs
         .iter()
         .find_map(|step| if let CollectorOutput::Send { address, .. } = step { Some(*address) } else { None });
-    assert_eq!(to, Some(address(1).1), "and nobody has taken their place");
+    assert_eq!(to, Some(address(1).1), "the notice goes to the original sender");
     assert_eq!(collect(&mut collector, 8, &[]), Err(Error::NotCollected));
     assert_eq!(acks(&piece(&mut collector, 1, 1, 1)), [(false, 0, 0, 0)]);
 }
@@ -237,7 +237,7 @@ fn idle_inboxes_close_and_their_number_is_limited() {
     assert_eq!(
         collector.open(at(1000), path(1), None, Uuid::from_u128(5)),
         Ok(Uuid::from_u128(1)),
-        "it is there already"
+        "reopening returns the existing inbox"
     );
     for number in 2..=MAX_INBOXES as u128 {
         assert!(collector.open(at(2000), path(number), None, Uuid::from_u128(number)).is_ok());
@@ -269,7 +269,7 @@ proptest! {
                     let found = collect(&mut collector, 1, &all).unwrap().unwrap_or_default();
                     for (node, number) in found {
                         let (_, have) = done.entry(node[1..].parse().unwrap()).or_default();
-                        prop_assert_eq!(number, *have, "in order, and nothing twice");
+                        prop_assert_eq!(number, *have, "chunks arrive in order without duplicates");
                         *have = number + 1;
                     }
                     outputs(&mut collector)
@@ -293,7 +293,7 @@ proptest! {
                         prop_assert_eq!(piece.number, *have);
                         *have = piece.number + 1;
                     }
-                    CollectorOutput::Refuse(_) => prop_assert!(false, "nobody closes it"),
+                    CollectorOutput::Refuse(_) => prop_assert!(false, "the inbox closed unexpectedly"),
                 }
             }
             let inbox = &collector.inboxes[&path(1)];

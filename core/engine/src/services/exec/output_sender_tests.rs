@@ -231,7 +231,10 @@ impl Network {
             }
             command.credit += command.output_sender.grant();
             let in_store: usize = command.stored.range(command.next..).map(|(_, bytes)| bytes).sum();
-            assert!(command.written - command.accepted.len() <= DIRECT_CREDIT + in_store, "it was let on too early");
+            assert!(
+                command.written - command.accepted.len() <= DIRECT_CREDIT + in_store,
+                "credit was granted too early"
+            );
         }
         while let Some(step) = self.collector.poll_output() {
             match step {
@@ -241,7 +244,7 @@ impl Network {
                     self.messages.push((command_index, ExecMessage::Ack(ack)));
                 }
                 CollectorOutput::Answer { pieces, .. } => self.receive(pieces),
-                CollectorOutput::Refuse(_) => panic!("nobody closes it"),
+                CollectorOutput::Refuse(_) => panic!("the inbox closed unexpectedly"),
             }
         }
         assert!(self.collector.holds().all(|bytes| bytes <= INBOX_BYTES));
@@ -258,7 +261,7 @@ impl Command {
     fn receive(&mut self, number: u32, bytes: &Bytes) {
         if number >= self.next {
             let same = self.held.insert(number, bytes.clone());
-            assert!(same.is_none_or(|same| same == *bytes), "what comes both ways is the same");
+            assert!(same.is_none_or(|same| same == *bytes), "duplicate chunks have the same bytes");
         }
     }
 
@@ -294,7 +297,7 @@ proptest! {
             network.perform(&Step::Collects);
             network.perform(&Step::Passes(100));
             rounds += 1;
-            prop_assert!(rounds < 2_000, "it goes on for ever");
+            prop_assert!(rounds < 2_000, "the transfer does not finish");
         }
         for (command, total) in network.commands.iter_mut().zip(&totals) {
             command.consume_in_order();

@@ -87,7 +87,10 @@ impl Harness {
         while let Some(output) = self.runner.poll_output() {
             match output {
                 RunnerOutput::Request { id, request } => {
-                    assert!(!self.requests.iter().any(|(other, _)| *other == id), "two at a time: {request:?}");
+                    assert!(
+                        !self.requests.iter().any(|(other, _)| *other == id),
+                        "two pending requests share an ID: {request:?}"
+                    );
                     self.requests.push((id, request));
                 }
                 RunnerOutput::Send { peer, address, message } => {
@@ -115,7 +118,7 @@ impl Harness {
     }
 
     fn answer(&mut self, kind: RequestKind, reply: Reply) -> kv::Request {
-        let at = self.requests.iter().position(|(id, _)| id.kind == kind).expect("something is asked");
+        let at = self.requests.iter().position(|(id, _)| id.kind == kind).expect("a request of this kind is pending");
         let (id, request) = self.requests.remove(at);
         self.runner.handle_answer(self.now, id, reply);
         self.drain();
@@ -165,7 +168,7 @@ impl Harness {
             self.now = self.now.max(due);
             self.runner.handle_timeout(self.now);
             self.drain();
-            assert!(self.runner.poll_timeout().is_none_or(|next| next > self.now), "it would be woken for ever");
+            assert!(self.runner.poll_timeout().is_none_or(|next| next > self.now), "the timeout did not advance");
         }
         self.now = until;
     }
@@ -219,7 +222,7 @@ fn job_runs_from_event_to_exit_code() {
     harness.accept();
     assert_eq!(harness.take_actions(), [start()]);
     harness.write(b"out");
-    assert!(harness.request(RequestKind::Work).is_none(), "more may come");
+    assert!(harness.request(RequestKind::Work).is_none(), "partial output is buffered");
     harness.write(b"put\n");
     harness.pass(Duration::from_millis(499));
     assert!(harness.request(RequestKind::Work).is_none());
@@ -234,7 +237,11 @@ fn job_runs_from_event_to_exit_code() {
         text(&harness.kv),
         [("n1/ack", ""), ("n1/out/00000", "output\n"), ("n1/out/00001", "last"), ("n1/exit", "3")]
     );
-    assert!(harness.runner.is_empty() && harness.requests.is_empty(), "nothing is left: {:?}", harness.requests);
+    assert!(
+        harness.runner.is_empty() && harness.requests.is_empty(),
+        "the finished job is removed: {:?}",
+        harness.requests
+    );
     assert_eq!((harness.take_actions(), harness.runner.poll_timeout()), (vec![], None));
     assert_eq!(harness.events.last(), Some(&JobEvent::Ended { place: path(), code: 3 }));
 }
@@ -291,7 +298,7 @@ fn second_event_for_a_job_is_ignored() {
     harness.exit(Some(0));
     harness.accept();
     harness.handle_event();
-    assert!(harness.runner.is_empty(), "not even once it is over");
+    assert!(harness.runner.is_empty(), "a finished job is not run again");
     assert_eq!(harness.events.iter().filter(|event| matches!(event, JobEvent::Known { .. })).count(), 2);
 }
 
@@ -315,9 +322,9 @@ fn failed_writes_are_retried_until_the_job_is_abandoned() {
     harness.pass(SECOND);
     let first = harness.request(RequestKind::Work).cloned().unwrap();
     harness.answer(RequestKind::Work, Err(Error::LeadershipLost));
-    assert!(harness.request(RequestKind::Work).is_none(), "not at once");
+    assert!(harness.request(RequestKind::Work).is_none(), "the retry is delayed");
     harness.pass(SECOND);
-    assert_eq!(harness.request(RequestKind::Work), Some(&first), "the very same");
+    assert_eq!(harness.request(RequestKind::Work), Some(&first), "the retry repeats the same request");
     harness.accept();
     assert_eq!(harness.kv.last(), Some(&("n1/out/00000".to_owned(), "x".into())));
     let started_at = harness.now;
@@ -327,7 +334,7 @@ fn failed_writes_are_retried_until_the_job_is_abandoned() {
         if harness.request(RequestKind::Work).is_some() {
             harness.answer(RequestKind::Work, Err(Error::NoLeader));
         }
-        assert!(harness.now < started_at + UNREACHABLE_TIMEOUT + SECOND * 10, "it goes on for ever");
+        assert!(harness.now < started_at + UNREACHABLE_TIMEOUT + SECOND * 10, "the runner never stops retrying");
     }
     assert!(harness.now >= started_at + UNREACHABLE_TIMEOUT);
     assert!(matches!(
@@ -349,7 +356,7 @@ fn denied_write_ends_the_job_immediately() {
         assert_eq!(harness.events, [JobEvent::Lost { place: path(), why: Loss::Denied(denial.clone()) }]);
         assert!(
             harness.runner.is_empty() && harness.requests.is_empty() && harness.actions.is_empty(),
-            "it was not run"
+            "a denied job is not run"
         );
 
         let mut harness = Harness::running(enabled(), SECOND);
@@ -377,7 +384,7 @@ fn silent_command_sends_heartbeats() {
     harness.write(b"done\n");
     harness.exit(Some(0));
     assert_eq!(harness.accept(), ("n1/out/00004".to_owned(), "done\n".into()));
-    assert_eq!(harness.take_actions(), [], "heartbeats are no output that was read");
+    assert_eq!(harness.take_actions(), [], "heartbeats grant no read credit");
 }
 
 #[test]
@@ -428,7 +435,7 @@ fn sustained_output_is_rate_limited() {
     }
     let expected = (1 << 20) + 100 * rate;
     assert!(stored.abs_diff(expected) < rate, "{stored} instead of {expected}");
-    assert!(harness.kv.iter().skip(1).all(|(_, value)| value.len() == CHUNK_BYTES), "in whole pieces");
+    assert!(harness.kv.iter().skip(1).all(|(_, value)| value.len() == CHUNK_BYTES), "output is stored in full chunks");
 }
 
 #[test]
@@ -436,7 +443,7 @@ fn output_beyond_the_limit_is_replaced_by_a_notice() {
     let mut harness = Harness::running(config::Exec { output_bytes: 10, ..enabled() }, SECOND);
     harness.write(b"0123456");
     harness.write(b"789");
-    assert_eq!(harness.take_actions(), [], "so much is allowed");
+    assert_eq!(harness.take_actions(), [], "output up to the limit is allowed");
     harness.write(b"beyond");
     assert_eq!(harness.take_actions(), [Action::Discard { id: RunId(1) }]);
     harness.write(b"and further");
@@ -461,7 +468,11 @@ fn rejected_write_terminates_the_command() {
     harness.pass(Duration::from_millis(1));
     assert_eq!(harness.take_actions(), [signal(Signal::Kill)]);
     harness.pass(SECOND * 1000);
-    assert_eq!((harness.take_actions(), harness.runner.len()), (vec![], 1), "it counts until it is gone");
+    assert_eq!(
+        (harness.take_actions(), harness.runner.len()),
+        (vec![], 1),
+        "the job is tracked until its process exits"
+    );
     harness.exit(None);
     assert!(harness.runner.is_empty() && harness.requests.is_empty());
     assert_eq!(harness.kv.len(), 1, "{:?}", harness.kv);
@@ -478,7 +489,7 @@ fn lost_acknowledgement_terminates_the_command() {
         assert_eq!((&**key, read.index, read.consistency), (&*path().ack(NODE), Index(7), Consistency::Default));
         assert!(read.wait.is_some());
         harness.answer(RequestKind::Watch, Err(Error::NoLeader));
-        assert_eq!(harness.take_actions(), [], "who cannot be asked has not said no");
+        assert_eq!(harness.take_actions(), [], "a failed watch does not cancel the job");
         harness.pass(SECOND * 10);
         harness.answer(RequestKind::Watch, Ok(entries(gone)));
         assert_eq!(harness.take_actions(), [Action::Discard { id: RunId(1) }, signal(Signal::Terminate)]);
@@ -510,7 +521,7 @@ fn leaving_agent_terminates_commands_and_rejects_new_jobs() {
     assert_eq!(harness.take_actions(), [signal(Signal::Kill)]);
     harness.accept();
     harness.exit(None);
-    assert_eq!(harness.accept(), ("n1/exit".to_owned(), "-1".into()), "as long as there is time, it is told");
+    assert_eq!(harness.accept(), ("n1/exit".to_owned(), "-1".into()), "the exit code is reported before the deadline");
     let other = JobPath::new("other", session());
     harness.runner.handle_event(harness.now, &other.event_payload());
     harness.drain();
@@ -664,27 +675,27 @@ proptest! {
                 }
             }
         }
-        prop_assert!(harness.runner.is_empty() && harness.requests.is_empty(), "it has not ended: {:?}", harness.runner);
+        prop_assert!(harness.runner.is_empty() && harness.requests.is_empty(), "the job did not end: {:?}", harness.runner);
         let mut stored = BTreeMap::new();
         let mut exit = None;
         for (key, value) in &harness.kv[1..] {
-            prop_assert!(exit.is_none(), "{} comes behind the exit", key);
+            prop_assert!(exit.is_none(), "{} was written after the exit code", key);
             match key.strip_prefix("n1/out/") {
                 Some(number) => drop(stored.insert(usize::from_str_radix(number, 16).unwrap(), value.clone())),
                 None => exit = Some(value.clone()),
             }
         }
-        prop_assert!(stored.keys().copied().eq(0..stored.len()), "there are gaps");
+        prop_assert!(stored.keys().copied().eq(0..stored.len()), "the chunk numbers have gaps");
         let stored: Vec<u8> = stored.values().flatten().copied().collect();
         prop_assert!(written.starts_with(&stored));
         match exit {
             Some(exit) => {
                 prop_assert_eq!(Some(layout::decode_exit(&exit).unwrap()), code);
-                prop_assert_eq!(stored.len(), written.len(), "it has ended before all was told");
+                prop_assert_eq!(stored.len(), written.len(), "the job ended before all output was stored");
             }
             None => {
                 let lost = harness.events.iter().any(|event| matches!(event, JobEvent::Lost { .. }));
-                prop_assert!(lost && (refused || failed), "a job has an exit unless it was given up for a reason");
+                prop_assert!(lost && (refused || failed), "only a job lost to a refusal or failure may lack an exit code");
             }
         }
     }

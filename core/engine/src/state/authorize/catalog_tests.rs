@@ -128,7 +128,10 @@ fn deletion_is_authorized_by_the_stored_owner() {
         assert!(!may_delete(&[WEB], of_service(service("", "web"))));
         assert!(may_delete(&[WEB], of_check(check("web-up", ""))));
         assert!(may_delete(&[NODE], of_service(service("pay-1", ""))));
-        assert!(may_delete(&[NODE], Record::Node(Arc::new(node("own")))), "its services are a cascade");
+        assert!(
+            may_delete(&[NODE], Record::Node(Arc::new(node("own")))),
+            "deleting a node needs no permission on its services"
+        );
         // Deleting a missing row succeeds only if the caller could have listed that row.
         assert!(!may_delete(&[WEB], of_service(service("nothing", "web"))));
         assert!(!may_delete(&[READ_ALL], of_service(service("nothing", "web"))));

@@ -36,7 +36,7 @@ fn seen_in(store: &Store, request: &Request, response: Response) -> Result<(Resp
     let mut answer = QueryResult { index: Index(5), changed: Index(5), reply: Ok(response) };
     let mut untouched = answer.clone();
     filter(&Authority::everything(), store, request, &mut untouched)?;
-    assert_eq!(untouched, answer, "who manages sees all");
+    assert_eq!(untouched, answer, "nothing is filtered for a management token");
     filter(&limited_caller(), store, request, &mut answer)?;
     Ok((answer.reply?, answer.index))
 }
@@ -205,7 +205,11 @@ fn txn_operations_need_their_own_permission() {
         assert_eq!(denied(ops), [2], "{verb:?}");
     }
     assert!(denied(vec![op(Verb::GetTree, "secret"), op(Verb::GetTree, "")]).is_empty());
-    assert_eq!(denied(vec![op(Verb::DeleteTree, ""), op(Verb::Set, "")]), [0], "what lacks a key is told as that");
+    assert_eq!(
+        denied(vec![op(Verb::DeleteTree, ""), op(Verb::Set, "")]),
+        [0],
+        "a missing key is not a permission error"
+    );
 }
 
 #[test]

@@ -294,9 +294,9 @@ fn query_update_needs_old_and_new_name() {
     let is_met = |name, id| Need::WriteQuery { name, id }.check(&authority, &store, "n").is_ok();
     assert!(is_met(Some("test-a"), None));
     assert!(!is_met(Some("prod-b"), None));
-    assert!(!is_met(Some("test-a"), Some(&known)), "it would take the name away from others");
+    assert!(!is_met(Some("test-a"), Some(&known)), "renaming also needs permission on the old name");
     assert!(!is_met(None, Some(&known)));
-    assert!(is_met(None, Some(&unknown)), "that there is none is said by who would delete it");
+    assert!(is_met(None, Some(&unknown)), "deleting an unknown query is not a permission error");
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn registrations_need_node_rules_when_enforced() {
     };
     assert!(!is_met(&service_only, &store, &web) && is_met(&both, &store, &web), "the node is new");
     store.apply(Index(1), Command::Register(Box::new(web.clone())));
-    assert!(is_met(&service_only, &store, &web), "the node is told again as it is");
+    assert!(is_met(&service_only, &store, &web), "an unchanged node needs no node permission");
     let moved = Registration { node: Node { address: text("10.0.0.2"), ..web.node.clone() }, ..web };
     assert!(!is_met(&service_only, &store, &moved));
     with_check.checks = vec![check("web")];

@@ -53,7 +53,7 @@ fn create_query(store: &mut Store, name: &str, service: prepared::Service, templ
     let template = Template { kind: template.to_owned(), regexp: String::new(), remove_empty_tags: false };
     let query = Query { id, name: name.to_owned(), template, service, ..Query::default() };
     let applied = store.apply(store.index().next(), Command::Prepared(Change::Create(Box::new(query))));
-    applied.response.expect("it can be kept");
+    applied.response.expect("the query is created");
     id
 }
 
@@ -133,16 +133,16 @@ fn instances_are_shuffled_or_sorted_by_distance() {
         nodes(&found).concat()
     };
     let orders: BTreeSet<String> = (0..400).map(|_| ask("any", None)).collect();
-    assert_eq!(orders.len(), 24, "each order of four comes");
+    assert_eq!(orders.len(), 24, "all permutations of the four nodes occur");
     for _ in 0..10 {
         assert_eq!(ask("near", None), "acbw");
         assert_eq!(ask("near", Some("b")), "bcaw");
-        assert_eq!(&ask("near", Some("_agent"))[..1], "c", "the agent that was asked");
-        assert_eq!(&ask("any", Some("w"))[..1], "w", "it is near itself, though nobody knows its place");
+        assert_eq!(&ask("near", Some("_agent"))[..1], "c", "`_agent` sorts the local node first");
+        assert_eq!(&ask("any", Some("w"))[..1], "w", "a node without coordinates is still nearest to itself");
     }
     let address = s.nodes().find(|node| node.name == "b").and_then(|node| node.address.parse().ok());
     let of_client = execute(&s, Asking { near: Some("_ip"), client: address, ..asking("any") }, &mut rng).unwrap();
-    assert_eq!(nodes(&of_client)[0], "b", "the node with the client's address");
+    assert_eq!(nodes(&of_client)[0], "b", "`_ip` sorts the client's node first");
     let few = execute(&s, Asking { limit: 2, ..asking("near") }, &mut rng).unwrap();
     assert_eq!(nodes(&few), ["a", "c"]);
 }
@@ -161,5 +161,5 @@ fn failover_uses_known_datacenters() {
     let failover = Failover { nearest_n: 3, datacenters: Some(vec!["dc2".to_owned()]) };
     create_query(&mut s, "far", prepared::Service { service: "nope".to_owned(), failover, ..web() }, "");
     let found = execute(&s, asking("far"), &mut Rng::seeded(1)).unwrap();
-    assert_eq!((found.failovers, &*found.datacenter), (0, "dc1"), "none is known");
+    assert_eq!((found.failovers, &*found.datacenter), (0, "dc1"), "no failover datacenter is known");
 }

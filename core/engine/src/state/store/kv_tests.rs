@@ -60,9 +60,9 @@ fn large_tree_is_deleted_incrementally() {
     let index = store.index().next();
     let applied = store.apply(index, Command::DeleteTree { prefix: key("tree/") }.into());
     assert!(applied.touched.len() <= 2, "one change stands for all keys: {}", applied.touched.len());
-    assert_eq!((store.kv_len(), store.kv.rows.len()), (0, KEYS), "nobody sees them, and they are all there");
+    assert_eq!((store.kv_len(), store.kv.rows.len()), (0, KEYS), "the deleted keys are hidden but still stored");
     let list = Request::List { prefix: key("tree/"), read: Default::default() };
-    assert!(store.takes_long((&list).into()), "a list still goes through them");
+    assert!(store.takes_long((&list).into()), "a list still scans the deleted rows");
     let mut steps = 0;
     while store.sweep(sweeping) {
         steps += 1;
@@ -86,12 +86,12 @@ fn locks_that_end_together_are_released_in_steps() {
     assert!(applied.touched.contains(&StoreChange::Tree(key("locks/"))), "one change stands for all keys");
     let is_released = |store: &Store| {
         let Response::KvEntries(Read { value: entries, .. }) = store.kv.list(b"locks/").1 else {
-            panic!("a list is of entries")
+            panic!("expected `Response::KvEntries`")
         };
         entries.len() == KEYS && entries.iter().all(|entry| (entry.session, entry.modify_index) == (None, end))
     };
     let unsettled = |store: &Store| store.kv.rows.after(None).filter(|row| row.session.is_some()).count();
-    assert!(is_released(&store) && unsettled(&store) == KEYS, "everybody sees it, and nothing is written");
+    assert!(is_released(&store) && unsettled(&store) == KEYS, "the locks appear released before any row is rewritten");
     assert_eq!(put(&mut store, "locks/7", "2", 0, lock(B)), Ok(true));
     assert_eq!(row(&store, "locks/7"), Some(("2".into(), 0, created.0, end.0 + 1, 2, Some(B))));
     assert_eq!(put(&mut store, "locks/7", "2", 0, Mode::Unlock(B)), Ok(true));

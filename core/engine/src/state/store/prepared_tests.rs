@@ -71,17 +71,19 @@ fn queries_are_created_updated_and_deleted() {
     assert_eq!(list(&s), (Index(12), vec![1, 2]));
     assert_eq!((read(&s, 2).index, read(&s, 2).changed), (Index(11), Index(11)));
     assert_eq!(update(&mut s, query(2, "c")), Ok(Response::Done(true)));
-    let Ok(Response::Queries(Read { value: found, .. })) = read(&s, 2).reply else { panic!("it is there") };
+    let Ok(Response::Queries(Read { value: found, .. })) = read(&s, 2).reply else {
+        panic!("expected the lookup to find a result")
+    };
     assert_eq!((found[0].create_index, found[0].modify_index, &*found[0].name), (Index(11), Index(13), "c"));
     assert!(s.prepared_query_for("b").is_none() && s.prepared_query_for("C").is_some());
     assert_eq!(apply(&mut s, Command::Delete(Uuid::from_u128(2))).response, Ok(Response::Done(true)));
     assert_eq!(list(&s), (Index(14), vec![1]));
     assert_eq!(read(&s, 2), QueryResult { index: Index(14), changed: Index(u64::MAX), reply: Err(Error::NoSuchQuery) });
-    assert_eq!(read(&s, 1).changed, Index(12), "what becomes of others is no news of it");
+    assert_eq!(read(&s, 1).changed, Index(12), "changes to other queries leave the index unchanged");
     let missing = "Cannot modify non-existent prepared query: '00000000-0000-0000-0000-000000000002'";
     assert_eq!(update(&mut s, query(2, "c")), Err(missing.to_owned()));
     assert_eq!(apply(&mut s, Command::Delete(Uuid::from_u128(2))).response, Err(Error::BadQuery(missing.to_owned())));
-    assert_eq!(list(&s).0, Index(14), "what failed has changed nothing");
+    assert_eq!(list(&s).0, Index(14), "failed commands leave the index unchanged");
 }
 
 #[test]
@@ -97,7 +99,7 @@ fn query_names_are_unique() {
     let id = Uuid::from_u128(3).to_string();
     assert_eq!(create(&mut s, query(5, &id)), Err(format!("name '{id}' aliases an existing query ID")));
     assert_eq!(update(&mut s, query(3, "name")), Err("name 'name' aliases an existing query name".to_owned()));
-    assert_eq!(update(&mut s, template(2, "")), Ok(Response::Done(true)), "its own name it may keep");
+    assert_eq!(update(&mut s, template(2, "")), Ok(Response::Done(true)), "an update may keep the query's name");
     assert_eq!(update(&mut s, query(2, "")), Ok(Response::Done(true)));
     assert_eq!(create(&mut s, template(5, "")), Ok(Response::QueryCreated(Uuid::from_u128(5))));
 }

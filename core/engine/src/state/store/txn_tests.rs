@@ -57,9 +57,9 @@ fn on_keys(ops: &[KvOp]) -> Vec<txn::Op> {
 fn transact(store: &mut Store, ops: &[KvOp]) -> (Outcome, Vec<StoreChange>) {
     let judged_at = store.visible_index();
     let ops = prepare(&on_keys(ops), |_, session| Some(Mode::Lock { session, judged_at }));
-    let ops = ops.expect("it goes into the log");
+    let ops = ops.expect("the operations are valid for the log");
     let applied = store.apply(store.index().next(), Command::Txn(ops));
-    let Ok(Response::Txn(outcome)) = applied.response else { panic!("a transaction has an outcome") };
+    let Ok(Response::Txn(outcome)) = applied.response else { panic!("expected `Response::Txn`") };
     (outcome, applied.touched)
 }
 
@@ -67,7 +67,7 @@ fn transact(store: &mut Store, ops: &[KvOp]) -> (Outcome, Vec<StoreChange>) {
 fn kv(result: &OpResult) -> (&Entry, bool) {
     match result {
         OpResult::Kv { entry, with_value } => (entry, *with_value),
-        OpResult::Catalog(record) => panic!("{record} is no key"),
+        OpResult::Catalog(record) => panic!("{record} is not a KV entry"),
     }
 }
 
@@ -155,7 +155,7 @@ fn lock_delay_fails_txn() {
     let applied = s.apply(s.index().next(), Command::Txn(judged));
     assert_eq!(applied.response, Ok(Response::Txn(Outcome { faults: vec![delayed], ..Outcome::default() })));
     assert!(applied.touched.is_empty() && s.kv.entry(b"other").is_none());
-    assert_eq!(transact(&mut s, &ops).0.faults, [], "whoever knew of the delay has waited for its end");
+    assert_eq!(transact(&mut s, &ops).0.faults, [], "a lock evaluated after the lock delay succeeds");
     assert_eq!((s.kv.entry(b"k").unwrap().session, s.lock_delay(b"k")), (Some(B), None));
 }
 

@@ -26,7 +26,7 @@ fn foreign(id: &str) -> Service {
 #[test]
 fn agent_without_services_registers_its_node() {
     let bench = Bench::new();
-    let node = bench.node().expect("it is there").node;
+    let node = bench.node().expect("the node is registered").node;
     assert_eq!(node.address, "10.0.0.1");
     let kinds = ["lan", "lan_ipv4", "wan", "wan_ipv4"].map(|kind| (kind.to_owned(), "10.0.0.1".to_owned()));
     assert_eq!(node.tagged_addresses, Some(kinds.into()));
@@ -47,7 +47,7 @@ fn change_is_synced_immediately_in_one_write() {
     bench.assert_agreement();
     bench.requests.clear();
     bench.call(|local, _| local.deregister_service("web")).unwrap();
-    assert_eq!(bench.requests.len(), 1, "its checks go with it: {:?}", bench.requests);
+    assert_eq!(bench.requests.len(), 1, "one request removes the service and its checks: {:?}", bench.requests);
     bench.assert_agreement();
 }
 
@@ -137,7 +137,7 @@ fn refused_write_is_retried_at_the_next_sync() {
     bench.requests.clear();
     assert!(bench.events.iter().any(|event| matches!(event, RegistrationEvent::Refused { .. })));
     bench.register(&service("b", "b"));
-    assert_eq!(bench.requests.len(), 1, "others go on: {:?}", bench.requests);
+    assert_eq!(bench.requests.len(), 1, "other services still sync: {:?}", bench.requests);
     bench.wait(seconds(31));
     bench.assert_agreement();
 }

@@ -193,7 +193,7 @@ impl Bench {
             self.local.handle_timeout(self.now);
             self.settle();
             steps += 1;
-            assert!(steps < 100_000, "no end of what is due at {}", self.now);
+            assert!(steps < 100_000, "timeouts fire endlessly at {}", self.now);
         }
         self.now = until;
     }

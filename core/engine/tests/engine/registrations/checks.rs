@@ -40,7 +40,7 @@ fn ttl_check_expires_without_updates() {
     bench.wait(Duration::from_millis(600));
     bench.update_check("exp", "warning", "w2").unwrap();
     bench.wait(Duration::from_millis(600));
-    assert_eq!(bench.status("exp"), is("warning", "w2"), "the second word restarted the clock");
+    assert_eq!(bench.status("exp"), is("warning", "w2"), "the second update restarted the TTL");
     bench.wait(Duration::from_millis(400));
     assert_eq!(bench.status("exp"), is("critical", "TTL expired (last output before timeout follows): w2"));
     assert_eq!(bench.catalog_check("exp").unwrap().status, "critical");
@@ -101,15 +101,15 @@ fn check_runs_are_spread_over_the_interval() {
         bench.wait(Duration::from_millis(100));
         first.extend((bench.check_runs.len() > before).then_some(bench.now));
     }
-    assert_eq!(bench.check_runs.len(), 40, "each once, as none was answered");
-    assert!(first.len() > 20, "they begin at different times: {first:?}");
+    assert_eq!(bench.check_runs.len(), 40, "an unfinished check does not run again");
+    assert!(first.len() > 20, "the first runs are staggered: {first:?}");
     let run = bench.check_runs[0].clone();
     bench.check_runs.clear();
     bench.finish_run(run.id, CheckResult::Connected);
     bench.wait(Duration::from_millis(9_900));
     assert_eq!(bench.check_runs.len(), 0);
     bench.wait(Duration::from_millis(100));
-    assert_eq!(bench.check_runs.len(), 1, "an interval after the last run has ended");
+    assert_eq!(bench.check_runs.len(), 1, "the next run starts one interval after the last one ended");
     assert_ne!(bench.check_runs[0].id, run.id);
 }
 
@@ -123,7 +123,7 @@ fn concurrent_check_runs_are_limited() {
     assert_eq!(bench.check_runs.len(), 2);
     let ids: Vec<_> = bench.check_runs.iter().map(|run| run.id).collect();
     bench.finish_run(ids[0], CheckResult::Connected);
-    assert_eq!(bench.check_runs.len(), 3, "the next one takes its place");
+    assert_eq!(bench.check_runs.len(), 3, "a queued check takes the free slot");
     let waiting = bench.check_ids().into_iter().find(|id| bench.status(id) == is("critical", "")).unwrap();
     bench.call(|local, _| local.deregister_check(&waiting)).unwrap();
     bench.finish_run(ids[1], CheckResult::Connected);
@@ -140,14 +140,14 @@ fn unanswered_check_run_times_out() {
     let run = bench.check_runs.remove(0);
     assert_eq!(run.timeout, seconds(2));
     bench.wait(Duration::from_millis(6_900));
-    assert_eq!(bench.status("c"), is("passing", ""), "its owner may say so itself");
+    assert_eq!(bench.status("c"), is("passing", ""), "the driver has a grace period to report the timeout");
     bench.wait(Duration::from_millis(101));
     assert_eq!(bench.cancelled, [run.id]);
     assert_eq!(bench.status("c"), is("critical", "Timed out (2s) running check"));
     bench.finish_run(run.id, CheckResult::Connected);
-    assert_eq!(bench.status("c").0, "critical", "its answer comes too late");
+    assert_eq!(bench.status("c").0, "critical", "a late result is ignored");
     bench.wait(seconds(10));
-    assert_eq!(bench.check_runs.len(), 1, "the check goes on");
+    assert_eq!(bench.check_runs.len(), 1, "the check runs again after a timeout");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn deregistered_check_is_cancelled() {
     bench.register_check(&CheckDefinition { tcp: "other:1".into(), ..tcp("c", 10) }).unwrap();
     assert_eq!(bench.cancelled, [run.id]);
     bench.finish_run(run.id, CheckResult::Connected);
-    assert_eq!(bench.status("c").0, "critical", "what was found out is of another address");
+    assert_eq!(bench.status("c").0, "critical", "a result for the old address is ignored");
     bench.wait(seconds(10));
     let run = bench.check_runs.remove(0);
     bench.call(|local, _| local.deregister_check("c")).unwrap();
@@ -196,7 +196,7 @@ fn first_result_of_each_definition_is_synced_immediately() {
         (check.status.clone(), check.output.clone())
     };
     bench.register_check(&tcp("c", 10)).unwrap();
-    assert_eq!(fails(&mut bench, "refused"), is("critical", "refused"), "why a check begins as critical");
+    assert_eq!(fails(&mut bench, "refused"), is("critical", "refused"), "the first failure sets the output");
     assert_eq!(fails(&mut bench, "unreachable"), is("critical", "refused"), "the status is the same");
     let moved = CheckDefinition { tcp: "elsewhere:1".into(), ..tcp("c", 10) };
     bench.register_check(&moved).unwrap();
@@ -242,17 +242,21 @@ fn output_only_changes_are_synced_later() {
     let mut bench = Bench::new();
     bench.register_check(&CheckDefinition { status: "passing".into(), ..ttl("c", 10_000) }).unwrap();
     bench.update_check("c", "passing", "one").unwrap();
-    assert_eq!(bench.catalog_check("c").unwrap().output, "one", "the first one is told at once");
+    assert_eq!(bench.catalog_check("c").unwrap().output, "one", "the first output syncs immediately");
     bench.update_check("c", "passing", "two").unwrap();
     assert_eq!(bench.status("c").1, "two");
     bench.wait(seconds(149));
-    assert_eq!(bench.catalog_check("c").unwrap().output, "one", "not even a comparison tells it");
+    assert_eq!(bench.catalog_check("c").unwrap().output, "one", "a full sync does not send deferred output");
     bench.wait(seconds(301));
     assert_eq!(bench.catalog_check("c").unwrap().output, "two");
     bench.update_check("c", "passing", "three").unwrap();
     bench.update_check("c", "warning", "four").unwrap();
     let check = bench.catalog_check("c").unwrap();
-    assert_eq!((check.status.as_str(), check.output.as_str()), ("warning", "four"), "a state is told at once");
+    assert_eq!(
+        (check.status.as_str(), check.output.as_str()),
+        ("warning", "four"),
+        "a status change syncs immediately"
+    );
     let mut eager = with_options(|options| options.output_interval = Duration::ZERO);
     eager.register_check(&CheckDefinition { status: "passing".into(), ..ttl("c", 10_000) }).unwrap();
     eager.update_check("c", "passing", "one").unwrap();
@@ -278,11 +282,11 @@ fn service_critical_for_too_long_is_deregistered() {
     assert_eq!(bench.service_ids(), ["web"]);
     bench.wait(seconds(16));
     assert_eq!(bench.service_ids(), [""; 0]);
-    assert_eq!(bench.check_ids(), ["alone"], "a check of the node takes nothing with it");
+    assert_eq!(bench.check_ids(), ["alone"], "a critical node check is not deregistered");
     assert!(bench.events.contains(&RegistrationEvent::Reaped { service: "web".into(), check: "service:web".into() }));
     bench.assert_agreement();
     bench.restart();
-    assert_eq!(bench.service_ids(), [""; 0], "nor does it come back");
+    assert_eq!(bench.service_ids(), [""; 0], "the service stays deregistered after a restart");
 }
 
 #[test]
@@ -321,7 +325,7 @@ fn maintenance_mode_survives_a_restart() {
 fn maintenance_write_lost_to_a_full_disk_is_repeated_when_set_again() {
     let mut bench = Bench::new();
     let changes = bench.local.set_node_maintenance(bench.now, true, ("disk", "")).unwrap();
-    assert_eq!(changes.len(), 1, "it is to be written, and the disk is full");
+    assert_eq!(changes.len(), 1, "maintenance mode produces one change to persist");
     bench.call(|local, now| local.set_node_maintenance(now, true, ("", ""))).unwrap();
     bench.restart();
     assert_eq!(bench.check_ids(), [NODE_MAINTENANCE]);
@@ -348,7 +352,7 @@ fn registrations_survive_a_restart() {
     assert_eq!(bench.status("service:web"), is("passing", "fine"));
     assert_eq!(bench.status("told"), is("warning", "hm"));
     assert_eq!(bench.status("untold").0, "critical");
-    assert_eq!(bench.status("probed").0, "critical", "until it is known to be well");
+    assert_eq!(bench.status("probed").0, "critical", "a probed check is critical until it passes");
     bench.assert_agreement();
     bench.wait(seconds(10));
     assert_eq!(bench.check_runs.len(), 1);
@@ -363,10 +367,10 @@ fn expired_status_is_not_restored() {
     bench.config.local.time_of_day = Some(seconds(1_000_009));
     bench.restart();
     assert_eq!(bench.status("a"), is("passing", "fine"));
-    assert_eq!(bench.files.len(), 2, "the check, and what was told of it");
+    assert_eq!(bench.files.len(), 2, "one file for the check and one for its status");
     bench.config.local.time_of_day = Some(seconds(1_000_010));
     bench.restart();
-    assert_eq!(bench.status("a"), is("critical", ""), "a restart makes nothing hold for longer");
+    assert_eq!(bench.status("a"), is("critical", ""), "a restart does not extend the TTL");
     bench.call(|local, _| local.deregister_check("a")).unwrap();
     assert_eq!(bench.files.len(), 0);
     // A status that expired while the agent was running is not restored either. This holds even if the agent does not
@@ -392,7 +396,7 @@ fn heartbeats_are_persisted_rarely() {
     assert_eq!(bench.files, kept);
     bench.wait(seconds(5));
     bench.update_check("a", "passing", "fine").unwrap();
-    assert_ne!(bench.files, kept, "but one is, before what is kept expires");
+    assert_ne!(bench.files, kept, "a heartbeat is persisted before the saved status expires");
 }
 
 #[test]
@@ -407,7 +411,7 @@ fn statuses_are_persisted_in_batches() {
     bench.persists_statuses = true;
     bench.local.handle_states_persisted();
     bench.settle();
-    assert_eq!(bench.files.len(), before + 1, "what came while the disk was busy goes next");
+    assert_eq!(bench.files.len(), before + 1, "updates made during a write go into the next batch");
 }
 
 #[test]
@@ -470,7 +474,7 @@ fn reload_replaces_configured_definitions() {
     assert_eq!(bench.check_ids(), ["of mine", "service:web"]);
     assert_eq!(bench.status("service:web"), is("passing", "fine"));
     bench.assert_agreement();
-    assert_eq!(bench.files.len(), 2, "a service of the client's, and what was told of a check");
+    assert_eq!(bench.files.len(), 2, "one file for the service and one for the check status");
     // An invalid reload changes nothing.
     let stray = CheckDefinition { service_id: "nosuch".into(), ..ttl("stray", 100) };
     let wrong = Definitions { services: Vec::new(), checks: vec![stray] };
@@ -540,13 +544,13 @@ fn alias_mirrors_the_health_of_its_target() {
     bench.wait(Duration::ZERO);
     let failing = "Aliased check \"Service 'db' check\" failing: gone";
     assert_eq!(bench.status("service:web"), is("critical", failing));
-    assert_eq!(bench.status("service:shop").0, "critical", "through the other alias");
+    assert_eq!(bench.status("service:shop").0, "critical", "the failure propagates through chained aliases");
     assert_eq!(bench.catalog_check("service:web").unwrap().status, "critical");
     assert_eq!(bench.update_check("service:web", "passing", "").unwrap_err(), Error::NoTtl("service:web".into()));
     bench.update_check("service:db", "warning", "").unwrap();
     bench.restart();
     bench.wait(Duration::ZERO);
-    assert_eq!(bench.status("service:shop").0, "warning", "an alias is an alias after a restart");
+    assert_eq!(bench.status("service:shop").0, "warning", "an alias check survives a restart");
 }
 
 #[test]
@@ -592,6 +596,6 @@ fn alias_mirrors_a_service_on_another_node() {
     bench.wait(Duration::from_secs(30));
     assert!(
         bench.requests.iter().all(|request| !format!("{request:?}").contains("far")),
-        "nobody needs to know any more"
+        "the aliased node is no longer queried"
     );
 }

@@ -24,8 +24,7 @@ impl Files {
             FileOp::Truncate { file, size } => self.0.get_mut(file).unwrap().truncate(usize::try_from(*size).unwrap()),
             FileOp::Remove { file } => drop(self.0.remove(file)),
             FileOp::Rename { file, to } => {
-                let content =
-                    self.0.remove(file).unwrap_or_else(|| panic!("{file} is to be renamed, and is not there"));
+                let content = self.0.remove(file).unwrap_or_else(|| panic!("cannot rename the missing file {file}"));
                 self.0.insert(to.clone(), content);
             }
         }

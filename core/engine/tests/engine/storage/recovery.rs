@@ -136,7 +136,7 @@ fn file_of(store: &Store, position: Position, members: &Configuration) -> Vec<u8
 fn state_of(recovered: &Recovered) -> (Store, Position) {
     let mut store = recovered.snapshot.as_ref().map(|snapshot| snapshot.store.clone()).unwrap_or_default();
     let mut last = recovered.snapshot.as_ref().map_or(Position::START, |snapshot| snapshot.meta.position);
-    assert_eq!(recovered.log.base, last, "the log goes on behind the snapshot");
+    assert_eq!(recovered.log.base, last, "the log starts at the snapshot's position");
     for entry in &recovered.log.entries {
         assert_eq!(entry.index, last.index.next());
         match &entry.payload {
@@ -175,7 +175,7 @@ fn state_is_newest_snapshot_plus_log() {
     server.disk.put(snapshot::RECEIVED, "half");
     server.disk.put("raft/notes.txt", "mine");
     server.disk.put(PEERS_INFO, "read me");
-    assert!(!server.disk.0.contains_key(&segment_name(1)), "the log was cut off at its beginning");
+    assert!(!server.disk.0.contains_key(&segment_name(1)), "compaction removed the first segment");
     let recovered = server.disk.recover().unwrap();
     server.check(&recovered);
     assert_eq!(recovered.log.hard_state.commit, server.last.index);
@@ -190,7 +190,7 @@ fn state_is_newest_snapshot_plus_log() {
     server.disk.apply_log_ops(&recovered.repairs);
     let again = server.disk.recover().unwrap();
     server.check(&again);
-    assert_eq!(again.repairs, again.log.repairs, "all else is done");
+    assert_eq!(again.repairs, again.log.repairs, "only log repairs remain");
     assert!(server.disk.0.contains_key("raft/notes.txt") && server.disk.0.contains_key(PEERS_INFO));
 }
 

@@ -299,7 +299,7 @@ fn check_continues(
     for byte in 1..4 {
         bench.step(&Step { new_term: byte == 2, values: vec![vec![byte; 700]], ..Step::default() });
         let now = bench.recover().map_err(|corrupt| TestCaseError::fail(corrupt.to_string()))?;
-        prop_assert!(!now.needs_base, "the first write has said it");
+        prop_assert!(!now.needs_base, "the first write records the snapshot's position");
     }
     let end = bench.recover().map_err(|corrupt| TestCaseError::fail(corrupt.to_string()))?;
     prop_assert_eq!(Model::of(&end), bench.expected_now());

@@ -239,7 +239,7 @@ impl Trial {
             prop_assert_eq!(woken.contains(&Ticket(n as u64)), differs, "woken: {:?}", request);
             if differs {
                 prop_assert_eq!(now.changed, index, "changed now: {:?}", request);
-                prop_assert!(now.changed > before.index, "would sleep on: {:?}", request);
+                prop_assert!(now.changed > before.index, "a watcher would miss the change: {:?}", request);
             } else if !reaps {
                 prop_assert_eq!(now.changed, before.changed, "did not change: {:?}", request);
             }

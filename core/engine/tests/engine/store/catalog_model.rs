@@ -245,7 +245,7 @@ impl Model {
                     self.places.iter().map(place).map(|(node, coordinate)| NodeCoordinate { node, coordinate });
                 Response::NodeCoordinates(Read::new(places.collect()))
             }
-            query => panic!("{query:?} is none of the catalog"),
+            query => panic!("{query:?} is not a catalog query"),
         }
     }
 
@@ -306,7 +306,7 @@ impl Model {
                 }
             }
             StoreQuery::Coordinate(_) => about.places.clone_from(&self.places),
-            query => panic!("{query:?} is none of the catalog"),
+            query => panic!("{query:?} is not a catalog query"),
         }
         about
     }

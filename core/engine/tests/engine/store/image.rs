@@ -68,13 +68,13 @@ fn store(commands: Vec<Command>) -> Store {
 fn any_store() -> impl Strategy<Value = Store> {
     let plain = || vec(command(), 0..50).prop_map(store);
     let restored = (plain(), plain(), vec(command(), 0..20)).prop_map(|(mut store, image, after)| {
-        restore(&mut store, Uuid::from_u128(1), &pieces(&image, 200)).expect("a sound image");
+        restore(&mut store, Uuid::from_u128(1), &pieces(&image, 200)).expect("the image is valid");
         after.into_iter().for_each(|command| drop(apply(&mut store, command)));
         store
     });
     let restoring = (plain(), plain(), any::<Pick>()).prop_map(|(mut store, image, pick)| {
         let pieces = pieces(&image, 100);
-        stage(&mut store, Uuid::from_u128(2), &pieces[..=pick.index(pieces.len())]).expect("a sound image");
+        stage(&mut store, Uuid::from_u128(2), &pieces[..=pick.index(pieces.len())]).expect("the image is valid");
         store
     });
     prop_oneof![2 => plain(), 1 => restored, 1 => restoring]
@@ -99,14 +99,14 @@ fn decode(chunks: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Store, D
     for chunk in chunks {
         if let Err(damaged) = decoder.feed(chunk.as_ref()) {
             assert!(!decoder.is_complete());
-            assert_eq!(decoder.feed(b"more"), Err(damaged.clone()), "what is damaged stays so");
+            assert_eq!(decoder.feed(b"more"), Err(damaged.clone()), "the decoder keeps returning its first error");
             assert_eq!(decoder.finish().map(|_| ()), Err(damaged.clone()));
             return Err(damaged);
         }
         complete = decoder.is_complete();
     }
     let (meta, store) = decoder.finish()?;
-    assert!(complete, "what was finished was complete");
+    assert!(complete, "`finish` succeeded on an incomplete image");
     assert_eq!(meta, META);
     Ok(store)
 }
@@ -236,7 +236,7 @@ proptest! {
         prop_assert_eq!(decoded.autopilot(), store.autopilot());
         let whole = pieces.concat();
         prop_assert!(decode(whole.chunks(chunk)).expect("any chunks") == store);
-        prop_assert!(decode([whole]).expect("all at once") == store);
+        prop_assert!(decode([whole]).expect("the image decodes from a single chunk") == store);
         // Equal stores have equal images, regardless of their history.
         prop_assert_eq!(self::pieces(&decoded, piece_bytes), pieces);
     }
@@ -299,7 +299,7 @@ proptest! {
         let mut decoder = Decoder::new();
         let _ = reseal(pieces).iter().try_for_each(|piece| decoder.feed(piece));
         if let Ok((_, decoded)) = decoder.finish() {
-            prop_assert!(decode(self::pieces(&decoded, 100)).expect("a sound store") == decoded);
+            prop_assert!(decode(self::pieces(&decoded, 100)).expect("the store's image decodes") == decoded);
         }
     }
 
@@ -313,10 +313,10 @@ proptest! {
         let pieces = pieces(&image, piece_bytes);
         let before = answers(&store);
         let (index, old) = (store.index(), store.visible_index());
-        let applied = restore(&mut store, Uuid::from_u128(9), &pieces).expect("a sound image");
+        let applied = restore(&mut store, Uuid::from_u128(9), &pieces).expect("the image is valid");
         prop_assert_eq!(applied.response, Ok(Response::Done(true)));
         prop_assert_eq!(applied.touched, [StoreChange::Everything]);
-        prop_assert_eq!(store.index(), Index(index.0 + pieces.len() as u64 + 1), "the log goes on");
+        prop_assert_eq!(store.index(), Index(index.0 + pieces.len() as u64 + 1), "the log index continues across a restore");
         let at = store.visible_index();
         prop_assert!(at > old && at > image.visible_index());
         prop_assert_eq!((store.restored_at(), store.restoring()), (at, None));
@@ -340,7 +340,7 @@ proptest! {
             }
             last = now;
         }
-        prop_assert!(decode(self::pieces(&store, 100)).expect("a sound store") == store);
+        prop_assert!(decode(self::pieces(&store, 100)).expect("the store's image decodes") == store);
     }
 
     /// Checks that a server can start from a snapshot taken in the middle of a restore. It must apply the next step
@@ -352,7 +352,7 @@ proptest! {
         let steps = (0..).zip(&pieces).map(|(number, bytes)| Step::Piece { number, bytes: bytes.clone() });
         let mut one = store;
         for step in steps.chain([Step::Finish { pieces: pieces.len() as u32 }]) {
-            let mut other = decode(self::pieces(&one, 100)).expect("a sound store");
+            let mut other = decode(self::pieces(&one, 100)).expect("the store's image decodes");
             let applied = apply(&mut one, Command::Restore { id, step: step.clone() });
             prop_assert_eq!(&applied.response, &Ok(Response::Done(true)));
             prop_assert_eq!(apply(&mut other, Command::Restore { id, step }), applied);
@@ -409,7 +409,7 @@ fn large_row_gets_a_separate_chunk() {
 fn version_1_bytes_are_stable() {
     let bytes = pieces(&small(), 1000).concat();
     assert_eq!(&bytes[..12], b"LICTORIM\x01\0\0\0");
-    assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (344, 3_667_884_568), "length and checksum of all");
+    assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (344, 3_667_884_568), "length and checksum of the whole image");
 }
 
 #[test]
@@ -484,7 +484,7 @@ fn image_with_lower_indexes_is_restored_above_them() {
     }
     let (entries, waiting) = (dump(&image), store.visible_index());
     restore(&mut store, Uuid::from_u128(1), &pieces(&image, 70)).unwrap().response.unwrap();
-    assert_eq!(store.index(), store.visible_index(), "there is room above: nothing is shifted");
+    assert_eq!(store.index(), store.visible_index(), "an image with lower indexes needs no index offset");
     assert_eq!(dump(&store), entries);
     assert!(store.restored_at() > waiting);
     // Check-and-set uses the indexes from the image.
@@ -559,20 +559,24 @@ fn restore_steps_out_of_order_are_refused() {
     let end = || Step::Finish { pieces: image.len() as u32 };
     let (done, interrupted) = (Ok(Response::Done(true)), Err(Error::RestoreInterrupted));
     let mut store = store(vec![]);
-    assert_eq!(step(&mut store, id, piece(1)), interrupted, "it has not begun");
+    assert_eq!(step(&mut store, id, piece(1)), interrupted, "the restore has not begun");
     assert_eq!(step(&mut store, id, end()), interrupted);
     assert_eq!(step(&mut store, id, piece(0)), done);
     assert_eq!(store.restoring(), Some((id, 1, Index(4))));
-    assert_eq!(step(&mut store, id, piece(0)), done, "the first one again");
+    assert_eq!(step(&mut store, id, piece(0)), done, "the first chunk may be repeated");
     assert_eq!(step(&mut store, id, piece(1)), done);
     assert_eq!(step(&mut store, id, piece(1)), done, "asked twice");
     assert_eq!(store.restoring(), Some((id, 2, Index(7))));
-    assert_eq!(step(&mut store, id, piece(3)), interrupted, "one is missing");
-    assert_eq!(step(&mut store, id, Step::Piece { number: 1, bytes: image[2].clone() }), interrupted, "not the same");
-    assert_eq!(step(&mut store, other, piece(2)), interrupted, "of another restoration");
+    assert_eq!(step(&mut store, id, piece(3)), interrupted, "a chunk was skipped");
+    assert_eq!(
+        step(&mut store, id, Step::Piece { number: 1, bytes: image[2].clone() }),
+        interrupted,
+        "the repeated chunk has different bytes"
+    );
+    assert_eq!(step(&mut store, other, piece(2)), interrupted, "the chunk belongs to another restore");
     assert_eq!(step(&mut store, other, Step::Abort), done);
-    assert_eq!(step(&mut store, id, end()), interrupted, "not all pieces are there");
-    assert_eq!(store.restoring(), Some((id, 2, Index(7))), "none of this disturbs it");
+    assert_eq!(step(&mut store, id, end()), interrupted, "chunks are still missing");
+    assert_eq!(store.restoring(), Some((id, 2, Index(7))), "rejected steps leave the restore unchanged");
     // Starting another restore aborts the current one.
     assert_eq!(step(&mut store, other, piece(0)), done);
     assert_eq!(step(&mut store, id, piece(2)), interrupted);

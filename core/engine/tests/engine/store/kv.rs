@@ -234,7 +234,7 @@ impl Model {
                 }
                 (self.changed_under(prefix), Response::KvKeys(Read::new(keys)))
             }
-            _ => panic!("{request:?} is no read"),
+            _ => panic!("{request:?} is not a read"),
         };
         let index = if [entries(Vec::new()), Response::KvKeys(Read::new(Vec::new()))].contains(&response) {
             self.changed
@@ -367,7 +367,7 @@ impl Trial {
             prop_assert_eq!(woken.contains(&Ticket(n as u64)), differs, "woken: {:?}", query);
             if differs {
                 prop_assert_eq!(now.changed, index, "changed now: {:?}", query);
-                prop_assert!(now.changed > before.index, "would sleep on: {:?}", query);
+                prop_assert!(now.changed > before.index, "a watcher would miss the change: {:?}", query);
             } else if !reaps {
                 prop_assert_eq!(now.changed, before.changed, "did not change: {:?}", query);
                 prop_assert_eq!(&now.reply, &before.reply, "{:?}", query);

@@ -241,7 +241,9 @@ fn compare(store: &Store, model: &Model) {
     assert_eq!(delays, expected);
     let read = ReadOptions::default();
     let all = store.read(&api::Request::List { prefix: Bytes::new(), read }).unwrap();
-    let Ok(Response::KvEntries(Read { value: entries, .. })) = all.reply else { panic!("a list is of entries") };
+    let Ok(Response::KvEntries(Read { value: entries, .. })) = all.reply else {
+        panic!("expected `Response::KvEntries`")
+    };
     let held = |entry: &api::Entry| {
         let Held { holder, lock_index, modified } =
             Held { holder: entry.session, lock_index: entry.lock_index, modified: entry.modify_index };
@@ -285,8 +287,8 @@ proptest! {
                 prop_assert!(now.index >= now.changed);
                 let topic = Topic::of(StoreQuery::from(&query)).unwrap();
                 if now.reply != then.reply {
-                    prop_assert!(now.changed > then.index, "{shown}: a watcher sleeps on: {query:?}");
-                    prop_assert!(topics.contains(&topic), "{shown}: nobody is woken: {query:?}");
+                    prop_assert!(now.changed > then.index, "{shown}: a watcher would miss the change: {query:?}");
+                    prop_assert!(topics.contains(&topic), "{shown}: no watcher is woken: {query:?}");
                 } else {
                     prop_assert!(!topics.contains(&topic), "{shown}: woken without need: {query:?}");
                     prop_assert!(then.is_empty() || now.changed == then.changed, "{shown}: woken without need");

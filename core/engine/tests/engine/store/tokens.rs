@@ -207,18 +207,18 @@ proptest! {
                 prop_assert!(now.index >= now.changed);
                 let topic = Topic::of(StoreQuery::from(&query)).unwrap();
                 if restores {
-                    prop_assert!(now.changed > then.index, "{}: a watcher sleeps on: {:?}", shown, query);
+                    prop_assert!(now.changed > then.index, "{}: a watcher would miss the change: {:?}", shown, query);
                 } else if now.reply != then.reply {
-                    prop_assert!(now.changed > then.index, "{}: a watcher sleeps on: {:?}", shown, query);
-                    prop_assert!(topics.contains(&topic), "{}: nobody is woken: {:?}", shown, query);
+                    prop_assert!(now.changed > then.index, "{}: a watcher would miss the change: {:?}", shown, query);
+                    prop_assert!(topics.contains(&topic), "{}: no watcher is woken: {:?}", shown, query);
                 } else {
                     prop_assert!(!topics.contains(&topic), "{}: woken without need: {:?}", shown, query);
                     prop_assert!(reaps || now.changed == then.changed, "{}: woken without need", shown);
                 }
             }
             let mut decoder = Decoder::new();
-            pieces(&store).iter().try_for_each(|piece| decoder.feed(piece)).expect("a sound image");
-            prop_assert!(decoder.finish().unwrap().1 == store, "{}: an image is another store's", shown);
+            pieces(&store).iter().try_for_each(|piece| decoder.feed(piece)).expect("the image is valid");
+            prop_assert!(decoder.finish().unwrap().1 == store, "{}: the decoded image differs from the store", shown);
             past.push((store.clone(), model.clone()));
         }
     }

@@ -172,7 +172,7 @@ impl World {
 
     fn run(mut self) -> Self {
         self.run_until(Instant::from_millis(600_000));
-        assert!(self.ended.is_some(), "it never ends: {:?}", self.events);
+        assert!(self.ended.is_some(), "the job did not end: {:?}", self.events);
         assert!(self.keys.is_empty(), "left behind: {:?}", self.keys);
         assert_eq!(self.sessions, 0);
         self
@@ -318,7 +318,7 @@ impl World {
                 let checks = [check("a", "serfHealth"), check("a", "other"), check("x", "other")];
                 Response::Checks(self.read(checks.into_iter().map(Into::into).collect()))
             }
-            other => panic!("nobody asks that: {other:?}"),
+            other => panic!("unexpected request: {other:?}"),
         };
         self.coordinator.handle_answer(self.now, id, Ok(response));
     }
@@ -411,7 +411,7 @@ fn job_ends_with_the_last_expected_node() {
     let world = world.run();
     let expected = CoordinatorEvent::Expected { nodes: vec!["a".into(), "b".into()], certain: true };
     assert!(world.has_reported(&expected), "{:?}", world.events);
-    assert_eq!(ms(world.ended), 200 + 300 + 100, "replication, the slower node, and a moment");
+    assert_eq!(ms(world.ended), 200 + 300 + 100, "replication delay + slower node + grace period");
     assert_eq!(world.coordinator.outcome(), Some(Outcome::Success));
     let Summary { completed, acknowledged, failed, unfinished, silent, .. } = world.summary();
     assert_eq!((completed, acknowledged, failed, unfinished.len() + silent.len()), (2, 2, 0, 0));
@@ -429,7 +429,7 @@ fn job_ends_after_idle_timeout_if_more_nodes_may_respond() {
     world.counted = 7;
     let world = world.run();
     assert_eq!(ms(world.ended), 250 + 2000);
-    assert_eq!(world.coordinator.outcome(), Some(Outcome::Unsuccessful), "it failed on one");
+    assert_eq!(world.coordinator.outcome(), Some(Outcome::Unsuccessful), "the command failed on one node");
     assert_eq!(world.summary().failed, 1);
 }
 
@@ -464,7 +464,7 @@ fn unresponsive_node_with_exec_enabled_is_a_failure() {
     assert_eq!(
         (world.coordinator.outcome(), ms(world.ended)),
         (Some(Outcome::Success), 350),
-        "nobody else is expected"
+        "the job does not wait for a disabled node"
     );
 }
 
@@ -569,7 +569,7 @@ fn transient_error_is_retried() {
     world.run_until(Instant::from_millis(205));
     world.failing = Some(("Kv(", true));
     world.run_until(Instant::from_millis(9000));
-    assert!(world.ended.is_none(), "nobody could be heard: {:?}", world.events);
+    assert!(world.ended.is_none(), "the job must not end while KV requests fail: {:?}", world.events);
     world.failing = None;
     let world = world.run();
     assert_eq!((world.summary().completed, world.coordinator.outcome()), (2, Some(Outcome::Success)));

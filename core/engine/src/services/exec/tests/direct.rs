@@ -38,20 +38,24 @@ fn large_output_switches_to_the_direct_stream() {
     harness.accept();
     harness.accept();
     harness.take_actions();
-    assert_eq!((harness.take_sent(), harness.request(RequestKind::Work)), (vec![], None), "that is all so far");
+    assert_eq!(
+        (harness.take_sent(), harness.request(RequestKind::Work)),
+        (vec![], None),
+        "no further output is pending"
+    );
     harness.write(&[b'y'; 50_000]);
     assert_eq!(harness.request(RequestKind::Work), None);
-    assert_eq!(harness.take_sent(), [(2, 32 << 10)], "one, until the other end says that it is there");
+    assert_eq!(harness.take_sent(), [(2, 32 << 10)], "only one chunk is sent before the first acknowledgement");
     let ahead: usize = CREDIT - 8192 + 8192;
-    assert_eq!(harness.take_actions(), [read(DIRECT_CREDIT - ahead)], "the command may be further ahead now");
+    assert_eq!(harness.take_actions(), [read(DIRECT_CREDIT - ahead)], "direct output raises the read credit");
     harness.pass(SECOND / 2);
     harness.taken(2, 3, true);
     assert_eq!(harness.take_sent(), [(3, 50_000 - (32 << 10))]);
-    assert_eq!(harness.take_actions(), [], "nobody has taken anything");
+    assert_eq!(harness.take_actions(), [], "no credit is granted until output is consumed");
     harness.taken(3, 4, true);
     assert_eq!(harness.take_actions(), [read(32 << 10)]);
     harness.exit(Some(0));
-    assert_eq!(harness.request(RequestKind::Work), None, "the exit comes behind all that was written");
+    assert_eq!(harness.request(RequestKind::Work), None, "the exit code waits for all output");
     harness.taken(4, 4, true);
     assert_eq!(harness.accept(), ("n1/exit".to_owned(), "0".into()));
 }
@@ -74,7 +78,11 @@ fn uncollected_output_falls_back_to_the_store() {
             false => harness.taken(0, 0, false),
         }
         let (key, value) = harness.accept();
-        assert_eq!((&*key, value.len()), ("n1/out/00000", 32 << 10), "with the same number the same bytes");
+        assert_eq!(
+            (&*key, value.len()),
+            ("n1/out/00000", 32 << 10),
+            "a chunk keeps its number and size in the KV store"
+        );
         let (key, value) = harness.accept();
         assert_eq!((&*key, value.len()), ("n1/out/00001", 4096));
         // The fallback is permanent, even if the collector responds again.
@@ -117,5 +125,5 @@ fn silent_collector_is_asked_for_an_acknowledgement() {
         );
         harness.taken(0, 1, true);
     }
-    assert_eq!(harness.request(RequestKind::Work), None, "however slow its reader is, it is there");
+    assert_eq!(harness.request(RequestKind::Work), None, "a slow reader does not cause a fallback to the KV store");
 }

@@ -74,8 +74,12 @@ fn token_keeps_create_index_and_leaves_tombstone() {
     assert_eq!(info(&store, "none"), (4, 0, vec![]));
     assert_eq!(destroy(&mut store, "b").len(), 2);
     assert_eq!(info(&store, "b"), (5, 5, vec![]));
-    assert_eq!(info(&store, "a"), (3, 3, vec![("a".to_owned(), 3, 3)]), "another token's end is no news of it");
-    assert_eq!(destroy(&mut store, "b"), [], "what is not there changes nothing");
+    assert_eq!(
+        info(&store, "a"),
+        (3, 3, vec![("a".to_owned(), 3, 3)]),
+        "destroying another token leaves the indexes unchanged"
+    );
+    assert_eq!(destroy(&mut store, "b"), [], "destroying a missing token changes nothing");
     assert_eq!(list(&store).1, 5);
     assert_eq!(
         (store.tombstone_len(), store.newest_tombstone(), store.oldest_tombstone()),

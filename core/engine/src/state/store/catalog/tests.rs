@@ -73,7 +73,7 @@ fn node_index_advances_with_its_registrations() {
     register(&mut s, node("a", "x"), None, vec![check("c", "w", "passing")]);
     assert_eq!(node_indexes(&s, "a"), (11, 13));
     deregister(&mut s, "a", "w", "");
-    assert_eq!(node_indexes(&s, "a"), (11, 13), "what is removed does not move it");
+    assert_eq!(node_indexes(&s, "a"), (11, 13), "deregistering a service leaves the node's indexes unchanged");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn new_check_is_critical_and_copies_service_name() {
     assert_eq!(of(&s)[0].service_name, "renamed");
     let elsewhere = Check { node: "a".to_owned(), ..check("d", "", "passing") };
     register(&mut s, node("b", "y"), None, vec![elsewhere]);
-    assert_eq!(of(&s).len(), 2, "a check may name another node that is there");
+    assert_eq!(of(&s).len(), 2, "a check may refer to another existing node");
     assert_eq!(s.checks_of("b").count(), 0);
 }
 
@@ -128,7 +128,7 @@ fn deregistration_removes_dependents() {
     deregister(&mut s, "a", "w", "n");
     assert_eq!(s.services_of("a").map(|service| &*service.id).collect::<Vec<_>>(), ["v"]);
     let left: Vec<_> = s.checks_of("a").map(|check| check.id.clone()).collect();
-    assert_eq!(left, ["n", "o"], "with both named the service goes");
+    assert_eq!(left, ["n", "o"], "the service is removed if both a service and a check are named");
     assert!(s.coordinate("A").is_some());
     deregister(&mut s, "a", "", "");
     assert_eq!((s.nodes().count(), s.checks_of("a").count(), s.coordinate("a")), (0, 0, None));
@@ -150,7 +150,7 @@ fn deregistered_service_leaves_tombstone() {
     assert_eq!(
         (answer.changed.0, answer.index.0),
         (deregistered, deregistered + 1),
-        "told is the last change of the catalog"
+        "the reported index is the catalog's last change"
     );
     assert_eq!(s.newest_tombstone(), Some(Index(deregistered)));
     let reap = Command::ReapTombstones { up_to: Index(deregistered) };
@@ -178,7 +178,7 @@ fn node_check_changes_only_its_services() {
     let (before, names) = (changed(&s, "web-b"), instances(&s, "web-a").changed);
     let failed = register(&mut s, node("a", "x"), None, vec![check("serfHealth", "", "critical")]);
     assert_eq!((changed(&s, "web-a"), changed(&s, "web-b")), (failed, before));
-    assert_eq!(instances(&s, "web-a").changed, names, "the catalog's own list does not show checks");
+    assert_eq!(instances(&s, "web-a").changed, names, "a check does not change the catalog's instance list");
     let list = Request::Services { node_meta: Default::default(), read: ReadOptions::default() };
-    assert!(s.read(&list).unwrap().index.0 < failed, "nor does the list of services");
+    assert!(s.read(&list).unwrap().index.0 < failed, "a check does not change the service list");
 }

@@ -40,9 +40,9 @@ fn key(verb: Verb, key: &str, session: &str) -> txn::Op {
 
 fn transact(store: &mut Store, ops: &[txn::Op]) -> (Outcome, Vec<StoreChange>) {
     let mode = |session| crate::state::store::kv::Mode::Lock { session, judged_at: Index(u64::MAX) };
-    let ops = prepare(ops, |_, session| Some(mode(session))).expect("it goes into the log");
+    let ops = prepare(ops, |_, session| Some(mode(session))).expect("the operations are valid for the log");
     let applied = store.apply(store.index().next(), Command::Txn(ops));
-    let Ok(Response::Txn(outcome)) = applied.response else { panic!("a transaction has an outcome") };
+    let Ok(Response::Txn(outcome)) = applied.response else { panic!("expected `Response::Txn`") };
     (outcome, applied.touched)
 }
 
@@ -62,16 +62,16 @@ fn store() -> Store {
     ];
     let (outcome, touched) = transact(&mut store, &ops);
     assert_eq!((outcome.results.len(), outcome.faults), (3, vec![]));
-    assert!(!touched.is_empty(), "those who wait for the catalog hear of it");
+    assert!(!touched.is_empty(), "the transaction wakes catalog watchers");
     store
 }
 
 #[test]
 fn records_are_written_at_one_index_and_read_back() {
     let mut s = store();
-    let written = s.service("a", "web").expect("its ID is its name").clone();
+    let written = s.service("a", "web").expect("the service ID defaults to the name").clone();
     assert_eq!((written.create_index, written.modify_index), (Index(11), Index(11)));
-    let up = s.check("A", "UP").expect("names have no case").clone();
+    let up = s.check("A", "UP").expect("names are case-insensitive").clone();
     assert_eq!((&*up.service_name, up.modify_index), ("web", Index(11)));
     let reads = [op("get", node("A", 0)), op("get", service("a", "web", 0)), op("get", check("a", "up", "", ""))];
     let (outcome, touched) = transact(&mut s, &reads);
@@ -100,7 +100,7 @@ fn cas_needs_the_exact_index_or_0_for_a_missing_record() {
     assert_eq!(faults(transact(&mut s, &ops).0), why);
     let current = Service { node: "a".to_owned(), id: "web".to_owned(), modify_index: Index(11), ..Service::default() };
     assert_eq!(faults(transact(&mut s, &[op("delete-cas", Record::Service(current.into()))]).0), [""; 0]);
-    assert!(s.service("a", "web").is_none() && s.check("a", "up").is_none(), "its checks go with it");
+    assert!(s.service("a", "web").is_none() && s.check("a", "up").is_none(), "deleting a service deletes its checks");
 }
 
 #[test]

@@ -44,8 +44,8 @@ fn output_from_both_routes_is_reported_once_and_in_order() {
     let of = |taken, have| BTreeMap::from([("a".to_owned(), Progress { taken, have })]);
     let progress: Vec<_> = world.progress.iter().map(|(_, progress)| progress.clone()).collect();
     let (nothing, gap) = (BTreeMap::new(), of(1, 3));
-    assert_eq!(progress[..5], [nothing, gap, of(3, 3), of(4, 4), of(5, 5)], "what waits for others is not taken");
-    assert!(!world.collects, "the agent was told that it is over");
+    assert_eq!(progress[..5], [nothing, gap, of(3, 3), of(4, 4), of(5, 5)], "chunks after a gap are not consumed");
+    assert!(!world.collects, "the inbox is closed when the job ends");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn job_has_no_inbox_if_the_agent_cannot_collect() {
     world.failing = Some(("Open", true));
     world.run_until(Instant::from_millis(255));
     let job = Spec::decode(&world.keys[&JobPath::new("_rexec", SESSION).job()]).unwrap();
-    assert_eq!((job.inbox, world.progress.len()), (None, 0), "it goes without");
+    assert_eq!((job.inbox, world.progress.len()), (None, 0), "the job runs without an inbox");
 }
 
 #[test]
@@ -71,9 +71,9 @@ fn slow_user_pauses_the_collection() {
     world.run_until(Instant::from_millis(60_000));
     assert!(world.ended.is_none() && world.undelivered > 0);
     let later: Vec<_> = world.progress.iter().filter(|(at, _)| *at > Instant::from_millis(300)).collect();
-    assert!((2..=3).contains(&later.len()), "that it is still wanted is said now and then: {later:?}");
+    assert!((2..=3).contains(&later.len()), "periodic requests keep the inbox open: {later:?}");
     assert!(later.iter().all(|(_, progress)| progress.values().all(|known| known.have == u32::MAX)), "{later:?}");
-    assert_eq!(world.renewed, 8, "and its session lives on");
+    assert_eq!(world.renewed, 8, "the session is still renewed");
     world.slow = false;
     (0..world.undelivered).for_each(|_| world.coordinator.told(world.now));
     let world = world.run();
