@@ -32,7 +32,7 @@ pub(crate) enum SnapshotTask {
 /// The action to take once a state file is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WhenDurable {
-    /// Take no action. A write with this action is not retried if it fails because the disk is full.
+    /// Do nothing. Such a write is not retried after a disk-full error.
     Nothing,
     /// Answer this call.
     Answer(Ticket),

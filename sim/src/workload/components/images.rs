@@ -105,8 +105,8 @@ impl Image<'_> {
         }
     }
 
-    /// Adds the rows that belong in the snapshot's first chunk. Also adds the tombstones of deleted keys. Returns the
-    /// number of rows in the first chunk.
+    /// Adds the rows of the snapshot's first chunk, and returns their count. After those rows, the function may add
+    /// tombstones and staged restore data, which are not counted.
     fn head(&mut self) -> usize {
         let index = Index(self.value("the position in the metadata", APPLIED, APPLIED));
         let position = Position { index, term: Term(1) };

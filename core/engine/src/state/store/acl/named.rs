@@ -243,7 +243,7 @@ impl<T: Named> Table<T> {
         record
     }
 
-    /// Removes a record, and returns whether it was stored. Links to the record can remain, because its ID is never
+    /// Removes a record, and returns whether it existed. Dangling links are harmless, because its ID is never
     /// reused.
     pub(super) fn remove(&mut self, id: Uuid) -> bool {
         let Some(row) = self.rows.remove(&id) else { return false };
