@@ -4,6 +4,7 @@ use lictor_core::api::acl::{NewToken, Request as Acl};
 use lictor_core::api::changes::{EventKind, ResetReason};
 use lictor_core::api::{Consistency, Error};
 use lictor_core::config::{self, DefaultPolicy};
+use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
 use super::joined_datacenters;
@@ -28,6 +29,18 @@ fn stream_follows_another_datacenter_and_its_cursor_is_valid_only_there() {
     assert_eq!(kinds(&accept(&mut stream, heartbeat)), []);
     let reset = cluster.ask(4, stream.clone());
     assert_eq!(kinds(&accept(&mut stream, reset)), [EventKind::Reset(ResetReason::Selectors)]);
+}
+
+#[test]
+fn refusal_names_the_datacenter_that_needs_an_upgrade() {
+    let mut cluster = joined_datacenters(1, |config| {
+        if config.datacenter == "dc2" {
+            config.protocol = Protocol::V9;
+        }
+    });
+    cluster.run(SECOND * 5);
+    let behind = vec!["a server in datacenter dc2 supports only protocol version 9".to_owned()];
+    assert_eq!(cluster.ask_in(4, "dc2", stream(Consistency::Default, None)), Err(Error::NotYet { behind }));
 }
 
 #[test]

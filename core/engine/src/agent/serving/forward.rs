@@ -61,8 +61,16 @@ impl Agent {
             refinement.add_filter_to(&mut call.request);
         }
         let (to, needed) = (attempt.to, layout::needed(&call));
-        if needed > self.cx.reads(to) {
-            return self.calls.reply(ticket, Err(self.not_yet(needed)));
+        let supported = self.cx.reads(to);
+        if needed > supported {
+            // A client agent forwards every call to a local server, so only a server can meet an old remote one.
+            let error = match self.remote_datacenter(&call).filter(|_| self.cx.config.server) {
+                Some(name) => Error::NotYet {
+                    behind: vec![format!("a server in datacenter {name} supports only protocol version {supported}")],
+                },
+                None => self.not_yet(needed),
+            };
+            return self.calls.reply(ticket, Err(error));
         }
         // If a call carries no term, it needs the server's run ID. Otherwise a delayed duplicate could take effect
         // again after the server has restarted.
