@@ -9,6 +9,7 @@ use lictor_http::kv_export;
 use super::{CommandError, normalized, put};
 use crate::client::{self, Client};
 use crate::hint;
+use crate::line::one_line;
 
 /// The maximum size of the imported data, in bytes.
 const MAX_INPUT_BYTES: u64 = 1 << 30;
@@ -45,11 +46,12 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         hint::hint("Nothing was imported: the list of entries is empty.");
     }
     for entry in entries {
-        let value = entry
-            .decoded_value()
-            .map_err(|error| CommandError::error(format!("base 64 decoding value for key {}: {error}", entry.key)))?;
+        let value = entry.decoded_value().map_err(|error| {
+            CommandError::error(format!("base 64 decoding value for key {}: {error}", one_line(&entry.key)))
+        })?;
         let key = entry.key_below(&normalized(&args.prefix));
         let written = store(&client, &key, entry.flags, &value);
+        let key = one_line(&key);
         written.map_err(|error| CommandError::error(format!("Failed writing data for key {key}: {error}")))?;
         say!("Imported: {key}");
     }

@@ -121,6 +121,8 @@ fn a_tree_that_is_exported_can_be_imported() {
     assert_eq!(again.stdout, exported.stdout);
     let text = String::from_utf8(exported.stdout).unwrap();
     assert!(run(&agent, &["kv", "import", "-prefix=copy/", &text]).status.success());
+    let odd = run(&agent, &["kv", "import", r#"[{"key": "odd\u001b\n", "value": ""}]"#]);
+    assert_eq!(stdout(&odd), "Imported: odd\\x1b\\n\n");
     assert_eq!(agent.get("/v1/kv/copy/tree/a?raw").body, b"\xff\0");
     let wrong = run(&agent, &["kv", "import", "not json"]);
     assert!(!wrong.status.success());
