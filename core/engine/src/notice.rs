@@ -160,7 +160,7 @@ pub enum ServerEvent {
         name: String,
     },
     /// Bootstrapping is waiting until the expected number of servers has been found.
-    #[error("found {found} of {expects} servers; waiting for {} more: {names}", *expects as usize - found)]
+    #[error("found {found} of {expects} servers ({names}); waiting for {} more", *expects as usize - found)]
     WaitingForOthers {
         /// The number of servers found, including this one.
         found: usize,

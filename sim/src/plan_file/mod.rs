@@ -177,8 +177,8 @@ fn read(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
     if fields.get("copies").is_some_and(Value::is_number) {
         return Err(
-            "a plan in which `copies` is a number tests your own program, not Lictor: pass the plan to `lictor-sim \
-             test --plan`"
+            "this plan is for testing your own program, because it sets `copies` to a number: pass the plan to \
+             `lictor-sim test --plan`"
                 .to_owned(),
         );
     }

@@ -52,7 +52,9 @@ impl Plan {
         let value: Value = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
         let fields = value.as_object().ok_or("expected a JSON object")?;
         if fields.contains_key("scenario") {
-            return Err("a plan with a `scenario` tests Lictor itself: pass it to `lictor-sim run --plan`".to_owned());
+            return Err("this plan is for testing Lictor itself, because it has a `scenario`: pass it to \
+                        `lictor-sim run --plan`"
+                .to_owned());
         }
         if let Some(key) = fields.keys().find(|key| !PLAN_KEYS.contains(&key.as_str())) {
             return Err(format!("unknown key `{}`: expected one of {}", printable(key, SHOWN), PLAN_KEYS.join(", ")));

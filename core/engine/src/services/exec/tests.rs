@@ -1,6 +1,5 @@
 //! Unit tests for the runner. The tests act as the cluster and as the commands.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;

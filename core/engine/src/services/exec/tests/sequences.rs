@@ -1,5 +1,7 @@
 //! A property test of the runner, with random sequences of events for one job.
 
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 
 use super::*;
