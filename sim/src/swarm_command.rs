@@ -168,7 +168,7 @@ fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<
 /// missed, or if `--all-reached` is not set.
 fn coverage_gaps(args: &SwarmArgs) -> Option<String> {
     let missed = if args.all_reached { unreached() } else { Vec::new() };
-    (!missed.is_empty()).then(|| format!("not reached by any seed:\n  {}", missed.join("\n  ")))
+    (!missed.is_empty()).then(|| format!("no seed reached these coverage marks:\n  {}", missed.join("\n  ")))
 }
 
 /// Reports the first failure of a swarm, then shrinks its plan and reports the shrunk failure.

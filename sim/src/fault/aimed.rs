@@ -42,8 +42,8 @@ pub enum Blow {
 }
 
 fault! {
-    /// The simulator waits until an agent performs the action that the `moment` field names. It then injects the fault
-    /// that the `blow` field names.
+    /// The simulator waits until an agent performs a given action (the `moment` field), and then injects a fault (the
+    /// `blow` field).
     Aimed("aimed", "aimed strike", Nothing) {
         /// Action that triggers the fault.
         moment: Moment = Moment::Leads,

@@ -90,8 +90,8 @@ A hand-written plan can list the same fault under `faults` in a short form (see 
     { "at": "3.231s", "power_cut": "n2", "for": "400ms" }
 
 A host is a simulated machine that runs one agent. An agent is either a server, which takes part in raft,
-or a client agent, which forwards requests to the servers. Hosts are numbered from 0 but named from `n1`,
-so host 1 and `n2` in these examples are the same host.
+or a client agent, which forwards requests to the servers. Host indexes start at 0, but host names start
+at `n1`, so host 1 and `n2` in these examples are the same host.
 
 An omitted field takes its default value. Fields named `ms` or ending in `_ms` are in milliseconds.
 

@@ -324,8 +324,8 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss. It may fail to do so only if all the lost data was synced immediately before the fault. Skipped
-    /// if losing this host could cost the cluster its quorum.
+    /// detect the loss, unless all the lost data was synced immediately before the fault. Skipped if losing this host
+    /// could cost the cluster its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
         target: Target = Target::Leader,

@@ -11,8 +11,8 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A host goes down and restarts at a different address. Skipped unless enough other servers to form a quorum are
-    /// still at their known addresses.
+    /// A host goes down and restarts at a different address. Skipped unless the other servers can form a quorum at
+    /// their known addresses.
     Move("move", "move", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -97,7 +97,7 @@ impl Fault for Renumber {
 
 fault! {
     /// An agent leaves the gossip pool gracefully and stops. A server leaves only if the remaining servers form a
-    /// quorum. A server also always rejoins later, so the values `never` and `dies` of `then` affect only client
+    /// quorum. Servers always rejoin later, so setting the `then` field to `never` or `dies` affects only client
     /// agents.
     Leave("leave", "leave", Pool) {
         /// Affected host.

@@ -97,7 +97,10 @@ impl Invariant {
             // Skip changes that write no number: deletions, and the end of a session that held the key.
             let (Some(value), Some(writer)) = (&last.value, &last.writer) else { return Ok(()) };
             let Some(new) = last.number() else {
-                return Err(format!("{writer} wrote {} to {shown}, which is not a decimal integer", quote(value)));
+                return Err(format!(
+                    "{writer} wrote {} to {shown}, but that value is not a decimal integer",
+                    quote(value)
+                ));
             };
             match earlier.iter().rev().find_map(Change::number) {
                 Some(old) if new < old || is_strict && new == old => {

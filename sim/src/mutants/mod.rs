@@ -110,7 +110,11 @@ fn try_all(args: &Args) -> Result<usize, String> {
         let merged = builds.merged(&changes, &baseline)?;
         let trial = Trial { baseline, seeds: args.seeds, timeout: Duration::from_secs(args.timeout) };
         let (together, apart): (Vec<_>, Vec<_>) = due.iter().partition(|bug| merged.contains(bug));
-        complain!("{} bugs share one build, {} need separate builds", together.len(), apart.len());
+        complain!(
+            "testing {} injected bugs in one shared build and {} in separate builds",
+            together.len(),
+            apart.len()
+        );
         for (number, bug) in (1..).zip(together.iter().chain(&apart).copied()) {
             let outcome = if together.contains(&bug) {
                 search(&all[bug], &builds, &trial, Some(bug))

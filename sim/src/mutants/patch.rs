@@ -62,7 +62,7 @@ fn parse(text: &str) -> Result<(String, Finder), String> {
                 test.strip_prefix("cargo test ").ok_or("the command after `Test:` must begin with `cargo test`")?;
             Finder::Test(arguments.split_whitespace().map(str::to_owned).collect())
         }
-        _ => return Err("exactly one of `Scenario: …` and `Test: …` must precede the diff".to_owned()),
+        _ => return Err("expected a `Scenario: …` line or a `Test: …` line before the diff, but not both".to_owned()),
     };
     Ok((bug.to_owned(), finder))
 }

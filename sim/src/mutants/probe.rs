@@ -63,8 +63,9 @@ pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], second
     let mut probe = limited(&with(Command::new(simulator), Some(mutant)));
     probe.args(["probe", "--scenarios", &scenarios.join(","), "--seconds", &seconds.to_string()]);
     let output = probe.output().map_err(|why| format!("cannot run {}: {why}", simulator.display()))?;
-    let verdict = verdict(&String::from_utf8_lossy(&output.stdout))
-        .ok_or_else(|| format!("the search did not start: {}", String::from_utf8_lossy(&output.stderr)))?;
+    let verdict = verdict(&String::from_utf8_lossy(&output.stdout)).ok_or_else(|| {
+        format!("`lictor-sim probe` did not start testing the mutant: {}", String::from_utf8_lossy(&output.stderr))
+    })?;
     if let Verdict::Found { scenario, seed, .. } = &verdict {
         workspace::output(Command::new(simulator).args(["run", "--scenario", scenario, "--seed", seed]))
             .map_err(|_| format!("seed {seed} of {scenario} also fails without a mutant"))?;

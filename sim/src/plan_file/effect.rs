@@ -100,7 +100,7 @@ pub(super) fn of_wan_cut(cut: &plan::Cut, count: usize) -> Result<(), String> {
         return Err("the fault can never fire: its duration is zero".to_owned());
     }
     if cut.from == cut.to || cut.from.max(cut.to) >= count {
-        return Err(format!("`from` and `to` must be two different numbers from 0 to {}", count - 1));
+        return Err(format!("`from` and `to` must be two different datacenter indexes between 0 and {}", count - 1));
     }
     Ok(())
 }

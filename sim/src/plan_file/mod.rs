@@ -208,7 +208,7 @@ fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
     match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || known.contains(&key.as_str())))
     {
         Some((key, _)) => {
-            let all = || format!("expected a workload or one of {}", fields().collect::<Vec<_>>().join(", "));
+            let all = || format!("expected a workload name or one of {}", fields().collect::<Vec<_>>().join(", "));
             Err(format!("unknown key `{}`: {}", node::short(key), node::nearest(key, &known).unwrap_or_else(all)))
         }
         None => Ok(()),

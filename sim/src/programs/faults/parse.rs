@@ -88,7 +88,7 @@ impl Plan {
             actions.push((action, target));
         }
         let [(action, target)] = actions[..] else {
-            return Err(format!("expected exactly one of {}", names::<Action>()));
+            return Err(format!("a fault must have exactly one of these keys: {}", names::<Action>()));
         };
         let on = fields.get("on").map(|on| named::<Kind>(on.as_str().unwrap_or_default(), "trigger")).transpose()?;
         let fault = Fault {

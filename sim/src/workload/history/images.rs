@@ -127,7 +127,7 @@ fn check_rows(rng: &mut Rng) -> CheckOutcome {
     for (field, kind, number, offset, value, is_valid) in cases {
         let mut edited = chunks.clone();
         let row = edited.iter_mut().filter(|chunk| chunk[HEADER_BYTES] == kind).nth(number);
-        let row = row.ok_or_else(|| format!("the image lacks row {number} of kind {kind}"))?;
+        let row = row.ok_or_else(|| format!("cannot find row {number} of type {kind} in the test snapshot"))?;
         row[HEADER_BYTES + offset] = value;
         require!(
             is_accepted(edited) == is_valid,

@@ -36,7 +36,7 @@ pub(super) const KIND: Kind = Kind {
         let Settings { skip } = read(settings)?;
         if let Some(unknown) = skip.iter().find(|name| DRILLS.iter().all(|(known, _)| known != name)) {
             let names = DRILLS.map(|(name, _)| name);
-            return Err(format!("unknown drill `{unknown}`: expected one of {}", names.join(", ")));
+            return Err(format!("unknown test name `{unknown}` in `skip`: expected one of {}", names.join(", ")));
         }
         Ok(Box::new(Drills { skip, passed: DRILLS.map(|(name, _)| (name, 0)).to_vec() }))
     },

@@ -74,7 +74,7 @@ pub(super) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
             }
             primary.step(&mut rng, has_large_records)
         };
-        run_step().map_err(|why| format!("at ACL command {step} to a separate store: {why}"))?;
+        run_step().map_err(|why| format!("the standalone ACL store test failed at step {step}: {why}"))?;
     }
     replica.catch_up(&primary)?;
     Replica::new().catch_up(&primary)

@@ -52,7 +52,7 @@ pub(super) fn check_job(rng: &mut Rng) -> CheckOutcome {
         interrupt_at,
     };
     let outcome = run.finish(rng);
-    outcome.map_err(|why| format!("{why} (at {} in the scripted job {case:?})", run.model.now))
+    outcome.map_err(|why| format!("{why} (at time {} in the rollout test case {case:?})", run.model.now))
 }
 
 /// One job in progress.

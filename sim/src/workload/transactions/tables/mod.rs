@@ -60,14 +60,14 @@ pub(in crate::workload) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
                     is_finished || !tables.store.sweep(Sweeping { rows: 5_000, ..tables.sweeping }),
                     "tables/sweep",
                     [],
-                    "a sweep left work undone"
+                    "the store should have applied all deferred row updates, but some are still pending"
                 );
             }
             _ => {}
         }
         let command = Draw { rng: &mut rng, model: &tables.model }.command();
         let outcome = tables.apply(&command).and_then(|()| tables.check_reads(&mut rng));
-        outcome.map_err(|why| format!("after command {step} to a separate store ({command}): {why}"))?;
+        outcome.map_err(|why| format!("the standalone store test failed at step {step} ({command}): {why}"))?;
     }
     Ok(())
 }
