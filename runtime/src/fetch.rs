@@ -23,7 +23,7 @@ impl Fetcher {
         let (tasks, client) = (self.tasks.clone(), self.client.clone());
         self.tasks.spawn(async move {
             let download = timeout(fetch.timeout, client.download(&fetch.url, &fetch.ca_pem, fetch.limit)).await;
-            let result = download.unwrap_or_else(|_| Err(format!("no complete response within {:?}", fetch.timeout)));
+            let result = download.unwrap_or_else(|_| Err(format!("download timed out after {:?}", fetch.timeout)));
             tasks.send(Input::Fetched { id: fetch.id, result });
         });
     }

@@ -42,7 +42,9 @@ pub(crate) struct Args {
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let keys = Selection::to_change(args.key, args.recurse)?;
     let Some(to) = args.to else {
-        return Err(CommandError::error("Missing -to=INDEX. To list the indexes, run \"lictor kv history\""));
+        return Err(CommandError::error(
+            "Missing -to=INDEX. To find an index to roll back to, run \"lictor kv history\"",
+        ));
     };
     if args.cas != args.modify_index.is_some() {
         return Err(CommandError::error("Specify both -cas and -modify-index, or neither"));

@@ -290,7 +290,7 @@ pub enum ServerEvent {
     CommitsAgain,
     /// A follower is still catching up after one snapshot and already needs another.
     #[error(
-        "server {name} needs another snapshot before it has caught up from the previous one: its network or disk may \
+        "server {name} is still catching up after a snapshot and already needs another one: its network or disk may \
          be too slow for the write rate"
     )]
     SnapshotRepeated {

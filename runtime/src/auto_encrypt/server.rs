@@ -36,7 +36,7 @@ impl Issuer {
 
     /// Handles a connection whose first byte is [`ENTRANCE`](super::ENTRANCE), then closes the connection.
     pub(crate) async fn serve(&self, stream: TcpStream, from: SocketAddr) {
-        let late = |_| Err(format!("the exchange did not finish within {TIMEOUT:?}"));
+        let late = |_| Err(format!("the request timed out after {TIMEOUT:?}"));
         if let Err(why) = timeout(TIMEOUT, self.exchange(stream, from)).await.unwrap_or_else(late) {
             tracing::warn!(target: RATE_LIMITED, "auto_encrypt: refused a certificate request from {from}: {why}");
         }

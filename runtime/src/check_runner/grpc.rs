@@ -122,8 +122,8 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
     }
     match status(&answer) {
         Some(SERVING) => Ok(()),
-        Some(NOT_SERVING) => Err("the service is not serving".to_owned()),
-        Some(_) => Err("the state of the service is unknown".to_owned()),
+        Some(NOT_SERVING) => Err("the service reported NOT_SERVING".to_owned()),
+        Some(_) => Err("the service reported an unknown health status".to_owned()),
         None => Err("the response is not a valid gRPC health check response".to_owned()),
     }
 }
@@ -244,7 +244,7 @@ mod tests {
         let address = address.to_string();
         let failed = |why: &str| CheckResult::Failed { reason: format!("gRPC check {address}: {why}") };
         assert_eq!(ask_for(&address, "pay").await, CheckResult::Connected);
-        assert_eq!(ask_for(&address, "").await, failed("the service is not serving"));
+        assert_eq!(ask_for(&address, "").await, failed("the service reported NOT_SERVING"));
         assert_eq!(ask_for(&address, "who?").await, failed("the server does not recognize the service name"));
         let CheckResult::Failed { reason } = ask_for("127.0.0.1:1", "").await else { panic!("nobody listens there") };
         assert!(reason.ends_with("connection refused"), "{reason}");

@@ -76,7 +76,7 @@ fn fill(text: &str, addresses: &[InterfaceAddress]) -> Result<String, String> {
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;
     let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
     if words.peek().is_none() || words.any(|word| word.contains(NOTHING)) {
-        return Err(named("no address of this machine matches".to_owned()));
+        return Err(named("it matches none of this machine's addresses".to_owned()));
     }
     Ok(filled.replace(NOTHING, "").trim().to_owned())
 }
@@ -167,12 +167,12 @@ mod tests {
         for (template, why) in [
             (
                 "{{ GetInterfaceIP \"eth9\" }}",
-                "cannot expand the template {{ GetInterfaceIP \"eth9\" }}: no address of this machine matches",
+                "cannot expand the template {{ GetInterfaceIP \"eth9\" }}: it matches none of this machine's addresses",
             ),
             ("{{ GetPrivateIP", "missing closing braces"),
             ("{{ | }}", "a function or value is missing"),
-            ("{{ }}", "no address of this machine matches"),
-            ("{{ GetInterfaceIP \"eth9\" }}:8301", "no address of this machine matches"),
+            ("{{ }}", "it matches none of this machine's addresses"),
+            ("{{ GetInterfaceIP \"eth9\" }}:8301", "it matches none of this machine's addresses"),
             ("{{ range GetAllInterfaces }}", "an {{end}} is missing"),
             ("{{ end }}", "unexpected {{end}}"),
             ("{{ $x }}", "undefined variable $x"),

@@ -52,8 +52,8 @@ pub enum InvalidSelection {
     TooMany(usize),
     /// The total size of the names exceeds [`Selection::MAX_BYTES`].
     #[error(
-        "the selectors of the change stream take {0} bytes, but the limit is {limit} bytes: use prefixes or several \
-         streams",
+        "the keys, prefixes and service names selected for the change stream total {0} bytes, but the limit is \
+         {limit} bytes: use prefixes or several streams",
         limit = Selection::MAX_BYTES
     )]
     TooLarge(usize),

@@ -80,8 +80,8 @@ pub enum Malformed {
     Number,
     /// The job does not match the event that announced it.
     #[error(
-        "the event does not authorize this job: to run a named command, the job must be unmodified and match the \
-         event that announced it"
+        "the named command is not authorized, because the job in the KV store does not match the event that \
+         announced the job"
     )]
     NotAuthorized,
 }

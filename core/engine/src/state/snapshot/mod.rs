@@ -70,7 +70,7 @@ pub enum Damaged {
     #[error("the snapshot does not record its log position; use another copy")]
     Meta,
     /// The store's applied index differs from the index in the snapshot's metadata.
-    #[error("the snapshot claims to cover the log up to {claimed}, but its state is at {found}; use another copy")]
+    #[error("the snapshot's metadata specifies index {claimed}, but its data is at index {found}; use another copy")]
     Position {
         /// The index in the snapshot's metadata.
         claimed: Index,

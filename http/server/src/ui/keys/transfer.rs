@@ -97,7 +97,7 @@ fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     let entries =
         kv_export::parse(data.as_bytes()).map_err(|why| invalid(format!("the data cannot be imported: {why}")))?;
     if entries.len() > IMPORT_KEYS {
-        return Err(invalid(format!("the data has more than {} keys: use lictor kv import", number(IMPORT_KEYS))));
+        return Err(invalid(format!("the import has more than {} keys: use lictor kv import", number(IMPORT_KEYS))));
     }
     let (mut ops, mut repeated) = (BTreeMap::new(), Vec::new());
     for entry in entries {
