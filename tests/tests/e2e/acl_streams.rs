@@ -43,7 +43,7 @@ fn monitor_ends_when_its_token_is_deleted() {
 fn job_stream_ends_when_its_token_is_deleted() {
     let rules =
         ["key", "event", "session", "agent", "node"].map(|kind| format!(r#"{kind} "" {{ policy = "write" }} "#));
-    let job = ("PUT", "/v1/exec", r#"{"Command": "while echo tick; do sleep 1; done"}"#);
+    let job = ("PUT", "/v1/exec", r#"{"Command": "while echo tick; do sleep 1; done", "Wait": "20s"}"#);
     let rest = rest_after_deletion(&guarded(), &(rules.concat() + r#"exec = "write""#), job, r#""Event":"line""#);
     assert!(rest.contains("ACL not found") && rest.contains(r#""Event":"over""#), "{rest}");
 }

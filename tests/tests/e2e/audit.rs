@@ -7,6 +7,7 @@ use std::process::Command;
 
 use lictor_tests::agent::Signal;
 use lictor_tests::cluster::server_of;
+use lictor_tests::wait::{TIMEOUT, until_within};
 use lictor_tests::{Agent, Answer, binary, until};
 use serde_json::{Value, json};
 
@@ -169,7 +170,10 @@ fn records_dropped_from_a_full_queue_are_counted_in_the_log() {
     assert_eq!(metric(&agent, "lictor_audit_failing"), Some(1.0));
 
     fs::create_dir(&logs).unwrap();
-    until("the queue is written", || (metric(&agent, "lictor_audit_queued_bytes") == Some(0.0)).then_some(()));
+    // The queue holds about 40 large records, and each one needs its own disk sync.
+    until_within(4 * TIMEOUT, "the queue is written", || {
+        (metric(&agent, "lictor_audit_queued_bytes") == Some(0.0)).then_some(())
+    });
     stop_when_recorded(agent, &logs, "audit.lost", 1);
     let text = text(&logs);
     let gap: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
@@ -355,6 +359,6 @@ fn file_that_cannot_be_opened_is_reported_and_retried() {
     agent.put("/v1/kv/a", b"");
     fs::create_dir(&logs).unwrap();
     until("the log recovers", || (metric(&agent, "lictor_audit_failing") == Some(0.0)).then_some(()));
-    agent.end(Signal::TERM);
+    stop_when_recorded(agent, &logs, "kv.put", 1);
     assert_eq!(records(&logs).iter().map(summary).collect::<Vec<_>>(), ["kv.put a disabled success"]);
 }

@@ -84,7 +84,7 @@ fn client_agent_gets_and_renews_certificates_across_server_failures() {
     // A delayed renewal lets the short-lived certificate expire, and new connections then fail for a moment.
     let snapshot = until("a snapshot is saved", || Some(client.get("/v1/snapshot")).filter(|it| it.status == 200));
 
-    let leader = until("there is a leader", || cluster::leader(&client, &servers));
+    let leader = until("there is a leader", || cluster::leader(&servers[0], &servers));
     wait_for_renewal(&client, || _ = servers.remove(leader).end(Signal::KILL));
     wait_for_write(&client, "");
     until("the snapshot is restored", || {
