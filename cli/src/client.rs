@@ -444,9 +444,10 @@ mod tests {
 
     #[test]
     fn refused_connection_names_the_address() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        // A socket that is bound but not listening refuses connections, and keeps other tests from taking the port.
+        let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+        refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = refusing.local_addr().unwrap().to_string();
         let client = client(Agent { http_addr: Some(address.clone()), ..Agent::default() }.into(), &[]);
         let error = client.get("kv/x", &[]).unwrap_err();
         let dial = format!("dial tcp {address}: connect: connection refused");

@@ -47,9 +47,10 @@ fn configuration_files_are_tested_without_an_agent() {
 
 #[test]
 fn commands_report_an_unreachable_agent() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    // A socket that is bound but not listening refuses connections, and keeps other tests from taking the port.
+    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+    refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = refusing.local_addr().unwrap();
     for command in ["members", "leave", "reload", "info", "monitor"] {
         let output = lictor(&[command, &format!("-http-addr={address}")]);
         assert_eq!(output.status.code(), Some(1), "{command}");

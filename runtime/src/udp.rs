@@ -183,7 +183,8 @@ mod tests {
         let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let most = UNREAD_BYTES / (60_000 + COST_BYTES);
         let mut unread = Vec::new();
-        for n in 0..most + 10 {
+        // The excess must fit in the socket's buffer, which many kernels limit to 416 KiB.
+        for n in 0..most + 3 {
             sender.send_to(&vec![1; 60_000], at_here).unwrap();
             if n < most {
                 unread.push(inbox.recv_timeout(TIMEOUT).unwrap());
@@ -203,6 +204,12 @@ mod tests {
         let (here, at_here, _inbox, end) = start("127.0.0.1:0");
         drop(here);
         end.end().await;
-        std::net::UdpSocket::bind(at_here).unwrap();
+        // A process that another test is starting holds a copy of the socket until its `exec`. The sleep blocks the
+        // runtime, so that a task that is still alive cannot close the socket late.
+        let start = Instant::now();
+        while let Err(error) = std::net::UdpSocket::bind(at_here) {
+            assert!(start.elapsed() < TIMEOUT, "the socket is still open: {error}");
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 }

@@ -154,8 +154,7 @@ fn development_mode_rejects_a_join_and_a_data_dir_setting() {
 #[tokio::test]
 async fn servers_keep_ports_and_data_across_a_full_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let server =
-        |name: &str| Agent::builder().data_dir(directory.path().join(name)).hcl("server = true bootstrap_expect = 3");
+    let server = |name: &str| server(&directory.path().join(name), 3);
     let start = || {
         let first = server("s1").start().unwrap();
         let others = ["s2", "s3"].map(|name| server(name).join(&first).start().unwrap());

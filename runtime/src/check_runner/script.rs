@@ -140,9 +140,15 @@ mod tests {
         let file = directory.path().join("numbers");
         let (tasks, end, _inbox) = tasks();
         let command = Command::Shell(format!("sleep 1000 & echo $! >{}; exit 0", file.display()));
-        let given_up = tokio::time::timeout(Duration::from_millis(300), run(&tasks, &command)).await;
-        assert!(given_up.is_err(), "it ended: {given_up:?}");
-        let left = numbers(&file, 1).await[0];
+        let started = async {
+            let left = numbers(&file, 1).await[0];
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            left
+        };
+        let left = tokio::select! {
+            finding = run(&tasks, &command) => panic!("it ended: {finding:?}"),
+            left = started => left,
+        };
         drop(tasks);
         end.end().await;
         gone(left).await;

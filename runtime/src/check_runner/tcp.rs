@@ -152,12 +152,16 @@ mod tests {
     async fn listener_is_found_on_both_address_families() {
         let resolver = Resolver::new();
         for local in ["127.0.0.1:0", "[::1]:0"] {
-            let listener = std::net::TcpListener::bind(local).unwrap();
-            let address = listener.local_addr().unwrap();
-            assert_eq!(ask(&resolver, &address.to_string()).await, CheckResult::Connected);
-            drop(listener);
+            let local: SocketAddr = local.parse().unwrap();
+            let socket =
+                socket2::Socket::new(socket2::Domain::for_address(local), socket2::Type::STREAM, None).unwrap();
+            socket.bind(&local.into()).unwrap();
+            let address = socket.local_addr().unwrap().as_socket().unwrap();
+            // Test the refusal first, because a process that another test is starting can keep a dropped listener open.
             let expected = CheckResult::Failed { reason: format!("dial tcp {address}: connect: connection refused") };
             assert_eq!(ask(&resolver, &address.to_string()).await, expected);
+            socket.listen(1).unwrap();
+            assert_eq!(ask(&resolver, &address.to_string()).await, CheckResult::Connected);
         }
         let CheckResult::Failed { reason } = ask(&resolver, "no such host:80").await else { panic!() };
         assert!(reason.starts_with("dial tcp: lookup no such host: "), "{reason}");

@@ -140,10 +140,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn undelivered_gossip_is_reported() {
         let (streams, inbox, _end) = streams();
-        // Nothing listens on the port.
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let to = free.local_addr().unwrap();
-        drop(free);
+        // A socket that is bound but not listening refuses connections, and keeps other tests from taking the port.
+        let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+        refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let to = refusing.local_addr().unwrap();
         streams.send(to, b"hello");
         assert_eq!(unreachable(&inbox), (to, "connect: connection refused".to_owned()));
         // The peer accepts the connection and closes it without reading.

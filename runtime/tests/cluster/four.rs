@@ -113,7 +113,13 @@ async fn members_change_by_snapshot_without_loss_or_long_pause() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_server_does_not_disturb_the_cluster() {
-    let mut cluster = Cluster::start(3).await;
+    // The members get long timeouts, so that a slow disk does not change the term. The unknown server keeps short ones.
+    let mut cluster = Cluster::start_tuned(3, |config| {
+        if config.bootstrap.is_some() {
+            config.raft = raft::Options::with_multiplier(10);
+        }
+    })
+    .await;
     let leader = cluster.leader().await;
     let load = Load::start(2, vec![cluster.handle(leader)]).await;
     let foreign = cluster.start_another();

@@ -82,9 +82,10 @@ async fn pool_detects_joined_failed_and_left_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_packets_and_unreachable_addresses_are_tolerated() {
     let cluster = Cluster::start(3).await;
-    let free = GossipSockets::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let nobody = free.address().unwrap();
-    drop(free);
+    // A socket that is bound but not listening refuses connections, and keeps other tests from taking the port.
+    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+    refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let nobody = refusing.local_addr().unwrap();
     let error = join(&cluster.handle(0), &[nobody]).await.unwrap_err();
     assert!(error.to_string().contains(&nobody.to_string()), "{error}");
 

@@ -75,7 +75,7 @@ async fn lagging_server_installs_snapshot_and_restarts_from_it() {
     let mut cluster = Cluster::start_tuned(3, with_short_log).await;
     let leader = cluster.leader().await;
     let mut keys = fill(&cluster.handle(leader), "before", 20).await;
-    let victim = cluster.follower().await;
+    let victim = (leader + 1) % 3;
     cluster.kill(victim).await;
     let missed = agent_info(&cluster.handle(leader)).await.stats["raft"]["last_log_index"].parse::<u64>().unwrap();
     keys.extend(fill_until_compacted(&cluster.handle(leader), &cluster.directory(leader), "during").await);
@@ -111,7 +111,8 @@ async fn corrupt_snapshot_is_skipped_or_refused() {
     let directory = cluster.directory(0);
     let keys = fill_until_compacted(&cluster.handle(0), &directory, "key").await;
     cluster.stop(0).await;
-    let snapshots = files(&directory, "snapshot-");
+    // There are three snapshots if the server stopped before it could remove the oldest.
+    let newest = files(&directory, "snapshot-").pop().unwrap();
     let damage = |name: &str| {
         let path = directory.join("raft").join(name);
         let mut bytes = std::fs::read(&path).unwrap();
@@ -120,10 +121,10 @@ async fn corrupt_snapshot_is_skipped_or_refused() {
         std::fs::write(&path, bytes).unwrap();
     };
     // If the newest snapshot is corrupt, the older snapshot and the log reproduce the same state.
-    damage(&snapshots[1]);
+    damage(&newest);
     cluster.restart(0).await;
     has_all(&cluster.handle(0), &keys).await;
-    assert!(!files(&directory, "snapshot-").contains(&snapshots[1]), "the damaged one is kept");
+    assert!(!files(&directory, "snapshot-").contains(&newest), "the damaged one is kept");
     cluster.stop(0).await;
     for name in files(&directory, "snapshot-") {
         damage(&name);

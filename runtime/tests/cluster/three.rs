@@ -41,7 +41,7 @@ async fn killed_follower_catches_up() {
     for n in 0..20 {
         put(&cluster.handle(leader), &format!("before/{n}"), "x").await;
     }
-    let victim = cluster.follower().await;
+    let victim = (leader + 1) % 3;
     cluster.kill(victim).await;
     for n in 0..20 {
         put(&cluster.handle(leader), &format!("during/{n}"), "x").await;
@@ -67,7 +67,7 @@ async fn killed_servers_lose_no_acknowledged_write() {
         .filter(|n| *n != leader)
         .map(|n| tokio::spawn(write_loop(cluster.handle(n), format!("writer/{n}"), stop.clone())))
         .collect();
-    let survivor = cluster.follower().await;
+    let survivor = (leader + 1) % 3;
     let (handle, early) = (cluster.handle(survivor), format!("writer/{survivor}/5"));
     eventually("some writes are done", || get(&handle, &early, Consistency::Default)).await;
     cluster.kill(leader).await;
@@ -124,9 +124,12 @@ async fn blocked_query_wakes_for_write_on_another_server() {
     for mode in MODES {
         for (asked, writer) in [(follower, leader), (leader, follower), (follower, follower)] {
             let handle = cluster.handle(asked);
+            // A lagging server may still have the same value from the previous round, so compare the whole entry.
+            let latest = read(&handle, get_call("watched", Consistency::Consistent, Index(0))).await.unwrap();
+            assert_eq!(value(&latest).as_deref(), Some("old"));
             let seen = eventually("the server has the old value", || async {
                 let read = read(&handle, get_call("watched", mode, Index(0))).await.ok()?;
-                (value(&read).as_deref() == Some("old")).then_some(read)
+                (read.value == latest.value).then_some(read)
             })
             .await;
             let blocked = {

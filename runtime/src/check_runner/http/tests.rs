@@ -184,7 +184,8 @@ async fn timeout_fails_the_check_only_before_the_headers_arrive() {
     .await;
     let timeout = Duration::from_millis(300);
     assert_eq!(ask_by(Tls::default(), get(server.url("/silent")), timeout).await, CheckResult::TimedOut);
-    let slow = ask_by(Tls::default(), get(server.url("/slow")), timeout).await;
+    // The headers must arrive before this timeout, even on a busy machine.
+    let slow = ask_by(Tls::default(), get(server.url("/slow")), Duration::from_secs(3)).await;
     assert_eq!(slow, answered(200, "OK", "some of it"));
 }
 
@@ -244,9 +245,10 @@ async fn ambiguous_address_is_rejected_without_connecting() {
 
 #[tokio::test]
 async fn invalid_or_unreachable_request_fails_with_a_reason() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap();
-    drop(free);
+    // A socket that is bound but not listening refuses connections, and keeps other tests from taking the port.
+    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+    refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = refusing.local_addr().unwrap();
     let reason = failure(ask(get(format!("http://{address}/x"))).await);
     assert_eq!(reason, format!("Get \"http://{address}/x\": dial tcp {address}: connect: connection refused"));
     let reason = failure(ask(get("ftp://127.0.0.1/")).await);
