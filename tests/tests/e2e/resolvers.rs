@@ -135,7 +135,9 @@ fn names_resolve_through_every_resolver() {
     for (resolver, process) in resolvers.iter().zip(&processes) {
         until("the resolver answers", || {
             assert!(!process.has_ended(), "{}", process.output());
-            (!dig(namespace, resolver, &["+short", "web.service.consul"]).is_empty()).then_some(())
+            // Wait for the address, because `dig` also prints connection errors on standard output.
+            let (name, address) = NAMES[0];
+            (dig(namespace, resolver, &["+short", name]).lines().last() == Some(address)).then_some(())
         });
         for (name, address) in NAMES {
             let found = dig(namespace, resolver, &["+short", name]);
