@@ -19,11 +19,11 @@ fn wait_for_line(agent: &Agent, text: &str) {
     until(text, || agent.output().contains(text).then_some(()));
 }
 
-/// Returns the contents of the files in a directory, sorted by file name.
+/// Returns the contents of the files in a directory, sorted by file name. Skips files that a rotation removes meanwhile.
 fn files(directory: &Path) -> Vec<String> {
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
-    paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect()
+    paths.iter().filter_map(|path| fs::read_to_string(path).ok()).collect()
 }
 
 #[test]
@@ -36,6 +36,8 @@ fn rotated_files_contain_the_last_lines_of_the_output() {
         agent.signal(Signal::USR1);
         (agent.output().len() > 12_000).then_some(())
     });
+    // An exiting agent waits only briefly for a slow disk.
+    until("the files catch up", || agent.output().ends_with(&files(directory.path()).concat()).then_some(()));
     agent.signal(Signal::TERM);
     agent.wait();
     let files = files(directory.path());
@@ -132,6 +134,7 @@ fn restore_logs_that_it_replaced_the_tokens() {
     assert_eq!(ask(&agent, "root", "PUT", "/v1/agent/token/agent", &given).status, 200);
     assert_eq!(agent.ask("PUT", "/v1/snapshot?token=root", &archive).status, 200);
     wait_for_line(&agent, "[WARN] snapshot: this server's agent token is not in the restored snapshot");
+    wait_for_line(&agent, "including all ACL tokens");
     assert_eq!(agent.output().matches("including all ACL tokens").count(), 1);
 }
 

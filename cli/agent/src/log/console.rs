@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -43,14 +43,22 @@ struct Sink {
 static FILE: OnceLock<Sink> = OnceLock::new();
 static SYSLOG: OnceLock<(Syslog, Sink)> = OnceLock::new();
 
-/// Prints text, without an additional newline. Never blocks.
+/// Prints text, without an additional newline. Never waits for I/O.
 pub(crate) fn print(text: String) {
-    if let Some(file) = FILE.get() {
-        file.send(text.clone());
+    match (FILE.get(), stdout()) {
+        (Some(file), Some(stdout)) => send_to_both(file, stdout, text),
+        (Some(sink), None) | (None, Some(sink)) => sink.send(text),
+        (None, None) => {}
     }
-    if let Some(stdout) = stdout() {
-        stdout.send(text);
-    }
+}
+
+/// Queues text for two destinations. Both receive the text of concurrent calls in the same order.
+fn send_to_both(first: &Sink, second: &Sink, text: String) {
+    static ORDER: Mutex<()> = Mutex::new(());
+    let copy = text.clone();
+    let _guard = ORDER.lock().unwrap_or_else(PoisonError::into_inner);
+    first.send(copy);
+    second.send(text);
 }
 
 /// Copies all further output to `file`. If writes to the file start to fail, a warning is printed on standard output.
@@ -233,5 +241,34 @@ fn run_writer(
             // The caller may have timed out.
             Task::Flush(done) => drop(done.send(())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_lines_reach_both_destinations_in_the_same_order() {
+        const THREADS: usize = 8;
+        let start = || {
+            let (written, lines) = channel();
+            (Sink::start("test", move |text| written.send(text.to_owned()).unwrap()).unwrap(), lines)
+        };
+        let ((file, file_lines), (stdout, stdout_lines)) = (start(), start());
+        let print = |thread| {
+            for line in 0..QUEUE_CAPACITY / THREADS {
+                send_to_both(&file, &stdout, format!("{thread}/{line}"));
+            }
+        };
+        thread::scope(|scope| {
+            for thread in 0..THREADS {
+                scope.spawn(move || print(thread));
+            }
+        });
+        drop((file, stdout));
+        let file_lines: Vec<String> = file_lines.iter().collect();
+        assert_eq!(file_lines.len(), QUEUE_CAPACITY);
+        assert!(stdout_lines.iter().eq(file_lines));
     }
 }
