@@ -6,6 +6,7 @@ mod background_files;
 mod ballast;
 mod file_tasks;
 mod files;
+mod locked_file;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use lictor_core::io::{FileName, FileOp, Input, Job, JobOutcome, Write};
 
 pub(crate) use ballast::Ballast;
 pub(crate) use files::Files;
+pub(crate) use locked_file::LockedFile;
 pub use system::FilesError;
 pub(crate) use system::{create_directory, is_full, parent, sync_directory};
 

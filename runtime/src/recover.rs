@@ -212,19 +212,21 @@ mod tests {
     use lictor_core::snapshot;
 
     use super::*;
-    use crate::disk::Quota;
+    use crate::disk::{LockedFile, Quota};
 
     fn attempt(directory: &Path) -> Result<Recovered, StartError> {
         let lock = File::create(directory.join("lock")).unwrap();
         let id = PeerId::numbered(1);
-        recover(directory, &mut Files::new(directory.to_owned(), Quota::default(), lock), true, id, || Ok(None))
+        recover(directory, &mut Files::new(directory.to_owned(), Quota::default(), LockedFile(lock)), true, id, || {
+            Ok(None)
+        })
     }
 
     #[test]
     fn client_agent_recovers_state_files_without_log() {
         let directory = tempfile::tempdir().unwrap();
         let lock = File::create(directory.path().join("lock")).unwrap();
-        let mut files = Files::new(directory.path().to_owned(), Quota::default(), lock);
+        let mut files = Files::new(directory.path().to_owned(), Quota::default(), LockedFile(lock));
         let id = PeerId::numbered(1);
         assert!(recover(directory.path(), &mut files, false, id, || Ok(None)).unwrap().files.is_empty());
         let services = directory.path().join("agent/services");

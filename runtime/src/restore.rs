@@ -17,7 +17,7 @@ use lictor_core::wal;
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
-use crate::disk::{Ballast, Files, Quota, create_directory, is_full, parent, sync_directory};
+use crate::disk::{Ballast, Files, LockedFile, Quota, create_directory, is_full, parent, sync_directory};
 use crate::error::StartError;
 use crate::random::random_bytes;
 use crate::recover::{inspect, recover};
@@ -30,7 +30,7 @@ const NODE_ID_DRAFT: &str = "node-id.new";
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    lock: File,
+    lock: LockedFile,
     node_id: PeerId,
     /// Whether the caller specified the ID, in which case it must not change.
     is_id_fixed: bool,
@@ -129,7 +129,7 @@ fn create_all(path: &Path) -> Result<(), StartError> {
 
 /// Locks the directory against other agents. The kernel releases the lock when the process exits, so a stale lock file
 /// is harmless.
-fn lock(directory: &Path) -> Result<File, StartError> {
+fn lock(directory: &Path) -> Result<LockedFile, StartError> {
     let path = directory.join(LOCK);
     let mut options = OpenOptions::new();
     let mut file = options
@@ -149,7 +149,9 @@ fn lock(directory: &Path) -> Result<File, StartError> {
         }
         Err(errno) => return Err(StartError::io("lock", &path)(errno.into())),
     }
-    match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
+    let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+    let file = LockedFile(file);
+    match written {
         Err(error) if !is_full(&error) => Err(StartError::io("write", &path)(error)),
         // A server with a full disk must still start, so that it can serve reads.
         _ => Ok(file),
@@ -203,6 +205,15 @@ mod tests {
         let id = first.node_id();
         drop(first);
         assert_eq!(DataDir::open(&path).unwrap().node_id(), id);
+    }
+
+    #[test]
+    fn lock_is_released_while_a_child_still_has_its_descriptor() {
+        let root = tempfile::tempdir().unwrap();
+        let first = DataDir::open(root.path()).unwrap();
+        let _inherited = first.lock.0.try_clone().unwrap();
+        drop(first);
+        assert!(DataDir::open(root.path()).is_ok());
     }
 
     #[test]

@@ -9,13 +9,13 @@
 //!   the journal does not wait for their data.
 //! - Written data is synced in small increments, so there is never much dirty data.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use lictor_core::io::{FileName, FileOp};
 
 use super::Quota;
+use super::locked_file::LockedFile;
 use super::system::{self, FilesError, Open, allocate_past_end};
 
 /// The number of written bytes that triggers a sync.
@@ -33,7 +33,7 @@ pub(crate) struct BackgroundFiles {
     /// The most recently written file, which is kept open.
     current: Option<Current>,
     /// The lock on the data directory.
-    _lock: Arc<File>,
+    _lock: Arc<LockedFile>,
 }
 
 struct Current {
@@ -46,7 +46,7 @@ struct Current {
 }
 
 impl BackgroundFiles {
-    pub(super) fn new(directory: PathBuf, quota: Quota, lock: Arc<File>) -> Self {
+    pub(super) fn new(directory: PathBuf, quota: Quota, lock: Arc<LockedFile>) -> Self {
         Self { directory, quota, current: None, _lock: lock }
     }
 

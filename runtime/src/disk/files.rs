@@ -1,7 +1,6 @@
 //! Applies file operations for the log writer thread, and makes them durable in order.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,6 +10,7 @@ use rustix::io::Errno;
 use super::Quota;
 use super::background_files::BackgroundFiles;
 use super::ballast::Ballast;
+use super::locked_file::LockedFile;
 use super::system::{self, FilesError, Open, allocate, failed, is_full};
 
 /// The size limit for coalescing consecutive writes into one write.
@@ -38,7 +38,7 @@ pub(crate) struct Files {
     dirty: Option<FileName>,
     tail: Tail,
     /// The lock on the data directory, which must be held for as long as files may be written.
-    lock: Arc<File>,
+    lock: Arc<LockedFile>,
     ballast: Option<Ballast>,
 }
 
@@ -58,7 +58,7 @@ impl Tail {
 impl Files {
     /// Creates a writer for `directory`. The directory's existing entries must already be durable. The writer keeps the
     /// lock file `lock` open.
-    pub(crate) fn new(directory: PathBuf, quota: Quota, lock: File) -> Self {
+    pub(crate) fn new(directory: PathBuf, quota: Quota, lock: LockedFile) -> Self {
         let (open, tail, lock) = (BTreeMap::new(), Tail::default(), Arc::new(lock));
         Self { directory, quota, open, dirty: None, tail, lock, ballast: None }
     }

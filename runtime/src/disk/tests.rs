@@ -12,7 +12,7 @@ use lictor_core::rng::Rng;
 use super::*;
 
 fn files(directory: &Path, quota: Quota) -> Files {
-    Files::new(directory.to_owned(), quota, File::create(directory.join("lock")).unwrap())
+    Files::new(directory.to_owned(), quota, LockedFile(File::create(directory.join("lock")).unwrap()))
 }
 
 fn write(file: &str, offset: u64, bytes: impl Into<Vec<u8>>) -> FileOp {
@@ -322,7 +322,7 @@ fn data_is_rewritten_after_a_sync_runs_out_of_space() {
     let lock = std::fs::File::create(directory.path().join("lock")).unwrap();
     let (link, tasks) = channel();
     let (events, inbox) = channel();
-    let files = Files::new(directory.path().to_owned(), Quota::default(), lock);
+    let files = Files::new(directory.path().to_owned(), Quota::default(), LockedFile(lock));
     let mut worker = Worker {
         files,
         tasks,
