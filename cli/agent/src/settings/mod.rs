@@ -234,9 +234,8 @@ settings! {
         /// Maximum size of a value in the key-value store, in bytes. The highest supported setting is 4194304 (4 MiB).
         /// Set it on the servers and on every client agent that forwards such values.
         kv_max_value_size as "limits.kv_max_value_size": usize, default "524288 (512 KiB)";
-        /// Maximum size of a transaction's request body in bytes. The highest supported setting is 8388608 (8 MiB). If
-        /// you set both this setting and `limits.kv_max_value_size`, the larger value is the limit. With the
-        /// default settings, there is a second limit: the keys and values in a transaction may total at most 2 MiB.
+        /// Maximum size of a transaction's request body in bytes. The highest supported setting is 8388608 (8 MiB). The
+        /// [size limits of a transaction](limits.md#sizes) also depend on `limits.kv_max_value_size`.
         txn_max_req_len as "limits.txn_max_req_len": usize, default "4194304 (4 MiB)";
         /// Average number of requests per second that a client agent may send to the servers on behalf of the
         /// applications that call it.
@@ -295,10 +294,8 @@ settings! {
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
         /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API.
-        /// Omitting this setting is not the same as setting it to false. If both this setting and
-        /// `enable_local_script_checks` are omitted, configuration files may define script checks, and the API accepts
-        /// them only from some callers. Where `acl_enforce_version_8` is in effect, the caller needs the `agent:write`
-        /// permission. Otherwise, the caller must be on the agent's own machine.
+        /// If you omit both this setting and `enable_local_script_checks`, script checks are still allowed, but the API
+        /// restricts who may register them. See "Who may run commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
@@ -326,9 +323,8 @@ settings! {
         /// alternative to `acl.enabled` with `primary_datacenter`.
         acl_datacenter: String;
         /// Enables access control, with the ACL tokens stored in `primary_datacenter`. Without access control, every
-        /// request is allowed, even if `acl_default_policy` is `deny`. To catch that mistake, a server with the `deny`
-        /// policy refuses to start if both `acl.enabled` and `acl_datacenter` are omitted. Set `acl.enabled` to true to
-        /// enforce the policy, or to false to confirm that you want no access control.
+        /// request is allowed. As a safeguard, a server whose `acl_default_policy` is `deny` refuses to start unless
+        /// you set `acl.enabled` (even to false) or `acl_datacenter`.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -366,8 +362,8 @@ settings! {
         /// restart. Saved tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
         /// Extends access control to operations on nodes, agents and sessions, as Consul has done since version 0.8. If
-        /// this setting is false, those operations need no token. Anyone from whom the API accepts script checks (see
-        /// `enable_script_checks`) can then run commands on the node.
+        /// this setting is false, those operations need no token. A caller without a token may then be able to run
+        /// commands on the node (see `enable_script_checks`).
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
         /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
