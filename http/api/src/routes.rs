@@ -174,7 +174,7 @@ pub(crate) static SUBJECTS: Table = &[
     ("Change streams", &[
         row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "internals/changes.md",
             "Sends the current state of the selected keys, prefixes and services, and then streams their changes. \
-             With `POST`, the body can select more of them, in addition to the parameters: `{\"Keys\": [\"a\"], \
+             With `POST`, the body adds to the selection: `{\"Keys\": [\"a\"], \
              \"Prefixes\": [\"app/\"], \"Services\": [\"web\"]}`."),
     ]),
     ("Key history", &[
@@ -204,7 +204,7 @@ pub(crate) static SUBJECTS: Table = &[
             "Sends an event to all agents, or to the agents that match the parameters. The body is the event's \
              payload."),
         row("GET", "event/list", event::latest, "name node service tag index wait", "`event:read`†", "guide/exec.md#user-events",
-            "Lists the last 256 events that the agent has received, or all of them if there are fewer."),
+            "Lists the latest events that the agent has received, up to 256."),
     ]),
     ("Remote execution", &[
         row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md#get-v1exec",
