@@ -158,7 +158,7 @@ pub(crate) static SUBJECTS: Table = &[
              member's `Status` is 1 if it is alive, 3 if it has left, and 4 if it has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",
             "Makes this agent join a cluster. `<address>` is the address of any agent in that cluster."),
-        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write` if `acl.enabled` is set to `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
+        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write`. If only the legacy setting `acl_datacenter` enables access control, `agent:write`† instead.", "guide/operating.md#stopping-an-agent",
             "Marks a failed agent as having left, which removes its node from the catalog."),
         row("PUT", "agent/leave", agent::leave, "", "`agent:write`†", "guide/operating.md#stopping-an-agent",
             "Makes this agent leave the cluster gracefully and stop."),
@@ -188,7 +188,7 @@ pub(crate) static SUBJECTS: Table = &[
              prefix had no history."),
         row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. Seeing the writer's `AccessorID` also needs `acl:read`.", "guide/history.md",
             "Lists the versions of a key, newest first. A version's `AccessorID` identifies the token that wrote it. \
-             With `?recurse`, lists the versions of all changed keys with the prefix `<key>`."),
+             With `?recurse`, covers all keys under the prefix `<key>` that have a recorded change."),
         row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/history.md",
             "Discards the earlier versions of a key or prefix. With `?delete`, also deletes the keys themselves, in \
              the same atomic write."),
@@ -364,7 +364,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("DELETE", "acl/auth-method/<name>", login::delete_method, "dc", "`acl:write`", "guide/login.md",
             "Deletes an auth method, its binding rules, and the tokens that were created by logging in with it."),
         row("GET", "acl/binding-rules", login::rules, "dc stale consistent index wait authmethod", "`acl:read`", "guide/login.md",
-            "Lists the binding rules."),
+            "Lists the binding rules, which turn a JWT's claims into permissions."),
         row("PUT", "acl/binding-rule", login::set_rule, "dc", "`acl:write`", "guide/login.md",
             "Creates a binding rule. The body has `AuthMethod`, `BindType` and `BindName`, and optionally `Selector`, \
              `BindVars` and `Description`."),
