@@ -49,7 +49,7 @@ pub enum Problem {
         found: WriteSeq,
     },
     /// A write that was known to be durable is missing.
-    #[error("log frame {missing} is missing, but the data at byte {offset} of {file} shows that it was synced to disk")]
+    #[error("log frame {missing} is missing, although a later frame ({file}, byte {offset}) records it as synced")]
     Lost {
         /// The lost write.
         missing: WriteSeq,
@@ -71,7 +71,7 @@ pub enum Problem {
     #[error("log frame {0} has a valid checksum but cannot be decoded")]
     Record(WriteSeq),
     /// An entry's index does not directly follow the previous entry's index.
-    #[error("an entry with index {found} follows the entry with index {last}")]
+    #[error("log entries are out of sequence: index {last} is followed by index {found}")]
     EntryIndex {
         /// The index of the previous entry.
         last: Index,
@@ -79,7 +79,7 @@ pub enum Problem {
         found: Index,
     },
     /// An entry's term is lower than the previous entry's term, or higher than the term in the hard state.
-    #[error("the entry with index {index} has term {found}, which is inconsistent with term {other}")]
+    #[error("entry {index} has term {found}, which conflicts with term {other} recorded elsewhere in the log")]
     EntryTerm {
         /// The index of the entry.
         index: Index,
@@ -99,8 +99,8 @@ pub enum Problem {
     /// The first write of the oldest segment is incomplete. That write held the only copy of the raft state from
     /// earlier segments, which have been deleted.
     #[error(
-        "the first frame of the oldest log segment is damaged, and it held the only copy of the raft state that was \
-         carried over from deleted segments"
+        "the first frame of the oldest log segment is damaged; that frame held the only copy of the raft state from \
+         older, deleted segments"
     )]
     FirstWrite,
     /// There is a gap before the start of the log, and no complete snapshot covers it.
