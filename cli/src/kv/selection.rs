@@ -36,8 +36,8 @@ impl Selection {
         let given = only_argument(args.clone())?;
         if is_prefix && normalized(&given) != given {
             return Err(CommandError::error(format!(
-                "The prefix {given:?} contains an empty, \".\" or \"..\" path segment. To select the prefix {:?}, \
-                 write it without that segment",
+                "The prefix {given:?} contains an empty, \".\" or \"..\" path segment. If you meant {:?}, \
+                 specify that prefix instead",
                 normalized(&given)
             )));
         }

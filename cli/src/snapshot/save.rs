@@ -146,7 +146,7 @@ impl PartialFile {
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
         if let expiring @ 1.. = snapshot.store.expiring_keys().count() {
             complain!(
-                "Warning: Consul's format has no TTLs, so {expiring} expiring keys are permanent in this snapshot."
+                "Warning: Consul's format has no TTLs, so {expiring} keys will no longer expire after a restore."
             );
         }
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);
