@@ -48,10 +48,7 @@ fn recovery_needs_the_servers_own_id_and_the_command_writes_it() {
     fs::write(&peers, r#"[{"id": "adf4238a-882b-9ddc-4a9d-5b6758e4159e", "address": "10.1.0.1:8300"}]"#).unwrap();
     let id = fs::read_to_string(path.join("node-id")).unwrap();
     let output = refusal(path, &[]);
-    assert!(
-        output.contains(&format!("does not list this server, but this server's node-id is {}", id.trim())),
-        "{output}"
-    );
+    assert!(output.contains(&format!("does not list this server. This server's node-id is {}", id.trim())), "{output}");
 
     fs::remove_file(&peers).unwrap();
     let said = String::from_utf8(recover().stdout).unwrap();

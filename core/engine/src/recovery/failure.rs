@@ -57,16 +57,16 @@ pub enum Failure<E> {
     },
     /// There are snapshots but no log.
     #[error(
-        "the raft log is missing: there are snapshots but no log segments (raft/wal-…), which record how this server \
-         voted. Nothing was changed. If files were moved out of the data directory, put them back and restart the \
-         agent. {ADVICE}"
+        "the raft log is missing: there are snapshots but no log segments (raft/wal-…). The server cannot start from \
+         a snapshot alone, because only the log records how it voted. Nothing was changed. If files were moved out of \
+         the data directory, put them back and restart the agent. {ADVICE}"
     )]
     NoLog,
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
     /// how far the log once reached.
     #[error(
-        "the raft log has lost its most recent entries: {} was {} bytes long and the log reached frame {}, but the \
-         log now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing \
+        "the raft log has lost its most recent entries: it used to end in {} ({} bytes) with frame {}, but it \
+         now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing \
          was changed. If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)

@@ -154,8 +154,7 @@ impl Recovered {
             None => "does not list this server".to_owned(),
         };
         Err(format!(
-            "{PEERS} {problem}, but this server's node-id is {own}. Correct the file, or remove it, and restart the \
-             agent"
+            "{PEERS} {problem}. This server's node-id is {own}. Correct the file, or remove it, and restart the agent"
         ))
     }
 
