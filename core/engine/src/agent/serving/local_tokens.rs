@@ -154,7 +154,8 @@ impl Agent {
             Err(Error::Invalid(format!(
                 "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication. If \
                  its servers have just started, the first replication may not have finished: check /v1/acl/replication \
-                 and try again. Otherwise, set acl.tokens.replication on them and upgrade the primary datacenter",
+                 and try again. Otherwise, set acl.tokens.replication on those servers. If the primary datacenter \
+                 runs an older version, upgrade it",
                 self.cx.config.datacenter
             )))
         }

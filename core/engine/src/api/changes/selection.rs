@@ -40,9 +40,7 @@ pub enum InvalidSelection {
     #[error("the change stream has no selector: name at least one key, prefix or service")]
     Empty,
     /// A key or a service name is empty.
-    #[error(
-        "a key or service name of the change stream is empty: to watch all keys, select a prefix instead and leave it empty"
-    )]
+    #[error("a selected key or service name is empty: to watch all keys, select an empty prefix instead")]
     EmptyName,
     /// The number of selectors exceeds [`Selection::MAX_SELECTORS`].
     #[error(
