@@ -175,9 +175,7 @@ impl Writer {
             let waited = log.written.wait_timeout_while(log.backlog(), TIMEOUT, |backlog| !backlog.is_empty());
             let bytes = waited.unwrap_or_else(PoisonError::into_inner).0.health(Instant::ZERO).queued_bytes;
             if bytes > 0 {
-                error!(
-                    "audit: lost {bytes} bytes of records, because the agent is stopping before they could be written"
-                );
+                error!("audit: lost {bytes} bytes of records, because writing them timed out during shutdown");
             }
         })
         .await;

@@ -245,7 +245,7 @@ fn verify(path: &Path, size: u64) -> Result<(), String> {
             return archive::verify_state(file, limit);
         }
         info!(
-            "backup: verifying only the snapshot's checksums, because the state in the snapshot exceeds {} MiB",
+            "backup: the snapshot holds more than {} MiB of data, so only its checksums will be verified",
             DECODED_BYTES >> 20
         );
         archive::verify(file, limit)

@@ -30,8 +30,8 @@ pub(super) fn publish(file: Option<ReadyFile>, running: &Running) -> impl Future
         let Some((file, content, agent)) = task else { return pending().await };
         if timeout(WARN_AFTER, registered(&agent, FAST_POLL)).await.is_err() {
             warn!(
-                "agent: the ready file will be written only when the cluster has a leader and the catalog lists this \
-                 node: run 'lictor status', and check that the agent's ACL token is allowed to register the node"
+                "agent: cannot write the ready file yet, because the cluster has no leader or this node is not in the \
+                 catalog: run 'lictor status', and check that the agent's ACL token is allowed to register the node"
             );
             registered(&agent, SLOW_POLL).await;
         }

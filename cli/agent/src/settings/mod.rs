@@ -90,10 +90,9 @@ settings! {
     "Audit log" {
         /// Records every write that this agent receives through the HTTP API or the web UI.
         audit_enabled as "audit.enabled": bool = false;
-        /// File to which the agent writes the audit log. For example, `{"main": {"path": "/var/log/audit.json"}}`
-        /// defines a sink (a destination) named `main`. The name is arbitrary, and only one sink is used. Next to
-        /// `path`, you can set `rotate_bytes`, `rotate_duration`, `rotate_max_files` and `mode` (the file's
-        /// permissions). If this setting is absent, the agent writes to `audit.json` in the data directory.
+        /// Path, permissions and rotation of the [audit log file](../guide/audit.md#the-file). An example is
+        /// `{"main": {"path": "/var/log/audit.json"}}`, where `main` is a name of your choice. The default file is
+        /// `audit.json` in the data directory.
         audit_sink as "audit.sink": BTreeMap<String, AuditSink>;
         /// Also records reads. Saving a snapshot and opening a stream at `/v1/changes` count as reads.
         audit_reads as "audit.reads": bool = false;
@@ -147,8 +146,8 @@ settings! {
         /// enough. This agent retries until one of the listed agents responds. For an entry of the form `exec=COMMAND`,
         /// the agent runs the command and uses the addresses that it prints.
         retry_join: Vec<AddressTemplate>, "-retry-join=<address>";
-        /// Time between attempts to join through `retry_join`. Unless `retry_max` is set, the delay starts at 1s and
-        /// doubles until it reaches this value.
+        /// Time between attempts to join through `retry_join`. If `retry_max` is 0, the first retries come sooner: the
+        /// delay starts at 1s and doubles up to this value.
         retry_interval: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval=<duration>";
         /// Maximum number of attempts to join. The agent exits if they all fail. 0 means no limit.
         retry_max: u32 = 0, "-retry-max=<number>";
@@ -322,9 +321,8 @@ settings! {
         /// Datacenter whose servers store the ACL tokens. Setting it also enables access control. This is the older
         /// alternative to `acl.enabled` with `primary_datacenter`.
         acl_datacenter: String;
-        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. Without access control, every
-        /// request is allowed. As a safeguard, a server whose `acl_default_policy` is `deny` refuses to start unless
-        /// you set `acl.enabled` (even to false) or `acl_datacenter`.
+        /// Enables access control. Without it, every request is allowed, even if `acl_default_policy` is `deny`. A
+        /// server with that policy therefore refuses to start if you omit both this setting and `acl_datacenter`.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -358,7 +356,7 @@ settings! {
         /// How long an agent caches a role (a named set of policies). A token is cached together with its roles, so the
         /// shorter of this value and `acl_ttl` applies to both.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
-        /// Saves tokens that you set with `lictor acl set-agent-token` in the data directory, so that they survive a
+        /// Makes `lictor acl set-agent-token` save tokens in the agent's data directory, so that they survive a
         /// restart. Saved tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
         /// Extends access control to operations on nodes, agents and sessions, as Consul has done since version 0.8. If
@@ -489,8 +487,8 @@ settings! {
         advertise_serf_wan as "advertise_addrs.serf_wan": String, default "`advertise_addr_wan` and `ports.serf_wan`";
         /// IP address on which a server listens for gossip between datacenters.
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
-        /// When this agent returns nodes of a remote datacenter, reports each node's `advertise_addr_wan` instead of
-        /// the address that the node has within its own datacenter.
+        /// Makes this agent's responses show the WAN address (`advertise_addr_wan`) of nodes in remote datacenters,
+        /// instead of their LAN address.
         translate_wan_addrs: bool = false;
         /// ID of this datacenter, which the servers normally generate. Set it only if you rebuild a lost datacenter
         /// under the same name, so that remote datacenters accept the replacement. Use the lost datacenter's ID, which
@@ -528,9 +526,9 @@ settings! {
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Initial autopilot settings" {
-        /// Lets autopilot, the leader's monitor of server health, remove failed servers from the raft configuration,
-        /// for example once a replacement is ready. The settings in this table apply only to a new cluster. To change
-        /// them in an existing cluster, use `lictor operator autopilot set-config`.
+        /// Lets the leader remove failed servers from the raft configuration, for example once a replacement is ready.
+        /// The settings in this table apply only to a new cluster. To change them in an existing cluster, use
+        /// `lictor operator autopilot set-config`.
         cleanup_dead_servers as "autopilot.cleanup_dead_servers": bool = true;
         /// Maximum time that a server can be out of contact with the leader and still be considered healthy.
         last_contact_threshold as "autopilot.last_contact_threshold": Duration = Duration::from_millis(200);
