@@ -190,7 +190,7 @@ pub enum ServerEvent {
         we: u32,
     },
     /// This agent is not bootstrapping a cluster, because one already exists and will add this agent.
-    #[error("not bootstrapping a cluster: {name} is or was already part of a cluster")]
+    #[error("not bootstrapping a cluster: server {name} has already joined one")]
     AlreadyInCluster {
         /// The name of a server in the existing cluster.
         name: String,
@@ -275,8 +275,8 @@ pub enum ServerEvent {
     /// The leader has created the management token from its configuration, although the cluster already had other
     /// tokens.
     #[error(
-        "acl: created the missing management token configured in acl.tokens.initial_management (acl_master_token); to \
-         delete it permanently, also remove that setting from all servers"
+        "acl: created a management token from the setting acl.tokens.initial_management (acl_master_token). If you do \
+         not want this token, remove the setting from all servers, then delete the token"
     )]
     InitialTokenCreated,
     /// This server is the leader but cannot commit entries.
@@ -372,8 +372,8 @@ pub enum PoolEvent {
     /// Two agents have the same ID, because one runs on a copy of the other's data directory. The agent that was known
     /// first keeps the ID, and the other is not admitted to the pool.
     #[error(
-        "two agents have the same node ID, so one of them uses a copy of the other's data directory: {known} at {at} \
-         keeps the ID, and {claimed_by} at {claimed} is rejected"
+        "two agents have the same node ID, probably because a data directory was copied: {known} at {at} keeps the \
+         ID, and {claimed_by} at {claimed} is rejected"
     )]
     IdConflict {
         /// The name of the agent that keeps the ID.
@@ -400,8 +400,8 @@ pub enum PoolEvent {
     /// A server in the WAN pool claims to belong to this datacenter but is not in the LAN pool. This means that two
     /// datacenters have the same name.
     #[error(
-        "server {name} at {address} belongs to a different datacenter with the same name as this one, so requests from \
-         here never reach it. Rename one of the two datacenters"
+        "not forwarding requests to server {name} at {address}: it is in another datacenter that has the same name as \
+         the local datacenter. Rename one of the two datacenters"
     )]
     SameDatacenter {
         /// The server's name in the WAN pool.
@@ -411,9 +411,9 @@ pub enum PoolEvent {
     },
     /// A server in the WAN pool claims a datacenter name that already belongs to a different datacenter.
     #[error(
-        "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, \
-         so requests for {datacenter} are not forwarded to {name}. Rename the new datacenter. If the new datacenter \
-         replaces the original one, start its servers with -datacenter-id={expected}"
+        "not forwarding requests to server {name} at {address}: it is in a new datacenter named {datacenter}, but that \
+         name is already taken. Rename the new datacenter. To replace the original {datacenter} instead, start the \
+         new servers with -datacenter-id={expected}"
     )]
     NameTaken {
         /// The server's name in the WAN pool.
