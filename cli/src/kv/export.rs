@@ -95,15 +95,16 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
     }
     if renamed > 0 {
         complain!(
-            "Warning: {renamed} of the exported keys contain U+FFFD, which replaces bytes that are not valid UTF-8. An import does \
-             not restore these bytes. `lictor snapshot save` keeps them."
+            "Warning: {renamed} of the exported keys contain U+FFFD, the placeholder for invalid UTF-8. An import \
+             cannot restore the original bytes. To preserve them, use `lictor snapshot save`."
         );
     }
     // The index can also decrease. With `-stale`, a later page may come from a server that is lagging.
     if ended < started || ended > started && client.call(|api| has_changed(api, prefix, started))? {
         complain!(
-            "Warning: keys with the prefix {prefix:?} or the token's permissions changed during the export, so it may lack keys \
-             or mix older and newer values. Run the export again, or use `lictor snapshot save` for a consistent copy."
+            "Warning: either the token's permissions or the keys under {prefix:?} changed during the export. The \
+             output may lack keys, or mix older and newer values. Run the export again, or use \
+             `lictor snapshot save` for a consistent copy."
         );
     }
     Ok(Ending::Complete)

@@ -102,7 +102,7 @@ pub(super) fn run(args: &Args) -> Result<(), CommandError> {
     } else if args.purge {
         purge(&connect()?, &Selection::to_change(words, args.recurse)?, format)
     } else if !args.recurse && only_argument(words.clone())?.is_empty() {
-        Err(CommandError::error("Missing KEY argument. To list the prefixes with history, use -list"))
+        Err(CommandError::error("Missing KEY argument. To list the prefixes that have history, use -list"))
     } else {
         list_versions(&connect()?, &Selection::to_read(words, args.recurse)?, args.limit, format)
     }
@@ -151,7 +151,7 @@ fn disable(client: &Client, keys: &Selection, format: &Format) -> Result<(), Com
     if !client.call(|api| api.history().disable(&keys.name)).map_err(keys.failure("Did not disable history for"))? {
         return Err(CommandError::error(format!(
             "Did not disable history for {keys}: history is not enabled for exactly this prefix. To list the \
-             prefixes, run \"lictor kv history -list\""
+             prefixes that have history, run \"lictor kv history -list\""
         )));
     }
     format.print(&json!({ "Prefix": keys.name, "Enabled": false }), |_| {
