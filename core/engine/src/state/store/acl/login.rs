@@ -54,7 +54,7 @@ impl VerifiedLogin {
         if self.token.grants == Grants::default() && self.rules.is_empty() {
             return Err(Error::LoginDenied(format!(
                 "Permission denied: no binding rule of auth method {:?} grants anything to this JWT: check the \
-                 selectors, and that the bound roles and policies exist",
+                 rules' selectors, and make sure that the bound roles and policies exist",
                 self.token.auth_method
             )));
         }

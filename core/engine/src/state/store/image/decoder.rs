@@ -418,7 +418,7 @@ impl Decoder {
             return Err("an unfinished restore has no chunks");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
-            return Err("the history of a key has no changes");
+            return Err("the history of a key is unexpectedly empty");
         }
         self.complete = true;
         Ok(())
