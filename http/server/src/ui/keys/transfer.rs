@@ -102,7 +102,7 @@ fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     let (mut ops, mut repeated) = (BTreeMap::new(), Vec::new());
     for entry in entries {
         if entry.key.is_empty() {
-            return Err(invalid("an entry has an empty key: give it a name"));
+            return Err(invalid("an entry has an empty key name: add a name or remove the entry"));
         }
         let value = entry
             .decoded_value()
