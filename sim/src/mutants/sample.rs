@@ -125,7 +125,7 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     let verdicts = in_parallel(&built, search)?;
     let count = |wanted: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| wanted(verdict)).count();
     say!(
-        "\n{} of {} mutants found, {} survived, {} on lines that no scenario executes",
+        "\n{} of {} mutants were detected, {} survived, and {} are on lines that no scenario executes",
         count(|verdict| matches!(verdict, Verdict::Found { .. })),
         verdicts.len(),
         count(|verdict| matches!(verdict, Verdict::Survived { .. })),

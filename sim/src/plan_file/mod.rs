@@ -177,7 +177,7 @@ fn read(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
     if fields.get("copies").is_some_and(Value::is_number) {
         return Err(
-            "this plan is for testing your own program, because it sets `copies` to a number: pass the plan to \
+            "this plan is for testing your own program, because it gives a number of `copies`: pass the plan to \
              `lictor-sim test --plan`"
                 .to_owned(),
         );

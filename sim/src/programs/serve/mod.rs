@@ -96,7 +96,7 @@ async fn run(args: &Args) -> Result<(), String> {
         }
     }
     if control.save(&live)? {
-        say!("saved the actions in {}", args.output.display());
+        say!("saved the actions as a plan in {}", args.output.display());
     }
     Ok(())
 }
