@@ -68,8 +68,8 @@ impl NoticeLog {
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
                 tracing::warn!(
-                    "recovery is complete: the servers listed in {PEERS} now form the raft configuration, so the file \
-                     is being removed"
+                    "recovery is complete: the servers listed in {PEERS} now form the raft configuration. Removing \
+                     that file"
                 );
             }
             Notice::Dropped { from, reason } => {

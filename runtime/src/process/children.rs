@@ -118,7 +118,7 @@ impl Command {
             CommandSpec::Command(line) => (shell(line), None),
             CommandSpec::Program(words) => (words, None),
             CommandSpec::Named { .. } => {
-                return Err(super::invalid("the command's name has not been resolved to a program to run"));
+                return Err(super::invalid("internal error: the named command was not looked up in exec.commands"));
             }
             CommandSpec::Script(bytes) => {
                 let (program, file) = script(bytes).await?;
