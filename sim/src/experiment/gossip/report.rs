@@ -232,7 +232,7 @@ pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
             seconds(median(&total.first)),
             seconds(total.first.percentile(99)),
             seconds(median(&total.known)),
-            (total.first.given_up() + total.known.given_up()).to_string(),
+            total.known.given_up().to_string(),
         ]
     }));
     writeln!(

@@ -99,7 +99,7 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
         8 => {
             command = named("deploy", BTreeMap::new());
             options.prefix = if is_invalid { "jobs" } else { "_rexec" }.to_owned();
-            "a named command cannot have a prefix"
+            "remove the prefix option"
         }
         9 => {
             options.prefix = if is_invalid { "_rexec//named" } else { "_rexec/names" }.to_owned();

@@ -191,7 +191,7 @@ impl Options {
         }
         match command {
             CommandSpec::Named { .. } if self.prefix != DEFAULT_PREFIX => {
-                Err(format!("a named command cannot have a prefix: its keys are always below {NAMED_KEY_PREFIX}"))
+                Err(format!("remove the prefix option: named commands always store jobs under {NAMED_KEY_PREFIX}"))
             }
             CommandSpec::Named { name, params } => check_call(name, params),
             _ if JobPath::new(&self.prefix, SessionId(uuid::Uuid::nil())).is_named() => {
@@ -275,7 +275,7 @@ mod tests {
             (&shell, Options { max_failures: 1, ..base() }, "only to a rollout"),
             (&shell, Options { timeout: Some(Duration::ZERO), ..base() }, "must be positive"),
             (&shell, Options { prefix: "_rexec/named/a".into(), ..base() }, "is reserved"),
-            (&named, Options { prefix: "jobs".into(), ..base() }, "cannot have a prefix"),
+            (&named, Options { prefix: "jobs".into(), ..base() }, "remove the prefix option"),
         ] {
             assert!(options.check(command).is_err_and(|error| error.to_string().contains(why)), "{why}");
         }
