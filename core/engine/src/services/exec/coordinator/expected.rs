@@ -229,7 +229,7 @@ impl Lookup {
         let may_fire = *name == self.agent || self.has_access_control && tag("role") == Some("consul");
         if self.is_named && is_old && may_fire && member.status == MemberStatus::Alive {
             self.failure =
-                Some(format!("the agent {name} is too old to report which named commands it has: upgrade it first"));
+                Some(format!("the agent {name} is too old to start the job of a named command: upgrade it first"));
         }
     }
 

@@ -183,10 +183,10 @@ impl Catalog {
     pub(in crate::state::store) fn load_coordinate(&mut self, node: NodeCoordinate) -> Result<(), &'static str> {
         let name = Name::of(&node.node);
         if !self.nodes.contains_key(&name) {
-            return Err("a coordinate belongs to a node that does not exist");
+            return Err("a network coordinate belongs to a node that does not exist");
         }
         if !node.coordinate.is_valid() || self.coordinates.by_node.get_max().is_some_and(|(last, _)| *last >= name) {
-            return Err("a coordinate is invalid or out of order");
+            return Err("a network coordinate is invalid or not sorted by node name");
         }
         self.coordinates.by_node.insert(name, Arc::new(node));
         Ok(())
