@@ -123,6 +123,27 @@ pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
+/// Checks that a follower holds writes after its connection to the leader closes, until the next heartbeat arrives.
+/// Reads do not wait, and a closed connection to another follower delays nothing.
+pub(super) fn closed_connections(rng: &mut Rng) -> CheckOutcome {
+    let mut lab = Lab::start(rng, Shape::of(3, 0), |_| {})?;
+    let leader = lab.leader();
+    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    for size in 0..6 {
+        lab.run(millis(rng.between(1, 200)));
+        let closed = *rng.pick(&[leader, other]);
+        lab.feed(follower, Input::Disconnected { to: address(closed, 0), unsent: Vec::new() });
+        lab.must(follower, get("k", ReadOptions::default()))?;
+        let id = lab.send(follower, Call::new(put("k", size)));
+        let (took, reply) = lab.wait(id)?;
+        let what = format!("a write after the connection to host {closed} closed, with host {leader} as the leader");
+        same!("forward/disconnected", reply, Ok(Response::Done(true)), "{what}");
+        let expected = if closed == leader { TICK..=millis(200) } else { Duration::ZERO..=Duration::ZERO };
+        require!(expected.contains(&took), "forward/disconnected", [], "{what}: took {took:?}, expected {expected:?}");
+    }
+    Ok(())
+}
+
 /// Checks the answers of agents that have lost their leader, or have never known a server.
 pub(super) fn no_leader(rng: &mut Rng) -> CheckOutcome {
     let patience = millis(rng.between(500, 3_000));

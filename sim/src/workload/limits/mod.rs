@@ -8,6 +8,7 @@
 mod blocking;
 mod cache;
 mod capacity;
+mod commits;
 mod draining;
 mod forwarding;
 mod handover;
@@ -45,7 +46,7 @@ pub(super) const KIND: Kind = Kind {
 /// A randomized test. It takes all its settings and inputs from the given random number generator.
 type Drill = fn(&mut Rng) -> CheckOutcome;
 
-const DRILLS: [(&str, Drill); 35] = [
+const DRILLS: [(&str, Drill); 37] = [
     ("rates", rates::buckets),
     ("rate exemptions", rates::internal_calls),
     ("sizes", sizes::boundaries),
@@ -81,6 +82,8 @@ const DRILLS: [(&str, Drill); 35] = [
     ("replicated changes", secondary::changes),
     ("replica in an outage", secondary::outage),
     ("local tokens", secondary::local_tokens),
+    ("commit failures", commits::failures),
+    ("closed connections", forwarding::closed_connections),
 ];
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use lictor_core::agent::Operation;
 use lictor_core::api::acl::{self, NewToken, Permission};
-use lictor_core::api::{Call, Error, Reply, Request, Response, cached};
+use lictor_core::api::{Call, Error, Reply, Request, Response, cached, catalog};
 use lictor_core::config::{DefaultPolicy, DownPolicy};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::Body;
@@ -187,10 +187,21 @@ pub(super) fn revocation(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a cached response is not reused after the token's permissions change.
+/// Checks that a cached response is not reused after the token's permissions change. Also checks that `?cached` does
+/// not change the reply for an unknown token, whether or not the request needs a token.
 pub(super) fn cached_reads(rng: &mut Rng) -> CheckOutcome {
     let (ttl, when_down) = (millis(1_000), *rng.pick(&[DownPolicy::Allow, DownPolicy::Deny, DownPolicy::ExtendCache]));
     let mut lab = start(rng, Some(ttl), when_down)?;
+    for request in [instances(None, stale()), catalog::Request::Datacenters.into()] {
+        let host = lab.any_host(rng);
+        let mut error_of = |request: Request| {
+            let id = lab.send(host, Call { request, ..permit("unknown") });
+            lab.wait(id).map(|(_, reply)| reply.err())
+        };
+        let expected = error_of(request.clone())?;
+        let actual = error_of(cached::Request::new(request.clone()).into())?;
+        same!("cache/unknown-token", actual, expected, "the error of a cached {request:?} on host {host}");
+    }
     let is_hit = |lab: &mut Lab| {
         let id =
             lab.send(ASKER, Call { request: cached::Request::new(instances(None, stale())).into(), ..permit("t") });
