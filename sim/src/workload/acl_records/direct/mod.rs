@@ -2,6 +2,7 @@
 //! concurrently, so every reply, index and replication page has exactly one correct value.
 
 mod authority;
+mod local_tokens;
 mod primary;
 mod replica;
 
@@ -77,5 +78,6 @@ pub(super) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
         run_step().map_err(|why| format!("the standalone ACL store test failed at step {step}: {why}"))?;
     }
     replica.catch_up(&primary)?;
-    Replica::new().catch_up(&primary)
+    Replica::new().catch_up(&primary)?;
+    local_tokens::run(&mut rng)
 }

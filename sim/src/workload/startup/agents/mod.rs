@@ -10,6 +10,7 @@ mod leave;
 mod reconcile;
 mod restarts;
 mod site;
+mod token_warnings;
 
 use super::Trial;
 use super::compare::{holds, same};
@@ -36,5 +37,6 @@ pub(super) const TRIALS: &[Trial] = &[
     ("full passes", 1, reconcile::full_passes),
     ("new servers", 2, reconcile::servers),
     ("lockout warnings", 1, reconcile::lockout),
+    ("token warnings", 1, token_warnings::restores),
     ("voter outages", 2, autopilot::replacement),
 ];
