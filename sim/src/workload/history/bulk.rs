@@ -16,8 +16,8 @@ use crate::require;
 
 type Values = BTreeMap<Bytes, Bytes>;
 
-/// Checks the limit on the number of history prefixes. For half of the seeds, also runs a slower test of either
-/// checkpoints or the rollback size limits.
+/// Checks the limit on the number of history prefixes, and the order of deferred changes. For half of the seeds, also
+/// runs a slower test of either checkpoints or the rollback size limits.
 pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
     check_prefix_limit()?;
     match rng.below(8) {
@@ -26,7 +26,8 @@ pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
         // Each key has seven bytes.
         3 => check_rollback_limit(32, (1 << 20) - 7),
         _ => Ok(()),
-    }
+    }?;
+    check_similar_keys(rng)
 }
 
 pub(super) fn apply(store: &mut Store, command: impl Into<Command>) -> Reply {
@@ -119,6 +120,34 @@ fn check_rollback_limit(count: usize, size: usize) -> CheckOutcome {
             [],
             "for {count} values of {size} bytes, the result of a rollback to index {to} and the number of keys are \
              {found:?} instead of {expected:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Checks rollbacks after interleaved writes to keys that differ only in their last byte. There are no reads between
+/// the writes, so the store sorts them by key and records them as one batch.
+fn check_similar_keys(rng: &mut Rng) -> CheckOutcome {
+    let (mut store, mut values, mut states) = (Store::default(), Values::new(), Vec::new());
+    let _ = enable(&mut store, "a/");
+    let stems = [("x", rng.below(9)), ("y", rng.between(8, 40)), ("z", rng.between(41, 48))];
+    let stems = stems.map(|(letter, length)| letter.repeat(length as usize));
+    for number in 0..rng.between(50, 200) {
+        let key = Bytes::from(format!("a/{}{}", rng.pick(&stems), rng.below(3)));
+        let value = Bytes::from(number.to_string());
+        put(&mut store, key.clone(), value.clone());
+        values.insert(key, value);
+        states.push((store.index(), values.clone()));
+    }
+    for _ in 0..8 {
+        let ((to, expected), mut copy) = (rng.pick(&states), store.clone());
+        let result = roll_back(&mut copy, "a/", *to);
+        let found: Values = copy.contents().entries.into_iter().map(|entry| (entry.key, entry.value)).collect();
+        require!(
+            result.is_ok() && found == *expected,
+            "history/many-changes",
+            [],
+            "a rollback to index {to} returned {result:?} and restored {found:?} instead of {expected:?}"
         );
     }
     Ok(())

@@ -74,8 +74,13 @@ impl Draw<'_> {
                 true => (Subject::Service("_tcp".to_owned(), None), "_tcp.service".to_owned()),
                 false => (Subject::Query("_tcp".to_owned()), "_tcp.query".to_owned()),
             },
-            6 if self.rng.one_in(2) => (Subject::Address(ip), format!("{}.addr", hex_digits(ip).concat())),
-            6 => (Subject::Address(ip), format!("{}.addr", ip.to_string().replace(['.', ':'], "-"))),
+            6 => match self.rng.below(5) {
+                0 | 1 => (Subject::Address(ip), format!("{}.addr", hex_digits(ip).concat())),
+                2 => dashed(ip),
+                // These labels have 8 and 32 characters, like the hexadecimal labels.
+                3 => dashed(IpAddr::from([10_u8, 0, 0, 1])),
+                _ => dashed(IpAddr::from([0x2001_u16, 0xdb8, 0x1111, 0x2222, 0x3333, 0x4, 0x55, 0x666])),
+            },
             7..10 => (Subject::Reverse(ip), reverse_name(ip)),
             10..14 => {
                 let node = self.node();
@@ -90,6 +95,11 @@ impl Draw<'_> {
             _ => (Subject::Query(query.clone()), format!("{query}.query")),
         }
     }
+}
+
+/// Returns the lookup of an address whose label has dashes instead of dots and colons.
+fn dashed(ip: IpAddr) -> (Subject, String) {
+    (Subject::Address(ip), format!("{}.addr", ip.to_string().replace(['.', ':'], "-")))
 }
 
 fn hex_digits(ip: IpAddr) -> Vec<String> {

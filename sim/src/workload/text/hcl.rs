@@ -231,6 +231,7 @@ fn draw_fields(rng: &mut Rng, depth: usize) -> Vec<(String, Tree)> {
 /// Prints a tree, parses the text as a configuration file, and checks that the result equals the tree. The production
 /// agent parses its files with the same function.
 pub(super) fn check_configuration(rng: &mut Rng) -> CheckOutcome {
+    check_repeated_names()?;
     for _ in 0..4 {
         let mut fields = draw_fields(rng, 3);
         let mut text = print(rng, Language::Full, &fields);
@@ -246,6 +247,27 @@ pub(super) fn check_configuration(rng: &mut Rng) -> CheckOutcome {
             [],
             "{text:?} was read as {actual:?}, expected {expected:?}"
         );
+    }
+    Ok(())
+}
+
+/// Checks that a token's rules reject a repeated attribute, and that configuration files accept it. Quotes make a name
+/// distinct only inside an object.
+fn check_repeated_names() -> CheckOutcome {
+    const NAMES: [&str; 4] = ["a", "\"a\"", "b", "\"b\""];
+    for (open, close, is_object) in [("", "", false), ("x {", "}", false), ("x = {", "}", true)] {
+        for (first, second) in NAMES.into_iter().flat_map(|first| NAMES.map(|second| (first, second))) {
+            let text = format!("{open}\n{first} = 1\n{second} = 2\n{close}");
+            let is_repeated =
+                if is_object { first == second } else { first.trim_matches('"') == second.trim_matches('"') };
+            let (rules, config) = (hcl::read(&text), hcl::read_config(&text));
+            require!(
+                rules.is_err() == is_repeated && config.is_ok(),
+                "text/repeated-attribute",
+                [],
+                "{text:?} was parsed to {rules:?} as rules, and to {config:?} as configuration"
+            );
+        }
     }
     Ok(())
 }

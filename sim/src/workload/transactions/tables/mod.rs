@@ -5,6 +5,7 @@ mod catalog;
 mod draw;
 mod execution;
 mod model;
+mod pending;
 mod reads;
 mod responses;
 
@@ -69,7 +70,7 @@ pub(in crate::workload) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
         let outcome = tables.apply(&command).and_then(|()| tables.check_reads(&mut rng));
         outcome.map_err(|why| format!("the standalone store test failed at step {step} ({command}): {why}"))?;
     }
-    Ok(())
+    (0..steps.min(8)).try_for_each(|_| pending::check(&mut rng))
 }
 
 /// A store and its model.
