@@ -1,12 +1,13 @@
 //! Checks how open calls are answered when the leader steps down or is deposed.
 
-use lictor_core::api::{Call, Error, Response, agent, operator};
+use lictor_core::api::{Call, Error, ReadOptions, Response, agent, operator};
+use lictor_core::raft::{Message, MessageKind};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
 
 use super::lab::{Lab, Shape, millis, same};
-use super::requests::put;
+use super::requests::{get, instances, list, put, stale};
 use crate::check::CheckOutcome;
 use crate::kernel::host::peer;
 
@@ -42,5 +43,29 @@ pub(super) fn leadership(rng: &mut Rng) -> CheckOutcome {
     let id = lab.send(leader, Call::new(put("k", 1)));
     lab.wait_until("an isolated leader steps down", |lab| !lab.agents[leader].raft().is_leader())?;
     same!("leader/lost", lab.wait(id)?, (patience, Err(Error::LeadershipLost)), "a write on a deposed leader");
+    Ok(())
+}
+
+/// Checks reads while a new leader cannot commit the first entry of its term. Every server must answer stale reads
+/// immediately. A default read must wait for the commit.
+pub(super) fn new_leader(rng: &mut Rng) -> CheckOutcome {
+    let mut lab = Lab::start(rng, Shape::of(3, 0), |_| {})?;
+    let (old, new) = (lab.leader(), (lab.leader() + 1 + rng.below(2) as usize) % 3);
+    lab.must(old, put("k", 1))?;
+    lab.drops = |body| match body {
+        Body::Raft(Message { term, kind: MessageKind::Append { prev, .. } }) => prev.term < *term,
+        _ => false,
+    };
+    lab.send(old, Call::new(operator::Request::TransferLeader { to: Some(peer(new)) }));
+    lab.wait_until("the successor is elected", |lab| lab.agents[new].raft().is_leader())?;
+
+    let waiting = lab.send(new, Call::new(get("k", ReadOptions::default())));
+    lab.run(millis(rng.below(50)));
+    for host in 0..3 {
+        for read in [get("k", stale()), list("", stale()), instances(None, stale())] {
+            lab.must(host, read)?;
+        }
+    }
+    same!("leader/first-commit", lab.take(waiting).is_some(), false, "whether a default read was answered early");
     Ok(())
 }

@@ -12,6 +12,7 @@ mod commits;
 mod draining;
 mod forwarding;
 mod handover;
+mod journal;
 mod lab;
 mod primitives;
 mod rates;
@@ -46,7 +47,7 @@ pub(super) const KIND: Kind = Kind {
 /// A randomized test. It takes all its settings and inputs from the given random number generator.
 type Drill = fn(&mut Rng) -> CheckOutcome;
 
-const DRILLS: [(&str, Drill); 37] = [
+const DRILLS: [(&str, Drill); 40] = [
     ("rates", rates::buckets),
     ("rate exemptions", rates::internal_calls),
     ("sizes", sizes::boundaries),
@@ -84,6 +85,9 @@ const DRILLS: [(&str, Drill); 37] = [
     ("local tokens", secondary::local_tokens),
     ("commit failures", commits::failures),
     ("closed connections", forwarding::closed_connections),
+    ("new leader", handover::new_leader),
+    ("token labels", texts::token_labels),
+    ("full journal", journal::overflow),
 ];
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! Checks the decoding of text files and the redaction of log lines. Each input is assembled from known parts, so the
 //! expected output is known too.
 
+use lictor_core::api::acl::Token;
+use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::{log_text, text_file};
 
@@ -114,6 +116,23 @@ pub(super) fn log_lines(rng: &mut Rng) -> CheckOutcome {
         let kept: String = kept.collect();
         let expected = if kept == secret { kept } else { format!("{kept}... ({} bytes)", secret.len()) };
         same!("log/truncate", log_text::truncate(&secret, limit), expected, "{secret:?} cut at {limit} bytes");
+    }
+    Ok(())
+}
+
+/// Checks that a token's label consists of its description and the start of its accessor. The description must be
+/// escaped and limited to 64 characters.
+pub(super) fn token_labels(rng: &mut Rng) -> CheckOutcome {
+    const LETTERS: [(&str, &str); 4] = [("a", "a"), ("\u{e4}", "\u{e4}"), ("\n", "\\n"), ("\"", "\\\"")];
+    for length in [0, rng.between(1, 63), 64, rng.between(65, 200)] {
+        let letters: Vec<(&str, &str)> = (0..length).map(|_| *rng.pick(&LETTERS)).collect();
+        let name: String = letters.iter().map(|(raw, _)| *raw).collect();
+        let shown: String = letters.iter().take(64).map(|(_, escaped)| *escaped).collect();
+        let token = Token { id: rng.uuid().to_string(), name, create_index: Index(rng.u64()), ..Token::default() };
+        let accessor = token.accessor().to_string();
+        let start = &accessor[..8];
+        let expected = if length == 0 { format!("{start} (no description)") } else { format!("\"{shown}\" ({start})") };
+        same!("log/token-label", token.label(), expected, "the label of a token named {:?}", token.name);
     }
     Ok(())
 }

@@ -222,6 +222,7 @@ impl Workload for Text {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        (0..16).try_for_each(|number| rules::check_syntax_versions(&mut world.rng("rule syntax", number)))?;
         let user = |number| User { rng: world.rng("text", number), host: 0, steps: VecDeque::new(), open: None };
         self.users = (0..self.settings.users).map(user).collect();
         (0..self.users.len()).for_each(|number| self.pause(world, number));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use lictor_core::acl::Policy;
+use lictor_core::acl::{Policy, Syntax};
 use lictor_core::hcl::Tree;
 use lictor_core::rng::Rng;
 use serde_json::json;
@@ -334,6 +334,41 @@ pub(super) fn check_key_rules(rng: &mut Rng) -> CheckOutcome {
         [],
         "for the key {key:?}, {written:?} gives {actual:?}, expected {expected:?}"
     );
+    Ok(())
+}
+
+/// Parses a list of `key` or `command` rules in each syntax version. Only the newest version supports `command` rules
+/// and merges the rules within a list. A new policy must use that version only if the meaning depends on it.
+pub(super) fn check_syntax_versions(rng: &mut Rng) -> CheckOutcome {
+    let (kind, suffix) = (*rng.pick(&["key", "command"]), *rng.pick(&["", "_prefix"]));
+    let levels: Vec<&str> = (0..rng.between(1, 3)).map(|_| *rng.pick(&["read", "write", "deny"])).collect();
+    let name = *rng.pick(&NAMES);
+    let list = Tree::List(levels.iter().map(|access| field(name, field("policy", text(access)))).collect());
+    let tree = [(capitalized(rng, &format!("{kind}{suffix}")), list)];
+    let written = hcl::print(rng, Language::Json, &tree);
+
+    let older = levels.last().copied().filter(|_| kind == "key");
+    let newest = levels.iter().copied().max_by_key(|access| precedence(access));
+    for (syntax, expected) in [
+        (Syntax::TOKEN, older),
+        (Syntax::CONSUL_TOKEN, older.filter(|_| suffix.is_empty())),
+        (Syntax::POLICY, older),
+        (Syntax::POLICY_LAST_WINS, newest),
+    ] {
+        let actual = Policy::parse_as(&written, syntax).map(|policy| {
+            let rules = if kind == "key" { policy.keys } else { policy.commands };
+            rules.of(name.as_bytes()).map(|access| access.to_string())
+        });
+        require!(
+            actual.as_ref().is_ok_and(|access| access.as_deref() == expected),
+            "text/rules-parsed",
+            [],
+            "in {syntax:?}, {written:?} gives {actual:?}, expected {expected:?}"
+        );
+    }
+    let actual = Syntax::for_policy(&written);
+    let expected = if older == newest { Syntax::POLICY } else { Syntax::POLICY_LAST_WINS };
+    require!(actual == expected, "text/rules-parsed", [], "{written:?} is stored as {actual:?}, expected {expected:?}");
     Ok(())
 }
 

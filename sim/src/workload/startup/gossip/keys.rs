@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{
     Encryption, Event, Gossip, Key, KeyDecision, KeyError, KeyOperation, KeyOutcome, KeyTerms, Keyring, State, Transmit,
@@ -73,6 +74,8 @@ struct Pool {
     receives: u64,
     /// The packets that were dropped on their way to the pool's last member, as `(time, is_stream)` pairs.
     missed: Vec<(Instant, bool)>,
+    /// The packets that the first member has delivered, each with its recipient.
+    requests: Vec<(usize, Bytes)>,
 }
 
 impl Pool {
@@ -107,6 +110,7 @@ impl Pool {
                     self.members[to].handle_datagram(self.now, address(from), &bytes);
                     if from == US {
                         self.members[to].handle_stream(self.now, address(from), &bytes);
+                        self.requests.push((to, bytes));
                     }
                 }
             }
@@ -143,18 +147,21 @@ pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
     let mut records: Vec<_> = (0..MEMBERS).map(|member| rig::record(member, State::Alive)).collect();
     records.push(rig::record(5, if has_failed { State::Dead } else { State::Left }));
     let everyone = rig::pack(&options, &[Message::PushPull(rig::state(9, None, records))]);
-    let mut pool = Pool { members: Vec::new(), now: START, receives: u64::MAX, missed: Vec::new() };
-    for (number, ring) in model.iter().enumerate() {
+    let mut pool =
+        Pool { members: Vec::new(), now: START, receives: u64::MAX, missed: Vec::new(), requests: Vec::new() };
+    let initial = model.clone();
+    let start = |number: usize, rng: &mut Rng| {
         let mut member = rig::start(number, &options, rng);
         member.handle_stream(START, address(9), &everyone);
         while member.poll_transmit().is_some() {}
-        let keyring = Keyring::new(ring.iter().copied().map(key)).expect("the keyring should be valid");
+        let keyring = Keyring::new(initial[number].iter().copied().map(key)).expect("the keyring should be valid");
         member.encrypt(
             Encryption { keyring, verify_incoming: rng.one_in(2), verify_outgoing: rng.one_in(2) },
             rng.bytes(),
         );
-        pool.members.push(member);
-    }
+        member
+    };
+    pool.members.extend((0..MEMBERS).map(|number| start(number, rng)));
     let (operation, number) = if rng.one_in(6) { (KeyOperation::List, 0) } else { draw_operation(rng, 4) };
     let (is_list, is_install) = (operation == KeyOperation::List, matches!(operation, KeyOperation::Install(_)));
     let steps = if is_list { 1 } else { 3 - u64::from(is_install) };
@@ -214,6 +221,13 @@ pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
         model = changed;
     }
     pool.check_rings(&subject, &model)?;
+    // Delayed duplicates of requests from before a restart must not change the keyring.
+    let mut restarted = start(1, rng);
+    for (_, bytes) in pool.requests.iter().filter(|(to, _)| *to == 1) {
+        restarted.handle_datagram(pool.now, address(US), bytes);
+        let ring = restarted.encryption().map(|encryption| numbers(&encryption.keyring));
+        same(RULE, "the keyring after a request from before a restart", &ring.as_ref(), &Some(&initial[1]))?;
+    }
     // The operation has ended, so all 16 slots for operations are free.
     let accepted = (0..17).filter_map(|_| pool.members[US].query_keys(pool.now, KeyOperation::List)).count();
     same(RULE, "the number of concurrent operations", &accepted, &16)
