@@ -20,7 +20,7 @@ pub(super) fn overflow(rng: &mut Rng) -> CheckOutcome {
     request.continue_after(&wait_for_batch(&mut lab, first)?, millis(30_000));
     let blocked = lab.send(0, Call::new(request.clone()));
 
-    let size = rng.between(200_000, 500_000) as usize;
+    let size = 200_000 + rng.below(300_000) as usize;
     let unrelated = put("other", size);
     for _ in 0..(18 << 20) / size {
         lab.must(0, unrelated.clone())?;
