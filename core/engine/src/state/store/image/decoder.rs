@@ -415,7 +415,7 @@ impl Decoder {
             return Err("the totals in the end marker do not match the snapshot's contents");
         }
         if self.store.staging.as_ref().is_some_and(|staging| staging.pieces() == 0) {
-            return Err("a restore is recorded as in progress, but has no data");
+            return Err("an unfinished restore is recorded without any of its data");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
             return Err("the history of a key is unexpectedly empty");
