@@ -44,14 +44,25 @@ pub struct Options {
 /// Runs all seeds, and calls `on_done` as each run finishes.
 #[must_use]
 pub fn swarm(options: &Options, on_done: impl Fn(&Report) + Sync) -> Summary {
-    run_seeds(options.seeds.clone(), options.jobs, options.most_failures, |seed| one(seed, options), on_done)
+    swarm_until(options, |_| false, on_done)
 }
 
-/// Calls `run` for each seed in ascending order, on `jobs` threads. Starts no new run after `most_failures` failures.
+/// Like [`swarm`], but starts no new run once `is_done` accepts the combined counters of the finished runs.
+#[must_use]
+pub fn swarm_until(
+    options: &Options,
+    is_done: impl Fn(&Stats) -> bool + Sync,
+    on_done: impl Fn(&Report) + Sync,
+) -> Summary {
+    let stop = |summary: &Summary| summary.failures.len() >= options.most_failures.max(1) || is_done(&summary.stats);
+    run_seeds(options.seeds.clone(), options.jobs, stop, |seed| one(seed, options), on_done)
+}
+
+/// Calls `run` for each seed in ascending order, on `jobs` threads. Starts no new run once `stop` returns true.
 pub(crate) fn run_seeds(
     seeds: Range<u64>,
     jobs: usize,
-    most_failures: usize,
+    stop: impl Fn(&Summary) -> bool + Sync,
     run: impl Fn(u64) -> Report + Sync,
     on_done: impl Fn(&Report) + Sync,
 ) -> Summary {
@@ -72,8 +83,8 @@ pub(crate) fn run_seeds(
                     summary.stats += &report.stats;
                     if report.failure.is_some() {
                         summary.failures.push(report);
-                        enough.store(summary.failures.len() >= most_failures, Ordering::Relaxed);
                     }
+                    enough.fetch_or(stop(&summary), Ordering::Relaxed);
                 }
             });
         }

@@ -10,7 +10,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lictor_sim::coverage::{missing, unreached};
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName};
-use lictor_sim::swarm::{Options, Summary, swarm};
+use lictor_sim::stats::Stats;
+use lictor_sim::swarm::{Options, Summary, swarm_until};
 
 use crate::hunt::{self, AccessArgs, Case, SizeArgs};
 use crate::workspace::processors;
@@ -37,6 +38,9 @@ pub(crate) struct SwarmArgs {
     /// Fail unless the runs together exercise every fault and operation that the scenario is expected to cover
     #[arg(long)]
     all_exercised: bool,
+    /// Like `--all-exercised`, but skip the remaining seeds once everything has been exercised
+    #[arg(long)]
+    until_exercised: bool,
     /// Fail unless the runs together reach every coverage mark (an annotated code path in the engine). They must also
     /// use every type of request, message and command. Intended for thousands of seeds with `--scenario all`
     #[arg(long)]
@@ -147,7 +151,8 @@ fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, jobs: usize) -> (Summary,
     let style = ProgressStyle::with_template("{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}");
     bar.set_style(style.expect("the progress bar template should be valid"));
     let begin = Instant::now();
-    let summary = swarm(&options, |report| {
+    let is_done = |stats: &Stats| args.until_exercised && missing(scenario, stats).is_empty();
+    let summary = swarm_until(&options, is_done, |report| {
         bar.inc(1);
         if let Some(failure) = &report.failure {
             // The `mutants` command parses this line.
@@ -165,7 +170,7 @@ fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
         return vec![format!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "))];
     }
-    let missing = if args.all_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
+    let missing = if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
 }
 

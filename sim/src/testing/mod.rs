@@ -231,7 +231,8 @@ impl Test {
             };
             self.run_once(&self.plan(seed, &setup), &watched)
         };
-        let summary = swarm::run_seeds(self.seeds.clone(), self.jobs, 1, run_seed, |_| {});
+        let has_failed = |summary: &swarm::Summary| !summary.failures.is_empty();
+        let summary = swarm::run_seeds(self.seeds.clone(), self.jobs, has_failed, run_seed, |_| {});
         if let Some(report) = summary.failures.into_iter().next() {
             let mut plan = self.plan(report.seed, &setup);
             let options = shrink::Options { jobs: self.jobs, time_limit: Some(self.shrink_time) };

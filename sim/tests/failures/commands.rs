@@ -101,9 +101,11 @@ fn invalid_arguments_are_reported() {
 #[test]
 fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
     let folder = checkout();
-    assert_eq!(lictor_sim(folder.path(), "swarm --seeds 3..4"), (0, "passed\n".to_owned()));
-    let (status, printed) = lictor_sim(folder.path(), "swarm --seeds 3..4 --all-exercised -v");
-    assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
+    assert_eq!(lictor_sim(folder.path(), "swarm --seeds 7..8"), (0, "passed\n".to_owned()));
+    for option in ["--all-exercised", "--until-exercised"] {
+        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --seeds 7..8 {option} -v"));
+        assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
+    }
 }
 
 #[test]

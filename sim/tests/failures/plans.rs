@@ -7,8 +7,8 @@ use lictor_sim::{Plan, Simulation};
 
 use crate::commands::lictor_sim;
 
-/// The first example in `docs/guide/plans.md`.
-pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks",
+/// The first example in `docs/guide/plans.md`, with a shorter duration.
+pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks", "duration": "8s", "recovery": "0s",
   "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }, { "at": "4s", "isolate": "n2" }] }"#;
 
 pub(crate) fn explain(plan: &str) -> Explanation {
