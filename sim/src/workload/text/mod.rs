@@ -6,6 +6,7 @@
 //! invalid text, which must be rejected with the correct reason and position. A case reads only objects that it has
 //! created, so concurrent cases do not affect each other.
 
+mod boundaries;
 mod definitions;
 mod durations;
 mod events;
@@ -222,6 +223,7 @@ impl Workload for Text {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        boundaries::check()?;
         (0..16).try_for_each(|number| rules::check_syntax_versions(&mut world.rng("rule syntax", number)))?;
         let user = |number| User { rng: world.rng("text", number), host: 0, steps: VecDeque::new(), open: None };
         self.users = (0..self.settings.users).map(user).collect();

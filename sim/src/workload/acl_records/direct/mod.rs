@@ -2,17 +2,21 @@
 //! concurrently, so every reply, index and replication page has exactly one correct value.
 
 mod authority;
+mod decisions;
 mod local_tokens;
 mod primary;
 mod replica;
+mod transfers;
 
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use lictor_core::api::acl::Change;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::store::image::{Decoder, Encoder};
-use lictor_core::store::{Applied, Command, Store};
+use lictor_core::store::{Applied, Command, Store, acl};
+use uuid::Uuid;
 
 use crate::check::CheckOutcome;
 use crate::{require, violation};
@@ -28,6 +32,12 @@ fn same<T: PartialEq + Debug>(rule: &'static str, input: &dyn Debug, actual: &T,
 
 fn apply(store: &mut Store, command: Command) -> Applied {
     store.apply(store.index().next(), command)
+}
+
+/// Applies a change that must succeed. A new record gets the ID `id`.
+fn change(store: &mut Store, id: Uuid, change: Change) -> CheckOutcome {
+    let command = acl::Command::Change { change: Box::new(change), stamp: acl::Stamp { id, ..acl::Stamp::default() } };
+    same("acl/reply-matches-model", &command, &apply(store, Command::Acl(command.clone())).response.err(), &None)
 }
 
 fn new_store() -> Store {
@@ -79,5 +89,7 @@ pub(super) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
     }
     replica.catch_up(&primary)?;
     Replica::new().catch_up(&primary)?;
-    local_tokens::run(&mut rng)
+    local_tokens::run(&mut rng)?;
+    (0..8).try_for_each(|_| decisions::run(&mut rng))?;
+    transfers::run(&mut rng)
 }

@@ -59,7 +59,7 @@ fn have_same_records(one: &Store, other: &Store) -> bool {
 
 /// Reads the next page of changes that `replica` needs from `primary`. Returns the page, the index that is reported to
 /// the client, and the index at which the result last changed.
-fn next_page(primary: &Store, replica: &Store) -> Result<(Box<Page>, Index, Index), String> {
+pub(super) fn next_page(primary: &Store, replica: &Store) -> Result<(Box<Page>, Index, Index), String> {
     let cursor = Box::new(replica.replica_cursor().cloned().unwrap_or_default());
     match primary.read(&Request::Changes { cursor, read: ReadOptions::default() }) {
         Some(QueryResult { index, changed, reply: Ok(Response::AclChanges(read)) }) => Ok((read.value, index, changed)),
@@ -67,7 +67,7 @@ fn next_page(primary: &Store, replica: &Store) -> Result<(Box<Page>, Index, Inde
     }
 }
 
-fn replicate(page: &Page) -> Command {
+pub(super) fn replicate(page: &Page) -> Command {
     Command::Acl(acl::Command::Replicate(Box::new(page.clone())))
 }
 
