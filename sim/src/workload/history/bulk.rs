@@ -20,6 +20,7 @@ type Values = BTreeMap<Bytes, Bytes>;
 /// runs a slower test of either checkpoints or the rollback size limits.
 pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
     check_prefix_limit()?;
+    check_equality()?;
     match rng.below(8) {
         0 | 1 => check_checkpoints(rng),
         2 => check_rollback_limit(10_000, 0),
@@ -150,5 +151,20 @@ fn check_similar_keys(rng: &mut Rng) -> CheckOutcome {
             "a rollback to index {to} returned {result:?} and restored {found:?} instead of {expected:?}"
         );
     }
+    Ok(())
+}
+
+/// Checks that two stores with the same entries are equal only if their earlier versions are equal too. The checkers of
+/// snapshots rely on this comparison.
+fn check_equality() -> CheckOutcome {
+    let [store, twin, other] = ["old", "old", "odd"].map(|first| {
+        let mut store = Store::default();
+        let _ = enable(&mut store, "a/");
+        for value in [first, "new"] {
+            put(&mut store, "a/k".into(), value.into());
+        }
+        store
+    });
+    require!(store == twin && store != other, "history/compared", [], "the equality of stores misjudges key history");
     Ok(())
 }

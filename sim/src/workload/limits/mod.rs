@@ -5,6 +5,9 @@
 //! compares the replies with a model. In contrast, [`draining`] checks the main simulated cluster while faults are
 //! injected.
 
+mod activity;
+mod api_helpers;
+mod authorization;
 mod blocking;
 mod cache;
 mod capacity;
@@ -12,16 +15,32 @@ mod commits;
 mod draining;
 mod forwarding;
 mod handover;
+mod history_reads;
 mod journal;
+mod keyring_timeouts;
 mod lab;
+mod leader_storage;
+mod operator_calls;
+mod optional_fields;
+mod peer_replies;
 mod primitives;
 mod rates;
 mod requests;
+mod rerouting;
+mod response_sizes;
+mod scripted;
 mod secondary;
+mod services;
 mod sizes;
 mod status;
+mod stream_batches;
 mod texts;
+mod token_replication;
+mod token_routes;
 mod tokens;
+mod view_reads;
+mod watch_index;
+mod write_checks;
 
 use lictor_core::rng::Rng;
 use serde::{Deserialize, Serialize};
@@ -47,7 +66,7 @@ pub(super) const KIND: Kind = Kind {
 /// A randomized test. It takes all its settings and inputs from the given random number generator.
 type Drill = fn(&mut Rng) -> CheckOutcome;
 
-const DRILLS: [(&str, Drill); 40] = [
+const DRILLS: [(&str, Drill); 88] = [
     ("rates", rates::buckets),
     ("rate exemptions", rates::internal_calls),
     ("sizes", sizes::boundaries),
@@ -88,6 +107,54 @@ const DRILLS: [(&str, Drill); 40] = [
     ("new leader", handover::new_leader),
     ("token labels", texts::token_labels),
     ("full journal", journal::overflow),
+    ("stream batches", stream_batches::key_batches),
+    ("stream catch-up", stream_batches::catch_up),
+    ("stream merges", stream_batches::merges),
+    ("streamed services", stream_batches::many_services),
+    ("history threads", history_reads::threads),
+    ("large history", history_reads::large_data),
+    ("watch index", watch_index::wake_ups),
+    ("view answers", view_reads::answers),
+    ("view queries", view_reads::prepared_queries),
+    ("staleness bounds", view_reads::staleness),
+    ("filtered waits", view_reads::filtered_waits),
+    ("response sizes", response_sizes::thresholds),
+    ("API properties", api_helpers::properties),
+    ("API responses", api_helpers::responses),
+    ("recent activity", activity::events),
+    ("activity after catch-up", activity::catch_up),
+    ("membership changes", operator_calls::membership),
+    ("reset file", operator_calls::reset_file),
+    ("rerouting", rerouting::outcomes),
+    ("confirmations", rerouting::confirmations),
+    ("token routes", token_routes::routes),
+    ("token fallback", token_routes::fallback),
+    ("token invalidation", token_routes::invalidation),
+    ("node services", services::check),
+    ("replicated pages", token_replication::pages),
+    ("replicated lists", token_replication::lists),
+    ("authorization", authorization::run),
+    ("lagging lookups", scripted::lookups::lagging_servers),
+    ("failed lookups", scripted::lookups::failures),
+    ("deleted tokens", scripted::lookups::deletions),
+    ("local token indexes", scripted::lookups::local_indexes),
+    ("lookups with a replica", scripted::lookups::replica),
+    ("cache refreshes", scripted::cache::refreshes),
+    ("exact cache capacity", scripted::cache::capacity),
+    ("invalid messages", scripted::messages::validation),
+    ("moved servers", scripted::messages::moves),
+    ("announcements", scripted::messages::announcements),
+    ("keyring resends", scripted::messages::keyring_resends),
+    ("unlogged writes", write_checks::before_the_log),
+    ("reply limit", peer_replies::sizes),
+    ("remote replies", peer_replies::remote),
+    ("silent server", peer_replies::silent_server),
+    ("replicated token sizes", scripted::token_sizes::boundaries),
+    ("optional fields", optional_fields::writes),
+    ("snapshot transfers", leader_storage::transfers),
+    ("unhealthy leader disk", leader_storage::unhealthy_disk),
+    ("snapshot spacing", leader_storage::snapshot_spacing),
+    ("keyring timeouts", keyring_timeouts::lost_changes),
 ];
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

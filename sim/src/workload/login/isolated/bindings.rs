@@ -27,7 +27,17 @@ const EXISTING: [&str; 3] = ["web", "db-1", "Ops-web"];
 /// The patterns for a binding rule's bind name. `$` is replaced with the variable `${value.task}`.
 const PATTERNS: [&str; 6] = ["$", "$", "web", "x$", "$-$", "Ops-$"];
 
-const SELECTORS: [&str; 5] = ["", "", "\"task\" in value", "value.task != \"Web\"", "\"admins\" in list.groups"];
+const SELECTORS: [&str; 9] = [
+    "",
+    "",
+    "\"task\" in value",
+    "value.task != \"Web\"",
+    "\"admins\" in list.groups",
+    "not value.task == Web",
+    "admins in list.groups or value.task == Web",
+    "value.task == Web or admins in list.groups",
+    "groups in list and not admins in list.groups",
+];
 
 /// Each template, with the resources that it may read and the resources that it may write.
 const TEMPLATES: [(&str, &[&str], &[&str]); 3] = [
@@ -51,7 +61,7 @@ struct Binding {
 fn add_binding(rng: &mut Rng, rig: &mut Rig, method: &str) -> Result<Binding, String> {
     let kind = if rng.one_in(3) { rng.pick(&TEMPLATES).0 } else { *rng.pick(&["service", "node", "role", "policy"]) };
     let is_identity = matches!(kind, "service" | "node");
-    let (selector, pattern) = (rng.below(5) as usize, *rng.pick(&PATTERNS[..if is_identity { 5 } else { 6 }]));
+    let (selector, pattern) = (rng.below(9) as usize, *rng.pick(&PATTERNS[..if is_identity { 5 } else { 6 }]));
     let name = pattern.replace('$', rng.pick::<&str>(&["${value.task}", "${ value.task }"]));
     let mut record = rule(method, "templated-policy", kind);
     if is_identity && rng.one_in(2) {
@@ -67,7 +77,10 @@ fn add_binding(rng: &mut Rng, rig: &mut Rig, method: &str) -> Result<Binding, St
 /// Returns the sorted permissions that the rules grant, or `None` if a matching rule computes an invalid name.
 fn granted(bindings: &[Binding], task: Option<&str>, is_admin: bool) -> Option<Vec<String>> {
     let (mut grants, mut access) = (BTreeSet::new(), BTreeMap::new());
-    let matches = [true, true, task.is_some(), task.is_some_and(|task| task != "Web"), is_admin];
+    let (is_other, is_either) = (task.is_some_and(|task| task != "Web"), is_admin || task == Some("Web"));
+    // A selector is evaluated from left to right, and never matches if it reads a missing claim.
+    let matches =
+        [true, true, task.is_some(), is_other, is_admin, is_other, is_either, task.is_some() && is_either, !is_admin];
     for &Binding { kind, pattern, .. } in bindings.iter().filter(|binding| matches[binding.selector]) {
         if let Some((_, read, written)) = TEMPLATES.iter().find(|template| template.0 == kind) {
             for resource in *read {
