@@ -2,12 +2,16 @@
 //! `lictor_core::store::image`. Every index is set to a boundary of its valid range. About half of the images contain
 //! one deliberate defect.
 
+mod records;
+
 use bytes::Bytes;
 use lictor_core::id::{Index, Term};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Configuration, Position, SnapshotMeta};
 use lictor_core::rng::Rng;
 use lictor_core::snapshot::{Decoder, Encoder};
+use lictor_core::store::Store;
+use lictor_core::store::image::{self, Damaged, HEADER_BYTES};
 use lictor_core::wire;
 
 use crate::check::CheckOutcome;
@@ -105,9 +109,8 @@ impl Image<'_> {
         }
     }
 
-    /// Adds the rows of the snapshot's first chunk, and returns their count. After those rows, the function may add
-    /// tombstones and staged restore data, which are not counted.
-    fn head(&mut self) -> usize {
+    /// Adds the metadata, the state and the autopilot settings.
+    fn state(&mut self) {
         let index = Index(self.value("the position in the metadata", APPLIED, APPLIED));
         let position = Position { index, term: Term(1) };
         let meta = SnapshotMeta { position, configuration: Configuration::default(), configuration_index: Index(0) };
@@ -126,6 +129,12 @@ impl Image<'_> {
             2,
             &[vec![flag as u8], duration(0, nanos), long(250), duration(10, 0), long(created), long(modified)],
         );
+    }
+
+    /// Adds the rows of the snapshot's first chunk, and returns their count. After those rows, the function may add
+    /// tombstones and staged restore data, which are not counted.
+    fn head(&mut self) -> usize {
+        self.state();
         let deletions = self.table(3, 0);
         let is_restoring = self.adds() && self.rng.one_in(2);
         if is_restoring {
@@ -249,12 +258,12 @@ impl Image<'_> {
 pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
     let (protocol, visible) = (*rng.pick(&[7, 8, 9, 10, 10, 10]), APPLIED + *rng.pick(&[0, 4]));
     let mut image = Image { rng, protocol, visible, rows: Vec::new(), flaw: None };
-    let payloads = image.draw();
+    let payloads = if image.rng.one_in(3) { image.draw_records() } else { image.draw() };
     let chunks = image.seal(&payloads);
     let known = if image.errs("the protocol version is not active") { protocol - 1 } else { protocol };
     let (bytes, flaw, mut decoder) = (chunks.concat(), image.flaw, Decoder::knowing(Protocol(known)));
     let mut is_fed = true;
-    for block in bytes.chunks(*rng.pick(&[7, 24, 50, 4096])) {
+    for block in bytes.chunks(*image.rng.pick(&[7, 24, 50, 4096])) {
         is_fed = decoder.feed(block).is_ok();
     }
     let progress = (is_fed, decoder.is_complete(), decoder.pieces() as usize, decoder.bytes() as usize);
@@ -262,6 +271,12 @@ pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
     if let Some(flaw) = flaw {
         counts.flawed += 1;
         require!(decoded.is_err(), "image/flaw-rejected", [Snapshot], "an image was accepted despite a flaw: {flaw}");
+        require!(
+            is_fed || !progress.1,
+            "image/flaw-rejected",
+            [Snapshot],
+            "a rejected image counts as complete: {flaw}"
+        );
         return Ok(());
     }
     counts.valid += 1;
@@ -271,6 +286,84 @@ pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
         "image/round-trip",
         [Snapshot],
         "the image {chunks:?} was decoded with the progress {progress:?}, and encoded again as {found:?}"
+    );
+    match image.rng.below(8) {
+        0 => check_chunk_sizes(image.rng, &chunks, &payloads[1..]),
+        1 => check_framing(image.rng, &bytes),
+        2 | 3 => check_equality(&mut image, &chunks, payloads),
+        _ => Ok(()),
+    }
+}
+
+fn decode(chunks: &[Bytes]) -> Result<Store, String> {
+    let mut decoder = image::Decoder::new();
+    let decoded = chunks.iter().try_for_each(|chunk| decoder.feed(chunk)).and_then(|()| decoder.finish());
+    decoded.map(|(_, store)| store).map_err(|why| why.to_string())
+}
+
+/// Checks that the encoder puts as many `rows` into each chunk as the size limit allows.
+fn check_chunk_sizes(rng: &mut Rng, chunks: &[Bytes], rows: &[Vec<u8>]) -> CheckOutcome {
+    let fitting: usize = rows.iter().take(rng.between(2, 5) as usize).map(Vec::len).sum();
+    let limit = fitting.saturating_sub(rng.below(2) as usize);
+    let mut expected: Vec<usize> = Vec::new();
+    for row in rows {
+        match expected.last_mut() {
+            Some(size) if *size + row.len() <= limit => *size += row.len(),
+            _ => expected.push(row.len()),
+        }
+    }
+    let store = decode(chunks)?;
+    let mut encoder = image::Encoder::new(Bytes::new(), store.clone(), limit);
+    let middle = encoder.by_ref().skip(1).take(expected.len() + 1);
+    let mut sizes: Vec<usize> = middle.map(|chunk| chunk.len() - HEADER_BYTES).collect();
+    sizes.pop();
+    require!(
+        sizes == expected && encoder.is_finished() && encoder.pieces() as usize == sizes.len() + 2,
+        "image/chunk-sizes",
+        [Snapshot],
+        "with a limit of {limit} bytes, {encoder:?} should finish after chunks of {expected:?} bytes, found {sizes:?}"
+    );
+    require!(encoder.into_store() == store, "image/round-trip", [Snapshot], "the encoder returned another store");
+    Ok(())
+}
+
+/// Checks the size limit of a chunk, and that the valid image `bytes` is complete only at its exact length.
+fn check_framing(rng: &mut Rng, bytes: &[u8]) -> CheckOutcome {
+    const MAX_PAYLOAD: u32 = (64 << 20) + (64 << 10);
+    let header = |size: u32| [&bytes[..16], &size.to_le_bytes(), &[0; 4]].concat();
+    let (input, expected) = match rng.below(4) {
+        0 => (header(MAX_PAYLOAD), Ok(())),
+        1 => (header(MAX_PAYLOAD + 1), Err(Damaged::TooLong { piece: 0, bytes: MAX_PAYLOAD + 1 })),
+        2 => (bytes[..bytes.len() - 1].to_vec(), Ok(())),
+        _ => ([bytes, &[0]].concat(), Err(Damaged::Trailing)),
+    };
+    let mut decoder = image::Decoder::new();
+    let found = decoder.feed(&input);
+    require!(
+        found == expected && !decoder.is_complete(),
+        "image/framing",
+        [Snapshot],
+        "expected {expected:?} and an incomplete image, found {found:?} and {decoder:?}"
+    );
+    Ok(())
+}
+
+/// Changes one bit of a row, and checks that stores with different images compare as unequal. The checkers rely on
+/// this comparison to detect servers that have diverged.
+fn check_equality(image: &mut Image<'_>, chunks: &[Bytes], mut payloads: Vec<Vec<u8>>) -> CheckOutcome {
+    let number = image.rng.below(payloads.len() as u64) as usize;
+    let at = image.rng.between(1, payloads[number].len() as u64 - 1) as usize;
+    payloads[number][at] ^= 1;
+    image.flaw = Some("a bit is changed");
+    let Ok(changed) = decode(&image.seal(&payloads)) else { return Ok(()) };
+    let original = decode(chunks)?;
+    let encode = |store: Store| image::Encoder::new(Bytes::new(), store, 4096);
+    require!(
+        changed != original || encode(changed).eq(encode(original)),
+        "image/equality",
+        [Snapshot],
+        "two stores compare as equal, although byte {at} differs in the chunk {:?}",
+        payloads[number]
     );
     Ok(())
 }

@@ -20,8 +20,9 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::store::kv::{self, Mode};
 use lictor_core::store::txn::Op;
-use lictor_core::store::{self, Command};
+use lictor_core::store::{self, Command, expiry};
 use lictor_core::time::Duration;
+use serde_json::{from_value, json};
 use uuid::Uuid;
 
 use super::catalog::{NODES, SERVICES, STATES, modify_index};
@@ -37,6 +38,27 @@ const NODE_IDS: [&str; 4] =
     ["", "no-uuid", "0a0a0a0a-0000-4000-8000-000000000001", "0A0A0A0A-0000-4000-8000-000000000001"];
 const TAGS: [&str; 5] = ["v1", "V1", "v2", "Ä", "ä"];
 const QUERY_NAMES: [&str; 7] = ["", "", "q", "Q", "q-1", "q-1x", "é"];
+
+/// Returns the registration of the node `a`, which has the ID `id` and no services or checks.
+pub(super) fn plain_node() -> Command {
+    let node = Node { name: "a".to_owned(), id: "id".to_owned(), address: "192.0.2.1".to_owned(), ..Node::default() };
+    Command::Register(Box::new(Registration { node, service: None, checks: Vec::new() }))
+}
+
+/// Returns a session without checks on the node of [`plain_node`].
+pub(super) fn plain_session(rng: &mut Rng, id: SessionId) -> Session {
+    Session {
+        id,
+        name: String::new(),
+        node: "a".to_owned(),
+        checks: Vec::new(),
+        lock_delay: Duration::from_secs(rng.below(3)),
+        behavior: *rng.pick(&[Behavior::Release, Behavior::Delete]),
+        ttl: Ttl::default(),
+        create_index: Index(0),
+        check_lists: None,
+    }
+}
 
 /// A generator of random inputs for the store. It consults `model` for the store's current contents.
 pub(super) struct Draw<'a> {
@@ -93,7 +115,7 @@ impl Draw<'_> {
         if self.rng.one_in(5) { self.query_id().to_string() } else { self.text(&QUERY_NAMES) }
     }
 
-    fn key(&mut self) -> Key {
+    pub(super) fn key(&mut self) -> Key {
         self.text(&KEYS).into()
     }
 
@@ -333,6 +355,62 @@ impl Draw<'_> {
             33..43 => Command::Txn((0..self.rng.between(1, 4)).map(|_| self.op()).collect()),
             _ => Command::Kv(self.write()),
         }
+    }
+
+    /// Returns a put with a TTL, or a command that deletes expired keys. The clock reading may be outdated.
+    fn expiry(&mut self) -> expiry::Command {
+        // These types have no public constructors.
+        let clock = Duration::from_secs((self.model.clock.as_secs() + self.rng.below(4)).saturating_sub(1));
+        let stamp = json!({ "clock": clock, "restored_at": self.index_near(self.model.restored_at) });
+        let stamp = from_value(stamp).expect("the stamp has all fields");
+        let put = self.write();
+        if !matches!(put, kv::Command::Put { .. }) || self.rng.one_in(6) {
+            return expiry::Command::Advance { stamp, limit: *self.rng.pick(&[1, 2, 20]) };
+        }
+        let ttl = Duration::from_secs(self.rng.between(1, 3));
+        let lifetime = json!({ "ttl": ttl, "expires_after": self.rng.one_in(2).then_some(clock) });
+        let lifetime = from_value(lifetime).expect("the lifetime has all fields");
+        expiry::Command::Put { put, lifetime, stamp: (!self.rng.one_in(4)).then_some(stamp) }
+    }
+
+    /// Returns a command that affects keys or their locks. Session IDs are reused.
+    pub(super) fn key_command(&mut self) -> Command {
+        let id = SessionId(Uuid::from_u128(self.rng.between(1, 2).into()));
+        if self.model.catalog.rows.nodes.is_empty() {
+            return plain_node();
+        }
+        if !self.model.sessions.contains_key(&id) {
+            return Command::CreateSession(Box::new(plain_session(self.rng, id)));
+        }
+        match self.rng.below(24) {
+            0 | 1 => Command::DestroySession { id, expired: false },
+            2 => Command::ReapTombstones {
+                up_to: self.existing(self.model.tombstones.values().copied(), 8).unwrap_or_default(),
+            },
+            3 => {
+                let all = self.model.delays.iter();
+                Command::EndLockDelays(all.map(|(key, it)| (key.clone(), self.index_near(it.since))).collect())
+            }
+            4..10 => Command::Expiry(Box::new(self.expiry())),
+            10..18 => Command::Txn((0..self.rng.between(1, 5)).map(|_| self.key_op(id)).collect()),
+            _ => Command::Kv(self.write()),
+        }
+    }
+
+    /// Returns an operation that rarely fails. Deleting the node ends its sessions at the transaction's index.
+    fn key_op(&mut self, session: SessionId) -> Op {
+        let key = self.key();
+        let is_free = self.model.keys.get(&key).is_none_or(|entry| entry.session.is_none());
+        let mode = match self.rng.below(30) {
+            0 => {
+                let record = Record::Node(Arc::new(Node { name: "a".to_owned(), ..Node::default() }));
+                return Op::Catalog(CatalogOp { verb: CatalogVerb::Delete, record });
+            }
+            1..8 => return Op::Write(kv::Command::DeleteTree { prefix: self.text(&PREFIXES).into() }),
+            8..24 if is_free => Mode::Lock { session, judged_at: self.model.index() },
+            _ => Mode::Set,
+        };
+        Op::Write(kv::Command::Put { key, value: Bytes::new(), flags: 0, mode })
     }
 
     /// Returns a read-only transaction with one operation, both as a client sends it and as the model runs it.

@@ -2,12 +2,16 @@
 //! There is no concurrency, so every reply, index, tombstone and notification has exactly one correct value.
 
 mod catalog;
+mod contents;
 mod draw;
 mod execution;
+mod keys;
 mod model;
 mod pending;
 mod reads;
+mod requests;
 mod responses;
+mod restores;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -21,7 +25,7 @@ use lictor_core::rng::Rng;
 use lictor_core::store::image::{Decoder, Encoder};
 use lictor_core::store::kv::Sweeping;
 use lictor_core::store::txn::Op;
-use lictor_core::store::{Command, QueryResult, Store, StoreChange, StoreQuery};
+use lictor_core::store::{Applied, Command, QueryResult, Store, StoreChange, StoreQuery};
 
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
@@ -36,6 +40,11 @@ const READS: usize = 4;
 fn same<T: PartialEq + Debug>(rule: &'static str, input: &dyn Debug, actual: &T, expected: &T) -> CheckOutcome {
     require!(actual == expected, rule, [], "{input:?}: found {actual:?}, expected {expected:?}");
     Ok(())
+}
+
+/// Applies a command at the store's next index, without a model.
+fn apply(store: &mut Store, command: Command) -> Applied {
+    store.apply(store.index().next(), command)
 }
 
 /// Applies `steps` random commands to a new store, and checks the store after each one.
@@ -70,7 +79,21 @@ pub(in crate::workload) fn run(mut rng: Rng, steps: u32) -> CheckOutcome {
         let outcome = tables.apply(&command).and_then(|()| tables.check_reads(&mut rng));
         outcome.map_err(|why| format!("the standalone store test failed at step {step} ({command}): {why}"))?;
     }
-    (0..steps.min(8)).try_for_each(|_| pending::check(&mut rng))
+    if steps == 0 {
+        return Ok(());
+    }
+    for _ in 0..8 {
+        pending::check(&mut rng)?;
+        pending::check_sweeping(&mut rng)?;
+        restores::check_steps(&mut rng)?;
+        (0..3).try_for_each(|_| contents::check(&mut rng))?;
+        (0..8).try_for_each(|_| requests::check_validation(&mut rng))?;
+    }
+    restores::check_index_limit(&mut rng)?;
+    requests::check_limits(&mut rng)?;
+    requests::check_deletion_by_id(&mut rng)?;
+    keys::check_binary_keys(&mut rng)?;
+    keys::check_overlapping_changes(&mut rng, steps)
 }
 
 /// A store and its model.
@@ -154,7 +177,8 @@ impl Tables {
         // Servers compare their stores, so equality must notice every change.
         let mut unchanged = before;
         unchanged.note_applied(self.model.applied);
-        if !applied.touched.is_empty() || expected.is_err() {
+        // A failed put with a TTL still advances the expiry clock.
+        if !applied.touched.is_empty() || expected.is_err() && !matches!(command, Command::Expiry(_)) {
             same("tables/equality", command, &(unchanged == self.store), &expected.is_err())?;
         }
         self.check_totals()
@@ -196,6 +220,8 @@ impl Tables {
             &(model.keys.len(), all.len(), all.iter().copied().min(), all.iter().copied().max(), model.protocol),
         )?;
         same("tables/autopilot", &"the settings", store.autopilot(), &model.autopilot)?;
+        let expiring: Vec<_> = model.keys.keys().filter_map(|key| Some((key, model.lifetime(key)?))).collect();
+        same("tables/ttls", &"all keys", &store.expiring_keys().collect(), &expiring)?;
         let delays: Vec<_> = model.delays.iter().map(|(key, delay)| (key, *delay)).collect();
         same("tables/lock-delays", &"all keys", &store.lock_delays().collect(), &delays)?;
         let keys: BTreeSet<_> = model.keys.keys().chain(model.delays.keys()).collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lictor_core::api::catalog::{Node, Registration};
-use lictor_core::api::kv::{Entry, Key};
+use lictor_core::api::kv::{Entry, Key, Lifetime};
 use lictor_core::api::operator::Autopilot;
 use lictor_core::api::prepared::Query;
 use lictor_core::api::session::{Behavior, Session};
@@ -17,7 +17,8 @@ use lictor_core::store::catalog::Name;
 use lictor_core::store::kv::{self, Mode};
 use lictor_core::store::prepared::{self, QueryTopic};
 use lictor_core::store::txn::Op;
-use lictor_core::store::{Command, Delay, SessionTopic, Topic};
+use lictor_core::store::{Command, Delay, SessionTopic, Topic, expiry};
+use lictor_core::time::Duration;
 use uuid::Uuid;
 
 use super::catalog::{Catalog, path};
@@ -36,6 +37,10 @@ pub(super) struct Model {
     pub(super) floor: Index,
     pub(super) keys_changed: Index,
     pub(super) delays: BTreeMap<Key, Delay>,
+    /// The time on the expiry clock.
+    pub(super) clock: Duration,
+    /// The deadline and TTL of each key. If a key is deleted with its session, the TTL remains until its deadline.
+    ttls: BTreeMap<Key, (Duration, Lifetime)>,
     pub(super) catalog: Catalog,
     pub(super) sessions: BTreeMap<SessionId, Arc<Session>>,
     /// The last change to the sessions of each node, by lowercase name.
@@ -61,6 +66,12 @@ impl Model {
     pub(super) fn apply(&mut self, command: &Command) -> Reply {
         self.applied = self.applied.next();
         (self.touched_keys, self.touched) = Default::default();
+        if let Command::Expiry(command) = command
+            && let expiry::Command::Put { stamp: Some(stamp), .. } | expiry::Command::Advance { stamp, .. } = &**command
+            && stamp.restored_at == self.restored_at
+        {
+            self.clock = self.clock.max(stamp.clock);
+        }
         let mut next = self.clone();
         let response = next.execute(command)?;
         if !matches!(&response, Response::Txn(outcome) if !outcome.faults.is_empty()) {
@@ -76,6 +87,7 @@ impl Model {
         let index = self.index();
         match command {
             Command::Kv(command) => return self.write(command).map(Response::Done),
+            Command::Expiry(command) => return self.expire(command).map(Response::Done),
             Command::Txn(ops) => return Ok(Response::Txn(self.transact(ops))),
             Command::Prepared(command) => return self.prepare(command),
             Command::Register(registration) => self.catalog.register(index, registration)?,
@@ -145,6 +157,8 @@ impl Model {
             protocol: self.protocol,
             keys: image.keys.clone(),
             keys_changed: at,
+            clock: image.clock,
+            ttls: image.ttls.clone(),
             delays,
             catalog,
             sessions: image.sessions.clone(),
@@ -158,6 +172,31 @@ impl Model {
 
     pub(super) fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Arc<Entry>> {
         self.keys.values().filter(move |entry| entry.key.starts_with(prefix))
+    }
+
+    pub(super) fn lifetime(&self, key: &Key) -> Option<Lifetime> {
+        self.ttls.get(key).map(|(_, lifetime)| *lifetime)
+    }
+
+    /// Applies a put with a TTL, or deletes expired keys. Returns whether the command's condition held.
+    fn expire(&mut self, command: &expiry::Command) -> Result<bool, Error> {
+        match command {
+            expiry::Command::Put { put: put @ kv::Command::Put { key, .. }, lifetime, .. } => {
+                if !self.write(put)? {
+                    return Ok(false);
+                }
+                self.ttls.insert(key.clone(), (self.clock + lifetime.ttl, *lifetime));
+            }
+            expiry::Command::Advance { limit, .. } => {
+                for _ in 0..*limit {
+                    let earliest = self.ttls.iter().map(|(key, (deadline, _))| (*deadline, key.clone())).min();
+                    let Some((_, key)) = earliest.filter(|(deadline, _)| *deadline <= self.clock) else { break };
+                    self.write(&kv::Command::Delete { key, cas: None })?;
+                }
+            }
+            other => unreachable!("{other:?} is never generated"),
+        }
+        Ok(true)
     }
 
     fn set_key(&mut self, key: &Key, entry: Option<Entry>) {
@@ -207,6 +246,10 @@ impl Model {
                 keys.iter().for_each(|key| self.set_key(key, None));
             }
         }
+        self.ttls.retain(|other, _| match command {
+            kv::Command::Put { key, .. } | kv::Command::Delete { key, .. } => other != key,
+            kv::Command::DeleteTree { prefix } => !other.starts_with(prefix),
+        });
         Ok(true)
     }
 

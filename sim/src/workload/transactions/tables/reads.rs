@@ -271,8 +271,24 @@ pub(super) fn check_page(store: &Store, model: &Model, request: &PageRequest, is
     let listed = page.entries().iter().map(|(entry, _)| entry).collect::<Vec<_>>();
     let actual = (page.names().collect::<Vec<_>>(), listed, &page.next, page.store_index, page.len());
     same("tables/page", request, &actual, &(names, entries, &next, model.index(), all.len()))?;
+    for (entry, lifetime) in page.entries() {
+        same("tables/ttls", &entry.key, lifetime, &model.lifetime(&entry.key))?;
+    }
     // A pending deletion may raise the index, because its rows have not been examined yet.
     let changed = if is_swept { changed } else { (*precise).min(model.keys_changed).max(changed) };
     let reported = if all.is_empty() { model.keys_changed } else { changed };
     same("tables/page", request, &(*index, *precise), &(reported.max(Index(1)), changed))
+}
+
+/// Checks a read of one key with its TTL. The indexes must equal those of a plain read.
+pub(super) fn check_with_ttl(store: &Store, model: &Model, key: &Key) -> CheckOutcome {
+    let plain = model.read_keys(&kv::Request::Get { key: key.clone(), read: ReadOptions::default() });
+    let entries: Vec<_> = model.keys.get(key).map(|it| (Arc::clone(it), model.lifetime(key))).into_iter().collect();
+    let actual = match store.read(&kv::Request::GetWithTtl { key: key.clone(), read: ReadOptions::default() }) {
+        Some(QueryResult { index, changed, reply: Ok(Response::KvPage(read)) }) => {
+            Some((index, changed, read.value.entries().to_vec()))
+        }
+        _ => None,
+    };
+    same("tables/ttls", key, &actual, &plain.map(|(plain, _)| (plain.index, plain.changed, entries)))
 }
