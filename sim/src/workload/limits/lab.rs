@@ -11,8 +11,7 @@ use lictor_core::api::{Call, Reply, Request, Response, agent};
 use lictor_core::config::{Config, Gossip, Wan};
 use lictor_core::gossip::{Received, Transmit};
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{Input, JobOutcome, Output};
-use lictor_core::protocol::Protocol;
+use lictor_core::io::{Input, JobOutcome, Notice, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
@@ -120,6 +119,10 @@ pub(super) struct Lab {
     pub(super) silent: Option<usize>,
     /// Whether log writes and background reads stay unfinished until [`release`](Self::release).
     pub(super) is_holding: bool,
+    /// A single host whose log writes and background reads are held in the same way.
+    pub(super) slow_disk: Option<usize>,
+    /// The host of each store that an agent has discarded.
+    pub(super) discards: Vec<usize>,
     /// The messages about forwarded calls, including dropped messages.
     pub(super) sent: Vec<Sent>,
     /// The number of background tasks that evaluated a read.
@@ -128,6 +131,8 @@ pub(super) struct Lab {
     pub(super) other_tasks: usize,
     /// The latest log write of any agent.
     pub(super) last_write: WriteSeq,
+    /// The notices of all agents, each with its host.
+    pub(super) notices: Vec<(usize, Notice)>,
     inputs: VecDeque<(usize, Input)>,
     held: Vec<(usize, Input)>,
     replies: BTreeMap<CallId, (Instant, Reply)>,
@@ -149,11 +154,14 @@ impl Lab {
             drops: |_| false,
             silent: None,
             is_holding: false,
+            slow_disk: None,
+            discards: Vec::new(),
             sent: Vec::new(),
             background_reads: 0,
             other_tasks: 0,
             last_write: WriteSeq(0),
             inputs: (0..local + usize::from(shape.has_remote)).map(|host| (host, Input::Timeout)).collect(),
+            notices: Vec::new(),
             held: Vec::new(),
             replies: BTreeMap::new(),
             last_call: CallId(0),
@@ -166,7 +174,7 @@ impl Lab {
             };
             let has_route =
                 config.wan.is_none() || !agent.servers_of(if host < local { "dc2" } else { "dc1" }).is_empty();
-            (host == local || names.all(knows)) && has_route && (!config.server || store.protocol() == Protocol::NEWEST)
+            (host == local || names.all(knows)) && has_route && (!config.server || store.protocol() == config.protocol)
         };
         lab.wait_until("a cluster forms", |lab| {
             lab.agents.iter().enumerate().all(|(host, agent)| is_ready(host, agent))
@@ -281,7 +289,7 @@ impl Lab {
 
     /// Stops holding back log writes and background reads, and completes those that are pending.
     pub(super) fn release(&mut self) {
-        self.is_holding = false;
+        (self.is_holding, self.slow_disk) = (false, None);
         self.inputs.extend(self.held.drain(..));
         self.settle();
     }
@@ -326,6 +334,8 @@ impl Lab {
                 Output::Wan(Transmit::Stream { to, bytes }) => {
                     self.deliver(to, Input::Wan(Received::Stream { from: from(8302), bytes }));
                 }
+                Output::Notice(notice) => self.notices.push((host, notice)),
+                Output::Discard(_) => self.discards.push(host),
                 Output::Persist(write) => {
                     self.last_write = write.seq;
                     self.finish(host, Input::Persisted(write.seq));
@@ -349,7 +359,7 @@ impl Lab {
     }
 
     fn finish(&mut self, host: usize, input: Input) {
-        if self.is_holding {
+        if self.is_holding || self.slow_disk == Some(host) {
             self.held.push((host, input));
         } else {
             self.inputs.push_back((host, input));
