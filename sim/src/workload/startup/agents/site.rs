@@ -11,13 +11,13 @@ use lictor_core::api::{Call, Reply, Request};
 use lictor_core::config::{Config, Wan};
 use lictor_core::coordinate::Coordinate;
 use lictor_core::gossip::message::Message;
-use lictor_core::gossip::{Identity, Name, Options, Profile, Received, Transmit, packet};
+use lictor_core::gossip::{Identity, Key, Name, Options, Profile, Received, Transmit, packet};
 use lictor_core::id::{CallId, Incarnation, PeerId};
 use lictor_core::io::{FileName, FileOp, Input, JobOutcome, Notice, Output, PoolEvent, ServerEvent};
 use lictor_core::raft::{self, Configuration};
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
-use lictor_core::rpc::{Body, Envelope};
+use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
@@ -116,12 +116,14 @@ pub(super) struct Site {
     pub(super) notices: Vec<(Instant, Notice)>,
     /// The gossip packets that were not delivered to a running agent. Only the first message of each packet is kept.
     pub(super) packets: Vec<(SocketAddr, Message)>,
-    /// The RPC messages that were addressed to agents that are not running. Each is paired with the number of its
-    /// destination.
+    /// The RPC messages that were addressed to agents that are not running, or that are in another datacenter. Each is
+    /// paired with the number of its destination.
     pub(super) messages: Vec<(usize, Body)>,
     /// The address lookups that the agents have requested. Each entry is a discovery command to run or a host name to
     /// resolve.
     pub(super) lookups: Vec<String>,
+    /// The keys with which the agent `US` last told its driver to authenticate connections.
+    pub(super) connection_keys: Vec<Key>,
     replies: BTreeMap<CallId, Reply>,
     calls: u64,
     inbox: VecDeque<(usize, Input)>,
@@ -139,6 +141,7 @@ impl Site {
             packets: Vec::new(),
             messages: Vec::new(),
             lookups: Vec::new(),
+            connection_keys: Vec::new(),
             replies: BTreeMap::new(),
             calls: 0,
             inbox: VecDeque::new(),
@@ -150,7 +153,10 @@ impl Site {
     /// Starts or restarts an agent.
     pub(super) fn start(&mut self, config: &Config, rng: &mut Rng) {
         let number = number_at(config.address);
-        let files = self.files.iter().filter(|(name, _)| number == US && name.starts_with("agent/"));
+        let files = self
+            .files
+            .iter()
+            .filter(|(name, _)| number == US && (name.starts_with("agent/") || name.starts_with("serf/")));
         let files = files.map(|(name, bytes)| (name.clone(), Bytes::from(bytes.clone()))).collect();
         let recovered = Recovered { files, ..Recovered::default() };
         self.agents.insert(number, Agent::new(config.clone(), rng.u64(), recovered, self.now));
@@ -195,7 +201,10 @@ impl Site {
             Output::Message { to, envelope } if self.agents.contains_key(&number_at(to)) => {
                 self.inbox.push_back((number_at(to), Input::Message(envelope)));
             }
-            Output::Message { to, envelope } => self.messages.push((number_at(to), envelope.body)),
+            Output::Message { to, envelope } | Output::MessageAbroad { to, envelope, .. } => {
+                self.messages.push((number_at(to), envelope.body));
+            }
+            Output::Authenticate(encryption) if from == US => self.connection_keys = encryption.keyring.keys().to_vec(),
             Output::Discover { command: text } | Output::Resolve { name: text } => self.lookups.push(text),
             Output::Notice(notice) => self.notices.push((self.now, notice)),
             Output::Reply { id, reply } => drop(self.replies.insert(id, reply)),
@@ -221,7 +230,8 @@ impl Site {
     }
 
     /// Delivers a gossip packet if its receiver is a running agent. For any other receiver, a ping gets a simulated
-    /// ack, which this method returns. Other messages to such a receiver are only recorded.
+    /// ack, which this method returns. Other messages to such a receiver are only recorded. Encrypted packets to such a
+    /// receiver are dropped.
     fn send(&mut self, from: usize, wan: bool, transmit: Transmit) -> Option<Input> {
         let from = address(from, wan);
         let (to, bytes, packet) = match transmit {
@@ -230,6 +240,9 @@ impl Site {
         };
         if self.agents.contains_key(&number_at(to)) {
             self.inbox.push_back((number_at(to), received(wan, packet)));
+            return None;
+        }
+        if self.agents[&number_at(from)].gossip().encryption().is_some() {
             return None;
         }
         let pool = if wan { Options::wan() } else { Options::default() }.pool_tag();
@@ -283,10 +296,41 @@ impl Site {
 
     /// Sends an RPC message from the server `from` to the agent `US`.
     pub(super) fn message(&mut self, from: usize, body: Body) {
+        self.message_from("dc1", from, body);
+    }
+
+    /// Sends an RPC message from the server `from` in `datacenter` to the agent `US`.
+    pub(super) fn message_from(&mut self, datacenter: &str, from: usize, body: Body) {
         let Config { id, address, protocol, .. } = server(from);
-        let cluster = wire::cluster_tag("dc1");
+        let cluster = wire::cluster_tag(datacenter);
         let envelope = Envelope { from: id, to: peer(US), address, cluster, body, knows: protocol, reads: protocol };
         self.feed(US, Input::Message(envelope));
+    }
+
+    /// Takes the recorded RPC messages, and returns the forwarded calls with their receivers.
+    pub(super) fn take_forwards(&mut self) -> Vec<(usize, Forward)> {
+        let forward = |(to, body)| if let Body::Forward(forward) = body { Some((to, forward)) } else { None };
+        self.messages.drain(..).filter_map(forward).collect()
+    }
+
+    /// Answers a call that the agent `US` has forwarded.
+    pub(super) fn answer(&mut self, (server, forward): &(usize, Forward), outcome: ForwardOutcome) {
+        let reply = Body::ForwardReply { id: forward.id, origin: forward.origin, outcome };
+        self.message_from(forward.call.datacenter.as_deref().unwrap_or("dc1"), *server, reply);
+        self.wait(Duration::ZERO);
+    }
+
+    /// Starts a call on the agent `US`.
+    pub(super) fn begin(&mut self, call: Call) -> CallId {
+        self.calls += 1;
+        let id = CallId(self.calls);
+        self.feed(US, Input::Call { id, call });
+        self.wait(Duration::ZERO);
+        id
+    }
+
+    pub(super) fn take_reply(&mut self, id: CallId) -> Option<Reply> {
+        self.replies.remove(&id)
     }
 
     /// Sends a request to an agent. Returns the reply if the agent answers without delay.

@@ -125,3 +125,15 @@ pub(super) fn updates(rng: &mut Rng) -> CheckOutcome {
     vivaldi.learn(&name(1), &remote, ms(1), rng);
     holds(RULE, *vivaldi.coordinate() == ORIGIN, "a coordinate that overflowed was not reset")
 }
+
+/// Checks that members at the same position move apart in unbiased random directions.
+pub(super) fn directions(rng: &mut Rng) -> CheckOutcome {
+    let mut positive = 0;
+    for _ in 0..100 {
+        let mut vivaldi = Vivaldi::default();
+        vivaldi.learn(&name(1), &ORIGIN, ms(80), rng);
+        positive += vivaldi.coordinate().vector.iter().filter(|value| **value > 0.0).count();
+    }
+    // The bounds are seven standard deviations from the mean.
+    holds(RULE, (300..=500).contains(&positive), format_args!("{positive} of 800 random components are positive"))
+}

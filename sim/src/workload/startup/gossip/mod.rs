@@ -1,10 +1,12 @@
 //! Trials that drive the gossip state machine directly, with random options and inputs.
 
 mod broadcasts;
+mod capacity;
 mod claims;
 mod conflicts;
 mod coordinates;
 mod exchanges;
+mod key_races;
 mod keys;
 mod member_list;
 mod probes;
@@ -37,4 +39,10 @@ pub(super) const TRIALS: &[Trial] = &[
     ("duplicate IDs", 6, conflicts::duplicate_id),
     ("keyrings", 2, keys::keyring),
     ("key operations", 12, keys::operation),
+    ("overlapping key operations", 3, key_races::overlaps),
+    ("slow keyring writes", 1, key_races::slow_disk),
+    ("interrupted key changes", 3, key_races::interruptions),
+    ("encrypted datagrams", 2, capacity::datagrams),
+    ("full tables", 1, capacity::tables),
+    ("random directions", 1, coordinates::directions),
 ];
