@@ -13,13 +13,13 @@ use crate::kernel::rng::RngExt as _;
 use crate::{require, violation};
 
 /// The shortest delay before a retry. A random delay of up to the same length is added.
-const RETRY: Duration = Duration::from_secs(15);
+pub(super) const RETRY: Duration = Duration::from_secs(15);
 /// The maximum delay between learning of a new leader and retrying a failed sync.
-const STAGGER: Duration = Duration::from_secs(2);
+pub(super) const STAGGER: Duration = Duration::from_secs(2);
 /// The minimum interval between full syncs with the catalog. It applies when the agent syncs again because a write was
 /// denied.
 const RECHECK: Duration = Duration::from_secs(1);
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 const TRANSIENT: [Error; 9] = [
     Error::NoLeader,
@@ -146,7 +146,7 @@ impl Agent {
     ///
     /// The first rejection in a series (`is_first`) may bring the agent's next catalog comparison forward. Later
     /// rejections must not.
-    fn refuse(&mut self, line: &str, what: &str, error: &Error, is_first: bool) -> CheckOutcome {
+    pub(super) fn refuse(&mut self, line: &str, what: &str, error: &Error, is_first: bool) -> CheckOutcome {
         self.flush()?;
         if is_first && what != "the node" && *error != TOO_LARGE {
             let wait = (self.last_comparison + RECHECK).since(self.now);

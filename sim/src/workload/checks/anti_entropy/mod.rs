@@ -8,6 +8,7 @@ mod agent;
 mod aliases;
 mod changes;
 mod failures;
+mod overlaps;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +27,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::violation;
 use agent::{Agent, Catalog, FILE_SERVICE, line, own_token};
 
-const EPISODES_PER_RUN: usize = 12;
+const EPISODES_PER_RUN: usize = 24;
 
 type Episode = fn(&mut Agent) -> CheckOutcome;
 
@@ -51,8 +52,8 @@ const EPISODES: [(&str, Episode); 13] = [
 pub(super) fn run(rng: &mut Rng, config: Config) -> CheckOutcome {
     let mut agent = start(rng, config);
     agent.register_initial()?;
-    for _ in 0..EPISODES_PER_RUN {
-        let (name, episode) = rng.pick(&EPISODES);
+    let drawn: Vec<_> = (0..EPISODES_PER_RUN).map(|_| *rng.pick(&EPISODES)).collect();
+    for (name, episode) in drawn.into_iter().chain(overlaps::EPISODES) {
         let pause = Duration::from_millis(*rng.pick(&[0, 400, 3_000]));
         let outcome = agent.idle(pause).and_then(|()| episode(&mut agent)).and_then(|()| agent.settle());
         outcome.map_err(|why| violation!("", [], "in the episode `{name}` of a lone agent, {why}"))?;

@@ -5,6 +5,7 @@
 //! controls the clock and the disk. It can therefore stop exactly at a deadline, corrupt a state file, or restart the
 //! agent with different settings.
 
+mod directed;
 mod draw;
 mod model;
 
@@ -37,6 +38,7 @@ pub(super) fn run(rng: &mut Rng, mut config: Config) -> CheckOutcome {
     draw::NODE.clone_into(&mut config.name);
     config.acl.datacenter = (!rng.one_in(3)).then(|| "dc1".to_owned());
     config.acl.enforced.version_8 = !rng.one_in(3);
+    directed::run(rng, config.clone())?;
     config.local = Default::default();
     let local = &mut config.local;
     (local.sync_interval, local.output_interval) = (Duration::ZERO, Duration::ZERO);
