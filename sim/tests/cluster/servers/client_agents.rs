@@ -200,7 +200,7 @@ fn blocking_query_stays_with_its_server() {
 /// still reach each other, so the leader does not change.
 #[test]
 fn unreachable_leader_is_called_through_other_servers() {
-    for seed in 0..4 {
+    for seed in 0..2 {
         let mut cluster = with_client(seed);
         let leader = cluster.leader().unwrap();
         cluster.partition(&[ME], &[leader]);

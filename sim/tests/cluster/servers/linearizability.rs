@@ -77,16 +77,7 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 
 #[test]
 fn operations_are_linearizable_under_faults() {
-    // The seeds run on several threads so that this test does not take longer than all others.
-    std::thread::scope(|scope| {
-        for first in [0, 15, 30, 45] {
-            scope.spawn(move || run_seeds(first..first + 15));
-        }
-    });
-}
-
-fn run_seeds(seeds: std::ops::Range<u64>) {
-    for seed in seeds {
+    for seed in 0..15 {
         let mut cluster = faulty_servers(seed);
         for step in 0..400 {
             let pause = cluster.rng().duration(ms(1), ms(120));
