@@ -51,8 +51,8 @@ struct Download {
 }
 
 /// Passes `input` to the agent, and immediately completes all resulting disk operations. Returns the agent's last
-/// reply, if any.
-fn feed(agent: &mut Agent, now: Instant, input: Input) -> Option<Reply> {
+/// reply, if any. Adds the number of stores that the agent discards to `discarded`.
+fn feed(agent: &mut Agent, now: Instant, input: Input, discarded: &mut usize) -> Option<Reply> {
     let (mut inputs, mut answer) = (VecDeque::from([input]), None);
     while let Some(input) = inputs.pop_front() {
         agent.handle_input(now, input);
@@ -62,6 +62,7 @@ fn feed(agent: &mut Agent, now: Instant, input: Input) -> Option<Reply> {
                 Output::Job(job) => inputs.push_back(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
                 Output::Reserve { file, size } => inputs.push_back(Input::Reserved { file, size, granted: true }),
                 Output::Reply { reply, .. } => answer = Some(reply),
+                Output::Discard(_) => *discarded += 1,
                 _ => {}
             }
         }
@@ -114,20 +115,22 @@ pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
     (config.server, config.bootstrap) = (true, Some(Configuration::new([(config.id, config.address)])));
     let (mut now, mut open) = (Instant::ZERO, BTreeMap::<Uuid, Download>::new());
     let mut agent = Agent::new(config, rng.u64(), Recovered::default(), now);
-    feed(&mut agent, now, Input::Timeout);
+    let (mut started, mut discarded) = (0, 0);
+    feed(&mut agent, now, Input::Timeout, &mut discarded);
     for call in 1..=120 {
         if rng.one_in(15) {
             now = now + IDLE / 3;
             open.retain(|_, download| now < download.asked + IDLE);
-            feed(&mut agent, now, Input::Timeout);
+            feed(&mut agent, now, Input::Timeout, &mut discarded);
         }
         let id = Uuid::from_u128(rng.between(1, 12).into());
         let served = open.get(&id).map_or(0, |download| download.chunks.len());
         let number = (served + *rng.pick(&[0, 1, 1, 2, 2, 2, 3])).saturating_sub(2);
         let request = Request::Read { id, number: number as u32, read: ReadOptions::default() }.into();
         let input = Input::Call { id: CallId(call), call: Call { datacenter: None, token: None, request } };
-        match (feed(&mut agent, now, input), admit(&mut open, id, number, now)) {
+        match (feed(&mut agent, now, input, &mut discarded), admit(&mut open, id, number, now)) {
             (Some(Ok(Response::SnapshotPiece(read))), Ok(download)) => {
+                started += usize::from(download.chunks.is_empty());
                 record(download, number, &read.value)?;
                 counts.complete += u64::from(download.is_finished);
             }
@@ -143,6 +146,18 @@ pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
                 ));
             }
         }
+        let ended = started - open.len();
+        require!(discarded == ended, "downloads/released", [Snapshot], "{ended} downloads released {discarded} stores");
     }
+    // The server must wake up by itself to drop the next idle download. The offset avoids its periodic timers.
+    now = now + IDLE + Duration::from_nanos(rng.between(1, 999_999));
+    feed(&mut agent, now, Input::Timeout, &mut discarded);
+    now = now + Duration::from_nanos(1);
+    let call = Call::new(Request::Read { id: Uuid::nil(), number: 0, read: ReadOptions::default() });
+    feed(&mut agent, now, Input::Call { id: CallId(121), call }, &mut discarded);
+    feed(&mut agent, now + (IDLE - Duration::from_nanos(1)), Input::Timeout, &mut discarded);
+    let (found, due) = (agent.poll_timeout(), now + IDLE);
+    let is_timely = found.is_some_and(|found| found <= due);
+    require!(is_timely, "downloads/timeout", [Snapshot], "the next timeout is {found:?}, but a download ends at {due}");
     Ok(())
 }

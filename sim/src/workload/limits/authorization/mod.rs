@@ -3,6 +3,7 @@
 
 mod denials;
 mod indexes;
+mod long_reads;
 mod replica;
 mod unknown_rules;
 
@@ -75,5 +76,6 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     indexes::run(&mut lab, rng)?;
     denials::run(&mut lab, rng)?;
     unknown_rules::run(&mut lab, rng)?;
+    long_reads::run(rng)?;
     (0..3).try_for_each(|_| replica::run(rng))
 }
