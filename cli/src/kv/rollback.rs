@@ -50,7 +50,9 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         return Err(CommandError::error("Specify both -cas and -modify-index, or neither"));
     }
     if args.cas && args.dry_run {
-        return Err(CommandError::error("A dry run does not check -cas: remove -dry-run, or -cas and -modify-index"));
+        return Err(CommandError::error(
+            "Cannot combine -dry-run with -cas: remove either -dry-run or both -cas and -modify-index",
+        ));
     }
     let failed = keys.failure("Did not roll back");
     let client = Client::new(args.client).map_err(&failed)?;

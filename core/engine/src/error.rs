@@ -278,7 +278,7 @@ pub enum Error {
     NoServers,
     /// This agent does not store the requested state. Either it is a client agent, or the request is for another
     /// datacenter. The field holds the address of a server that stores the state.
-    #[error("this agent does not store the requested data: send the request to a server that does, such as {0}")]
+    #[error("this agent does not store the requested data: send the request to a server that stores it, such as {0}")]
     NoStateHere(std::net::IpAddr),
     /// The request asked for a snapshot chunk, but the leader no longer holds that snapshot.
     #[error("the server that created this snapshot has discarded it: save the snapshot again")]

@@ -489,7 +489,7 @@ pub enum PoolEvent {
         reason: String,
     },
     /// This agent has rejoined the members that it knew before its restart.
-    #[error("rejoined the previously known members through {address}")]
+    #[error("rejoined the gossip pool through the previously known member at {address}")]
     Rejoined {
         /// The address of the member that responded.
         address: SocketAddr,

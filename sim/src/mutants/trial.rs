@@ -150,7 +150,7 @@ fn first<T: Send + 'static>(
         Err(RecvTimeoutError::Disconnected) if status.success() => Ok(None),
         Err(RecvTimeoutError::Disconnected) => {
             let last = reader.join().unwrap_or_default();
-            Err(format!("the process crashed ({status}) before it detected the planted bug; last output: {last}"))
+            Err(format!("the process crashed ({status}) before it detected the injected bug; last output: {last}"))
         }
     }
 }

@@ -176,11 +176,9 @@ fn workload_keys() -> impl Iterator<Item = &'static str> {
 fn read(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
     if fields.get("copies").is_some_and(Value::is_number) {
-        return Err(
-            "this plan is for testing your own program, because it gives a number of `copies`: pass the plan to \
+        return Err("this plan is for testing your own program, because it sets `copies`: pass the plan to \
              `lictor-sim test --plan`"
-                .to_owned(),
-        );
+            .to_owned());
     }
     let is_complete = REQUIRED.iter().all(|key| fields.contains_key(*key));
     // A complete plan may fail to parse here because it contains short forms. The code below expands them, or reports

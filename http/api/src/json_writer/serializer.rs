@@ -41,7 +41,11 @@ impl<W: io::Write, F: Formatter> Serializer<W, F> {
     /// keys.
     #[inline]
     fn value(&mut self, write: impl FnOnce(&mut F, &mut W) -> io::Result<()>) -> Result<()> {
-        if self.is_key { Err(Error::custom("a key must be a string or an integer")) } else { self.put(write) }
+        if self.is_key {
+            Err(Error::custom("a JSON object key must be a string or an integer"))
+        } else {
+            self.put(write)
+        }
     }
 
     /// Writes the name of a field or variant as a key. Such a name is part of the source code and needs no escapes.

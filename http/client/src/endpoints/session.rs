@@ -19,7 +19,7 @@ impl Sessions<'_> {
     pub async fn create(self, session: &NewSession) -> Result<String> {
         let created: CreatedSession = self.0.put("session/create").json(session).decoded().await?;
         if created.id.is_empty() {
-            Err(Error::Decode("the created session has no ID".to_owned()))
+            Err(Error::Decode("the agent did not return the ID of the new session".to_owned()))
         } else {
             Ok(created.id)
         }

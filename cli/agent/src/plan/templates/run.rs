@@ -146,7 +146,11 @@ impl<'a> Runner<'a> {
             last = Some(match first {
                 Operand::Name(name) => call(name, arguments, self.machine)?,
                 _ if arguments.is_empty() => self.value(first, dot)?,
-                _ => return Err("only a function can take arguments".to_owned()),
+                _ => {
+                    return Err(
+                        "the template passes arguments to a value, but only a function can take arguments".to_owned()
+                    );
+                }
             });
         }
         last.ok_or_else(|| "a function or value is missing in the pipeline".to_owned())

@@ -177,7 +177,7 @@ impl NamedCommand {
         let shell = self.args.iter().find(|argument| SHELLS.contains(&argument.rsplit('/').next().unwrap_or_default()));
         for name in self.args.iter().flat_map(|argument| placeholders(argument)) {
             if !self.params.contains_key(name) {
-                return Err(format!("the placeholder {{{{{name}}}}} has no parameter: define it in params"));
+                return Err(format!("the placeholder {{{{{name}}}}} has no parameter definition: add one to params"));
             }
             if let Some(shell) = shell {
                 return Err(format!(

@@ -132,7 +132,7 @@ fn json_key(entry: &Value) -> Result<PublicKey, &'static str> {
     let bytes = |name: &str| decode_base64url(text(name)).ok_or("a key is not valid base64url");
     let point = || Ok::<_, &'static str>([vec![4], bytes("x")?, bytes("y")?].concat());
     if !matches!(text("use"), "" | "sig") {
-        return Err("a key is not meant for signatures");
+        return Err("a key is not meant for signatures: its `use` field is not `sig`");
     }
     match (text("kty"), text("crv")) {
         ("RSA", _) => PublicKey::rsa(&bytes("n")?, &bytes("e")?),

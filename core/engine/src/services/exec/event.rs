@@ -142,7 +142,9 @@ impl JobEvent {
 impl fmt::Display for JobEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disabled => f.write_str("remote exec: job ignored because disable_remote_exec is set"),
+            Self::Disabled => {
+                f.write_str("remote exec: job ignored because disable_remote_exec is set or this agent is leaving")
+            }
             Self::InvalidEvent { why } => write!(f, "remote exec: invalid event: {why}"),
             Self::TooMany { place, limit } => {
                 write!(f, "remote exec {place}: rejected because {limit} jobs are already running or queued")

@@ -30,7 +30,9 @@ impl Launch {
                 env.extend(params.map(|(name, value)| (format!("LICTOR_PARAM_{}", name.to_ascii_uppercase()), value)));
                 Ok(Self { order: CommandSpec::Program(invocation.args), env, timeout: invocation.timeout })
             }
-            _ if commands.only_named => Err("the agent runs only the named commands of its configuration".to_owned()),
+            _ if commands.only_named => {
+                Err("the agent runs only the named commands that are defined in its configuration".to_owned())
+            }
             order => Ok(Self { order, env, timeout: None }),
         }
     }

@@ -30,7 +30,7 @@ fn rejection_reason_is_sent_as_output_if_details_are_not_requested() {
     let mut options = enabled();
     options.commands.only_named = true;
     let mut harness = acknowledged(options, order(), Extensions::default());
-    assert_eq!(harness.accept().1, "the agent runs only the named commands of its configuration\n");
+    assert_eq!(harness.accept().1, "the agent runs only the named commands that are defined in its configuration\n");
     assert_eq!(harness.accept().1, layout::encode_exit(NOT_RUN));
     assert!(harness.actions.is_empty() && harness.runner.is_empty());
 }

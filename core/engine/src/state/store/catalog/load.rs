@@ -203,10 +203,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("a catalog index for blocking queries is out of range");
+            return Err("the modify index of a node, service or other part of the catalog is out of range");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("a catalog index for blocking queries is higher than the catalog's modify index");
+            return Err("a part of the catalog has a higher modify index than the catalog as a whole");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())

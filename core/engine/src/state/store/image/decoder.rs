@@ -296,7 +296,7 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("a catalog index for blocking queries is out of range");
+                return Err("the modify index of a node, service or other part of the catalog is out of range");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {

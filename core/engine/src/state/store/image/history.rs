@@ -57,7 +57,7 @@ pub(super) fn load(store: &mut Store, row: Row<'_>) -> Result<(), &'static str> 
         Row::HistoryBase { event, .. } | Row::HistoryChange { event, .. }
             if event.index == Index(0) || event.index > visible =>
         {
-            Err("an event in the history of a key has an invalid index")
+            Err("a key's history contains an event with an invalid index")
         }
         Row::HistoryBase { key, event, is_purged } => {
             store.history.for_row(key)?.load_base(key, event, is_purged);
