@@ -141,8 +141,12 @@ impl Leadership {
     ) {
         let Some(LeaderTasks { commits, .. }) = &mut self.tasks else { return };
         commits.observe(cx.now, &cx.config, raft, pool, is_disk_full);
-        // Skip the event in a single-server cluster with a full disk, because that disk has already been reported.
-        if let Some(event) = commits.poll_event().filter(|_| !is_disk_full || raft.members.voter_count() > 1) {
+        // In a single-server cluster, the storage layer already reports a full disk and its recovery.
+        let lacks_space = is_disk_full || matches!(commits.failure(), Some(CommitFailure::NoSpace(_)));
+        if lacks_space && raft.members.voter_count() <= 1 {
+            return;
+        }
+        if let Some(event) = commits.poll_event() {
             cx.notify(Notice::Servers(event));
         }
     }

@@ -157,12 +157,14 @@ impl TokenCopies {
                 (self.failures.cause, self.failures.consecutive) = (None, 0);
             }
             None if *deadline <= now => {
-                self.fail(
-                    now,
-                    "cannot commit the changes in this datacenter: check the servers' disks and that a quorum is \
-                     available"
-                        .to_owned(),
-                );
+                let mut reason = "cannot commit the changes in this datacenter: check the servers' disks and that a \
+                                  quorum is available"
+                    .to_owned();
+                // A wrong digest resets the cursor, which is not observable if the cursor was already at the start.
+                if self.has_caught_up && store.replica_cursor() == Some(&Cursor::default()) {
+                    reason.push_str(". If both are healthy, the tokens still differ from the primary's after a resync");
+                }
+                self.fail(now, reason);
             }
             None => {}
         }

@@ -256,11 +256,14 @@ impl KeyOperations {
 
     /// Advances each operation that has completed its current phase. If the whole operation has finished, answers its
     /// request.
-    pub(super) fn poll(&mut self, cx: &mut Context, pools: &mut OwnPools<'_>) {
+    /// Returns whether any operation advanced, in which case the pools may have new events.
+    pub(super) fn poll(&mut self, cx: &mut Context, pools: &mut OwnPools<'_>) -> bool {
+        let mut has_advanced = false;
         while let Some(number) =
             self.open.iter().find_map(|(number, operation)| operation.awaited.is_empty().then_some(*number))
         {
             let Some(mut operation) = self.open.remove(&number) else { break };
+            has_advanced = true;
             if Self::advance(cx, pools, (number, &mut operation)) {
                 self.open.insert(number, operation);
             } else {
@@ -268,6 +271,7 @@ impl KeyOperations {
                 cx.act(Action::Reply(operation.ticket, Ok(Response::Keyrings(rings))));
             }
         }
+        has_advanced
     }
 
     /// Starts the next phase of an operation once all pools have answered. Returns `false` if the operation is

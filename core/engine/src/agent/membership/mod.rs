@@ -270,13 +270,17 @@ impl Membership {
     pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         self.handle_timeouts(cx, raft);
         self.advance_leaving(cx, raft);
-        self.poll_lan(cx, raft);
-        self.poll_wan(cx, raft);
-        if let Some(wan) = &self.wan {
-            self.key_operations.add_datacenters(cx, |config| wan.datacenters(config));
+        loop {
+            self.poll_lan(cx, raft);
+            self.poll_wan(cx, raft);
+            if let Some(wan) = &self.wan {
+                self.key_operations.add_datacenters(cx, |config| wan.datacenters(config));
+            }
+            let wan = self.wan.as_mut().map(|wan| &mut wan.gossip);
+            if !self.key_operations.poll(cx, &mut OwnPools { lan: &mut self.gossip, wan }) {
+                break;
+            }
         }
-        let wan = self.wan.as_mut().map(|wan| &mut wan.gossip);
-        self.key_operations.poll(cx, &mut OwnPools { lan: &mut self.gossip, wan });
         self.send_packets(cx);
     }
 

@@ -126,8 +126,6 @@ fn answer_all(site: &mut Site, request: &Request, answers: &[(usize, Answer)]) -
             if *answer == Answer::Unknown { Err(Error::ShuttingDown) } else { Ok(Response::Keyrings(vec![ring])) };
         site.answer(call, ForwardOutcome::Reply(reply));
     }
-    // The server handles its pools' reaction to a decision only with its next input.
-    site.feed(US, Input::Timeout);
     Ok(())
 }
 
