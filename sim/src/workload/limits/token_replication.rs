@@ -28,6 +28,8 @@ const STEP: Duration = millis(1);
 const PAUSE: Duration = millis(100);
 const MINUTE: Duration = millis(60_000);
 const MAX_PAGE_BYTES: usize = 4 << 20;
+/// Part of the error for a final page that leaves the cursor at the start.
+const STILL_DIFFERS: &str = "still differ";
 
 fn is_replication(forward: &Forward) -> bool {
     matches!(forward.call.request, Request::Acl(acl::Request::Changes { .. } | acl::Request::List { .. }))
@@ -119,7 +121,7 @@ impl Replica {
         let expected = Replication { source: Some("dc2".to_owned()), index: self.index, succeeded, failed, error };
         same!(RULE, status, expected, "the status, with the cause {cause:?}");
         let events = self.lab.notices.drain(..).filter_map(|(.., notice)| match notice {
-            Notice::Servers(event) if event != ServerEvent::CommitsAgain => Some(event),
+            Notice::Servers(event) => Some(event),
             _ => None,
         });
         Ok((status.error.unwrap_or_default(), events.collect()))
@@ -222,11 +224,14 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
                 if rng.one_in(10) {
                     pad(&mut page.value, MAX_PAGE_BYTES);
                 }
+                // During a resync the error has a different text, so the leader logs it separately.
+                let is_resync = replica.store().replica_cursor() == Some(&Cursor::default());
+                let cause = if is_resync && page.value.digest.is_some() { STILL_DIFFERS } else { "commit" };
                 replica.lab.feed(SECONDARY, Input::DiskSpace { is_available: false });
                 replica.answer(Ok(Response::AclChanges(page)));
                 replica.lab.run(millis(5_000));
                 replica.lab.feed(SECONDARY, Input::DiskSpace { is_available: true });
-                replica.expect_failure("commit", None)?;
+                replica.expect_failure(cause, None)?;
             }
             3 if rng.one_in(10) => {
                 pad(&mut page.value, MAX_PAGE_BYTES + 1);
@@ -334,4 +339,25 @@ pub(super) fn lists(rng: &mut Rng) -> CheckOutcome {
         stored = copies;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_digest_at_the_default_cursor_is_reported() -> CheckOutcome {
+        let mut replica = Replica::start(&mut Rng::seeded(1), Protocol::NEWEST)?;
+        replica.expect_request(STEP, false, Index(0))?;
+        let mut page = replica.fetch_page()?;
+        assert_eq!(page.value.from, Cursor::default());
+        // The replica compares digests only at the end of a scan.
+        page.value.to.scan = None;
+        page.value.digest = Some(!page.value.digest.unwrap_or_default());
+        replica.answer(Ok(Response::AclChanges(page)));
+        replica.lab.run(millis(5_000));
+        replica.expect_failure(STILL_DIFFERS, None)?;
+        let page = replica.fetch_page()?;
+        replica.deliver(page)
+    }
 }

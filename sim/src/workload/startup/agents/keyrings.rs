@@ -134,9 +134,8 @@ fn add_datacenter(site: &mut Site, server: usize, rng: &mut Rng) {
     site.call(US, agent::Request::Join { addresses: vec![address(server, true).to_string()], wan: true });
 }
 
-/// Checks that a keyring change takes effect in all datacenters or is rolled back. The remote servers take part in WAN
-/// gossip, but the test answers the calls for their LAN pools.
-pub(super) fn datacenters(rng: &mut Rng) -> CheckOutcome {
+/// Joins three datacenters, one of them during a keyring operation, and installs a second key in all of them.
+fn start_datacenters(rng: &mut Rng) -> Result<Site, String> {
     let mut site = Site::new(&with_key(site::wan_server(US, "dc1"), 1), rng);
     let successes = REMOTE_SERVERS.map(|server| (server, Answer::Success));
     add_datacenter(&mut site, 2, rng);
@@ -147,7 +146,14 @@ pub(super) fn datacenters(rng: &mut Rng) -> CheckOutcome {
     same(RULE, "the number of pools that reject a key", &rings(site.call(US, Request::Use(encoded(2)))).len(), &2)?;
     site.begin(Call::new(Request::Install(encoded(2))));
     answer_all(&mut site, &Request::Install(encoded(2)), &successes)?;
+    Ok(site)
+}
 
+/// Checks that a keyring change takes effect in all datacenters or is rolled back. The remote servers take part in WAN
+/// gossip, but the test answers the calls for their LAN pools.
+pub(super) fn datacenters(rng: &mut Rng) -> CheckOutcome {
+    let mut site = start_datacenters(rng)?;
+    let successes = REMOTE_SERVERS.map(|server| (server, Answer::Success));
     let (change, inverse, changed) = if rng.one_in(2) {
         (Request::Use(encoded(2)), Request::Use(encoded(1)), vec![2, 1])
     } else {
@@ -206,4 +212,21 @@ pub(super) fn missing_members(rng: &mut Rng) -> CheckOutcome {
     let names: Vec<&str> = rings.iter().flat_map(|ring| ring.errors.keys()).map(String::as_str).collect();
     let expected = [remote.as_str(), "n14.dc1", "n10", "n11", "n13", "n14"].into_iter().filter(|it| *it != forgotten);
     same(RULE, "the members that did not list their keys", &names, &expected.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_that_all_remote_datacenters_reject_is_answered_immediately() -> CheckOutcome {
+        for change in [Request::Use(encoded(2)), Request::Remove(encoded(2))] {
+            let mut site = start_datacenters(&mut Rng::seeded(1))?;
+            let id = site.begin(Call::new(change.clone()));
+            answer_all(&mut site, &change, &REMOTE_SERVERS.map(|server| (server, Answer::Rejected)))?;
+            let failed: Vec<bool> = rings(site.take_reply(id)).iter().map(|ring| ring.error().is_some()).collect();
+            assert_eq!(failed, [false, false, true, true], "the pools that rejected {change:?}");
+        }
+        Ok(())
+    }
 }

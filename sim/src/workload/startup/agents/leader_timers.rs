@@ -281,3 +281,21 @@ pub(super) fn denials(rng: &mut Rng) -> CheckOutcome {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_server_logs_no_commit_events_for_a_full_disk() -> CheckOutcome {
+        let mut site = start(&config(), &mut Rng::seeded(1));
+        must(&mut site, put(0, PutMode::Set))?;
+        site.notices.clear();
+        for is_available in [false, true] {
+            set_space(&mut site, is_available);
+            site.wait(secs(1));
+        }
+        must(&mut site, put(1, PutMode::Set))?;
+        same(RULE, "the server events", &site.take_server_events(), &Vec::new())
+    }
+}
