@@ -170,7 +170,8 @@ fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
         return vec![format!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "))];
     }
-    let missing = if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
+    let missing =
+        if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
 }
 

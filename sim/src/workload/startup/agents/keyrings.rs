@@ -7,7 +7,7 @@ use lictor_core::api::{self, Call, Error, Reply, Response, agent};
 use lictor_core::config::Config;
 use lictor_core::error::Busy;
 use lictor_core::gossip::{Gossip, Key};
-use lictor_core::io::{Input, PoolEvent};
+use lictor_core::io::PoolEvent;
 use lictor_core::keyring::{self, LOCAL, REMOTE};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::ForwardOutcome;
