@@ -158,7 +158,7 @@ pub(crate) static SUBJECTS: Table = &[
              member's `Status` is 1 if it is alive, 3 if it has left, and 4 if it has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",
             "Makes this agent join a cluster. `<address>` is the address of any agent in that cluster."),
-        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write`. If only the legacy setting `acl_datacenter` enables access control, `agent:write`† instead.", "guide/operating.md#stopping-an-agent",
+        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write` if `acl.enabled` is `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
             "Marks a failed agent as having left, which removes its node from the catalog."),
         row("PUT", "agent/leave", agent::leave, "", "`agent:write`†", "guide/operating.md#stopping-an-agent",
             "Makes this agent leave the cluster gracefully and stop."),
@@ -208,23 +208,25 @@ pub(crate) static SUBJECTS: Table = &[
     ]),
     ("Remote execution", &[
         row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md#get-v1exec",
-            "Lists up to 64 jobs that have finished on this agent. A job is one run of a command on a set of nodes."),
+            "Lists the last 64 finished jobs that were started through this agent. A job is one run of a command on a \
+             set of nodes."),
         row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`, `key:write` for the prefix `_rexec`, and `event:write` for the event `_rexec`", "guide/exec.md#put-v1exec",
             "Starts a job that runs a command on many nodes. Each of these nodes must have \
              `\"disable_remote_exec\": false` in its configuration. Body: \
              `{\"Command\": \"uptime\", \"Node\": \"^web\"}`, where `Node` is a regular expression for the node \
              names. The response is a stream with one JSON object for each progress event and each line of output."),
         row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
-            "Closes a job's output stream, over which the nodes send the command's output to this agent. `<session>` \
-             is the ID of the job's session. The three `exec/output` endpoints are only for programs that coordinate \
-             a job themselves, as `lictor exec` does."),
+            "Closes a job's output stream. The three `exec/output` endpoints are only for programs that coordinate a \
+             job themselves, as `lictor exec` does. Such a program opens a stream with `PUT`, reads the nodes' output \
+             with `POST`, and closes the stream with `DELETE`. `<session>` is the ID of the job's session."),
         row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/exec.md#the-direct-stream",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
              \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. In this example, the \
              caller has received all chunks of `web1` before number 25 (`Have`), and has finished processing those \
              before number 20 (`Taken`)."),
         row("PUT", "exec/output/<session>", exec::output::open, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
-            "Opens a stream for a job's output. Returns the address to which the job's nodes must send their output."),
+            "Opens a stream over which a job's nodes send the command's output to this agent. Returns the address to \
+             which the nodes must send their output."),
     ]),
     ("Prepared queries", &[
         row("GET", "query", query::list, "reads", "`query:read`", "guide/services.md#prepared-queries",
@@ -235,9 +237,8 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "query/<name>/execute", query::execute, "dc stale consistent cached limit near", "`service:read` and `node:read`†", "guide/services.md#prepared-queries",
             "Executes the query with this name or ID and returns the matching service instances."),
         row("GET", "query/<name>/explain", query::explain, "dc stale consistent", "`query:read`", "guide/services.md#prepared-queries",
-            "Returns the definition of the prepared query that matches this name. The query may be a template, which \
-             matches all names with a given prefix. The response then shows the template with its variables filled in \
-             for this name."),
+            "Returns the definition of the prepared query that matches this name. If the query is a template (it \
+             matches all names with a given prefix), its variables are filled in for this name."),
         row("GET", "query/<ID>", query::read, "reads", "`query:read`", "guide/services.md#prepared-queries",
             "Returns the query as a one-element list, or 404 if it does not exist."),
         row("PUT", "query/<ID>", query::update, "dc", "`query:write`", "guide/services.md#prepared-queries",
