@@ -292,9 +292,10 @@ settings! {
         /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API.
-        /// If you omit both this setting and `enable_local_script_checks`, script checks are still allowed, but the API
-        /// restricts who may register them. See "Who may run commands" in the guide to services and checks.
+        /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
+        /// through the HTTP API. If neither this setting nor `enable_local_script_checks` is set, they are allowed in
+        /// configuration files, but only certain callers may register them through the API. See "Who may run commands"
+        /// in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
@@ -321,8 +322,9 @@ settings! {
         /// Datacenter whose servers store the ACL tokens. Setting it also enables access control. This is the older
         /// alternative to `acl.enabled` with `primary_datacenter`.
         acl_datacenter: String;
-        /// Enables access control. Without it, every request is allowed, even if `acl_default_policy` is `deny`. A
-        /// server with that policy therefore refuses to start if you omit both this setting and `acl_datacenter`.
+        /// Enables access control. While access control is off, `acl_default_policy` has no effect and every request is
+        /// allowed. To prevent an accidentally unprotected cluster, a server whose `acl_default_policy` is `deny`
+        /// starts only if you set `acl.enabled` or `acl_datacenter` explicitly.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -521,8 +523,8 @@ settings! {
         /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new
-        /// version only when all servers allow it. To be able to roll back an upgrade, set `max_protocol` on one server
-        /// to the newest protocol version that the old release supports.
+        /// version only when all servers allow it. To keep an upgrade reversible, limit one server to the old release's
+        /// protocol version.
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Initial autopilot settings" {
