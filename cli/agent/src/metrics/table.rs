@@ -90,8 +90,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
             "Number of log entries that this leader has sent to the follower whose ID is `peer_id`."),
         row(Summary, "consul.raft.replication.appendEntries.rpc", "peer_id", |r| replication(r, |to| to.appends.clone()),
-            "Time from sending an append request to receiving the follower's reply. Only one request is timed at a \
-             time, so requests that overlap with it are not measured."),
+            "Time from sending an append request to receiving the follower's reply. When several requests are in \
+             progress at once, only one of them is measured."),
         row(Summary, "consul.raft.replication.heartbeat", "peer_id", |r| replication(r, |to| to.heartbeats.clone()),
             "Time from sending a heartbeat to receiving the follower's reply."),
         row(Summary, "consul.raft.rpc.appendEntries", "", |r| of_server(r, r.agent.activity.appends.clone()),
@@ -113,13 +113,13 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.raft.applied_index", "", |r| maybe(r.agent.raft.map(|raft| raft.applied.0)),
             "Index of the last log entry that has been applied to the state store."),
         row(Summary, "consul.raft.commitTime", "", |r| of_server(r, r.agent.commits.clone()),
-            "Time from proposing an entry to committing it, on the leader. Only one entry is timed at a time, so \
-             entries that overlap with it are not measured."),
+            "Time from proposing an entry to committing it, on the leader. When several entries are in progress at \
+             once, only one of them is measured."),
         row(Histogram, "lictor.raft.commit_duration_seconds", "", |r| of_server(r, r.agent.commits.clone()),
             "Time from proposing an entry to committing it, on the leader."),
         row(Summary, "consul.raft.leader.dispatchLog", "", |r| of_server(r, r.agent.writes.clone()),
             "Time to write a batch of log entries and sync it to disk. Despite the name, followers also report this \
-             metric. Only one write is timed at a time, so writes that overlap with it are not measured."),
+             metric. When several writes are in progress at once, only one of them is measured."),
         row(Histogram, "lictor.disk.write_duration_seconds", "", |r| of_server(r, r.agent.writes.clone()),
             "Time to write a batch of log entries and sync it to disk."),
         row(Counter, "lictor.raft.snapshots_total", "event", snapshots,
@@ -253,9 +253,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
-            "Time that a request waited while the agent looked up the request's ACL token. The time is 0 if the token \
-             was already in the agent's state store or cache. Reads that a server answers directly from memory are \
-             not counted."),
+            "Time that a request waited for this agent to fetch the request's ACL token from a server, or 0 if this \
+             agent already knew the token. On a server, the metric leaves out reads that are answered immediately."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),
