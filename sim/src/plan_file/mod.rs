@@ -263,8 +263,11 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         outline.clients = count("clients", 0, 1_000)?.unwrap_or_default();
     }
     let listed = if is_complete { others.or(Some(1)) } else { others };
-    if datacenters.zip(listed).is_some_and(|(count, listed)| count != listed) {
-        return Err("datacenters: `wan.others` must list every datacenter except the first".to_owned());
+    if let Some((count, listed)) = datacenters.zip(listed).filter(|(count, listed)| count != listed) {
+        return Err(format!(
+            "datacenters: the value is {count}, but the plan describes {listed} (the first datacenter and those in \
+             `wan.others`)"
+        ));
     }
     if is_complete {
         // A complete plan specifies its workloads and datacenters, so it needs no defaults for them.
