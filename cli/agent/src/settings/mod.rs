@@ -293,9 +293,9 @@ settings! {
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
         /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
-        /// through the HTTP API. If neither this setting nor `enable_local_script_checks` is set, they are allowed in
-        /// configuration files, but only certain callers may register them through the API. See "Who may run commands"
-        /// in the guide to services and checks.
+        /// through the HTTP API. If you omit both this setting and `enable_local_script_checks`, script checks are
+        /// still allowed in both places, but the API restricts callers by their address or ACL token. See "Who may run
+        /// commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
@@ -322,9 +322,9 @@ settings! {
         /// Datacenter whose servers store the ACL tokens. Setting it also enables access control. This is the older
         /// alternative to `acl.enabled` with `primary_datacenter`.
         acl_datacenter: String;
-        /// Enables access control. While access control is off, `acl_default_policy` has no effect and every request is
-        /// allowed. To prevent an accidentally unprotected cluster, a server whose `acl_default_policy` is `deny`
-        /// starts only if you set `acl.enabled` or `acl_datacenter` explicitly.
+        /// Enables access control. While access control is off, every request is allowed, so setting
+        /// `acl_default_policy` to `deny` protects nothing by itself. To catch that mistake, a server with the policy
+        /// `deny` refuses to start if you omit both `acl.enabled` and `acl_datacenter`.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -362,8 +362,8 @@ settings! {
         /// restart. Saved tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
         /// Extends access control to operations on nodes, agents and sessions, as Consul has done since version 0.8. If
-        /// this setting is false, those operations need no token. A caller without a token may then be able to run
-        /// commands on the node (see `enable_script_checks`).
+        /// this setting is false, those operations need no token. Depending on `enable_script_checks`, a caller without
+        /// a token may then be able to register a health check that runs a command on the node.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
         /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
