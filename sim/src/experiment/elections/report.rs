@@ -33,7 +33,7 @@ pub(super) fn tables(args: &Args, widths: &[Point], scales: &[Point]) -> String 
 }
 
 const HEADS: [&str; 9] =
-    ["timeout", "median", "mean", "p90", "p99", "max", "more than one term", "more than one attempt", "timed out"];
+    ["timeout", "median", "mean", "p90", "p99", "max", "more than one term", "more than one attempt", "abandoned"];
 
 fn table(points: &[Point]) -> String {
     let mut rows = vec![HEADS.map(str::to_owned)];
