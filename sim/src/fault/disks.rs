@@ -324,8 +324,9 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss, unless all the lost data was synced immediately before the fault. Skipped if losing this host
-    /// could cost the cluster its quorum.
+    /// detect the loss when it restarts. The exception is damage to only the most recent writes, which the server
+    /// cannot tell apart from writes that the power loss interrupted. Skipped if losing this host could cost the
+    /// cluster its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
         target: Target = Target::Leader,
