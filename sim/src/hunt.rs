@@ -311,7 +311,7 @@ pub(crate) fn shrink(args: &ShrinkArgs) -> Result<ExitCode, String> {
     let Some((smallest, _)) =
         case.shrink(args.jobs.unwrap_or_else(processors), args.timeout, args.output.as_deref())?
     else {
-        complain!("there is nothing to shrink: `{}` passes", case.replay());
+        complain!("there is nothing to shrink: the run `{}` does not fail", case.replay());
         return Ok(ExitCode::FAILURE);
     };
     say!("replay:  {}", smallest.replay());

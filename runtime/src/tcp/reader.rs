@@ -62,7 +62,7 @@ pub(super) enum ReadError {
     Lost(#[from] io::Error),
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("no complete, valid message received for {:?}", TIMEOUT)]
+    #[error("no complete and valid message was received in the last {:?}", TIMEOUT)]
     TimedOut,
     #[error("the memory limit for partially received messages has been reached")]
     NoMemory,

@@ -178,7 +178,7 @@ impl PeerTls {
         // Check again, because a reload may have changed the policy. Without `verify_server_hostname`, any holder of a
         // certificate could act as a server.
         if !configurations.policy.verify_server_hostname {
-            return Err("auto_encrypt.allow_tls requires verify_server_hostname, which is not set".to_owned());
+            return Err("auto_encrypt.allow_tls requires verify_server_hostname to be set to true".to_owned());
         }
         let config = configurations.material.server_asking(ClientCertificates::Ignored);
         config.map(TlsAcceptor::from).map_err(|error| error.to_string())

@@ -83,7 +83,9 @@ impl GuestFault {
         };
         let faults = Vec::<Self>::deserialize(faults).map_err(|why| format!("invalid guest fault: {why}"))?;
         match faults.iter().find(|fault| fault.at_ms.max(fault.ms) > MAX_MS) {
-            Some(fault) => Err(format!("`at_ms` and `ms` of a guest fault must be at most {MAX_MS}: {fault:?}")),
+            Some(fault) => {
+                Err(format!("invalid guest fault {fault:?}: `at_ms` and `ms` must each be at most {MAX_MS}"))
+            }
             None => Ok(faults),
         }
     }

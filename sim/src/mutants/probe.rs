@@ -68,7 +68,7 @@ pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], second
     })?;
     if let Verdict::Found { scenario, seed, .. } = &verdict {
         workspace::output(Command::new(simulator).args(["run", "--scenario", scenario, "--seed", seed]))
-            .map_err(|_| format!("seed {seed} of {scenario} also fails without a mutant"))?;
+            .map_err(|_| format!("seed {seed} of {scenario} fails even without a mutant: fix that failure first"))?;
     }
     Ok(verdict)
 }

@@ -55,7 +55,9 @@ impl Trial {
         baseline.args(["run", "--seed", &seed.to_string(), "--scenario", &scenario.to_string()]);
         let output = baseline.output().map_err(|why| format!("cannot run {baseline:?}: {why}"))?;
         if !output.status.success() {
-            return Err(format!("seed {seed} of {scenario} also fails without the bug"));
+            return Err(format!(
+                "seed {seed} of {scenario} fails even without the injected bug: fix that failure first"
+            ));
         }
         Ok(Found { seed: Some(seed), seconds, found_by, what })
     }

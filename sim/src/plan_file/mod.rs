@@ -176,7 +176,7 @@ fn workload_keys() -> impl Iterator<Item = &'static str> {
 fn read(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
     if fields.get("copies").is_some_and(Value::is_number) {
-        return Err("this plan is for testing your own program, because it sets `copies`: pass the plan to \
+        return Err("this plan sets `copies`, so it is for testing your own program: pass the plan to \
              `lictor-sim test --plan`"
             .to_owned());
     }
@@ -253,8 +253,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         if servers.is_some_and(|count| count != outline.servers) || client_agents.is_some_and(|count| count != clients)
         {
             return Err(format!(
-                "hosts: the list contradicts `servers` or `client_agents`. To configure individual hosts, use an \
-                 object with host names as keys: {}",
+                "hosts: the list contradicts `servers` or `client_agents`. Make the numbers of hosts match. To \
+                 configure only some hosts, use an object with host names as keys: {}",
                 json!({ "hosts": { "n1": { "drift": "1%" } } })
             ));
         }
@@ -265,8 +265,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
     let listed = if is_complete { others.or(Some(1)) } else { others };
     if let Some((count, listed)) = datacenters.zip(listed).filter(|(count, listed)| count != listed) {
         return Err(format!(
-            "datacenters: the value is {count}, but the plan describes {listed} (the first datacenter and those in \
-             `wan.others`)"
+            "datacenters: the value {count} does not match `wan.others`: expected {listed} (one for the first \
+             datacenter, plus one for each entry in `wan.others`)"
         ));
     }
     if is_complete {

@@ -52,7 +52,7 @@ impl Plan {
         let value: Value = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
         let fields = value.as_object().ok_or("expected a JSON object")?;
         if fields.contains_key("scenario") {
-            return Err("this plan is for testing Lictor itself, because it has a `scenario`: pass it to \
+            return Err("this plan has a `scenario`, so it is for testing Lictor itself: pass it to \
                         `lictor-sim run --plan`"
                 .to_owned());
         }

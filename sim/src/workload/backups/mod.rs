@@ -41,7 +41,7 @@ pub(super) const KIND: Kind = Kind {
     build: |_, settings| {
         let settings: Settings = read(settings)?;
         if settings.interval_ms < 100 || settings.free_tag_bytes < 100 {
-            return Err("`interval_ms` and `free_tag_bytes` must be at least 100".to_owned());
+            return Err("`interval_ms` and `free_tag_bytes` must each be at least 100".to_owned());
         }
         let (servers, directories) = (Vec::new(), Vec::new());
         Ok(Box::new(Backups { settings, rng: Rng::seeded(0), servers, directories, counts: Saved::default() }))

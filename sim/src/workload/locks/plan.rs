@@ -74,8 +74,8 @@ impl LockClientsPlan {
         }
         match self.clients.iter().find(|client| client.host >= hosts || client.ttl_s > 86_400) {
             Some(LockClientPlan { host, ttl_s, .. }) => Err(format!(
-                "a lock client has `host` {host} and `ttl_s` {ttl_s}: `host` must be less than {hosts}, and `ttl_s` \
-                 must be at most 86400"
+                "a lock client has a setting out of range: `host` must be less than {hosts} (got {host}), and `ttl_s` \
+                 must be at most 86400 (got {ttl_s})"
             )),
             None => Ok(()),
         }
