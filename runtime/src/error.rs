@@ -45,7 +45,8 @@ pub enum StartError {
     },
     /// The data directory belongs to a server with a different ID.
     #[error(
-        "the data directory {} belongs to the server with the node ID {found}, but node_id is set to {wanted}",
+        "the data directory {} belongs to the server with the node ID {found}, but node_id is set to {wanted}: \
+         correct or remove the node_id setting, or choose another data directory",
         path.display()
     )]
     OtherNodeId {

@@ -68,8 +68,8 @@ impl NoticeLog {
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
                 tracing::warn!(
-                    "recovery is complete: the servers listed in {PEERS} now form the raft configuration. Removing \
-                     that file"
+                    "recovery is complete: the servers listed in {PEERS} now form the raft configuration. This server \
+                     is removing {PEERS}"
                 );
             }
             Notice::Dropped { from, reason } => {
@@ -126,7 +126,10 @@ impl NoticeLog {
         );
         for (which, secret) in [("agent", &config.acl.agent_token), ("default", &config.acl.token)] {
             if secret.as_ref().is_some_and(|secret| store.token(secret).is_none()) {
-                tracing::warn!("snapshot: this server's {which} token is not in the restored snapshot");
+                tracing::warn!(
+                    "snapshot: this server's {which} token is not in the restored snapshot, so the token is no longer \
+                     valid. Set a new one with `lictor acl set-agent-token`"
+                );
             }
         }
     }

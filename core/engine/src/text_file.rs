@@ -29,7 +29,7 @@ pub fn token(bytes: &[u8]) -> Result<String, String> {
         );
     }
     if token.contains(['\n', '\r']) {
-        return Err("the file has several lines: it must contain only the token".to_owned());
+        return Err("the file has several lines: remove everything except the token".to_owned());
     }
     Ok(token.to_owned())
 }

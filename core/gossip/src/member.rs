@@ -116,7 +116,7 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadIdentity {
     /// The name is empty or too long.
-    #[error("a member's name must have 1 to {MAX_NAME_BYTES} bytes, not {0}")]
+    #[error("a member's name is {0} bytes long, but must be 1 to {MAX_NAME_BYTES} bytes long")]
     Name(usize),
     /// The tags are too large to include in the gossip messages that announce the member. The field is their size in
     /// bytes.

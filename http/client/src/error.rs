@@ -39,7 +39,8 @@ pub enum Error {
     Unsupported(String),
     /// The agent applied a write to this key but ignored its TTL, so the key does not expire.
     #[error(
-        "the agent stored the key {0:?} without its TTL, so the key will not expire: delete the key, and upgrade the agent"
+        "the agent stored the key {0:?} without its TTL, so the key will not expire: delete the key yourself, and \
+         upgrade the agent to a Lictor release that supports key TTLs"
     )]
     TtlIgnored(String),
 }

@@ -102,7 +102,7 @@ fn compare(sums: &[u8], files: [(&'static str, [u8; 32]); 2]) -> Result<(), Erro
     let lines: Vec<(&str, &str)> = sums.lines().filter_map(|line| line.split_once("  ")).collect();
     if lines.len() != files.len() || sums.lines().count() != files.len() {
         return Err(Error::Malformed(format!(
-            "the checksum file {SUMS} does not have exactly one line for each file in the archive"
+            "the checksum file {SUMS} is malformed: it does not have exactly one line for each file in the archive"
         )));
     }
     for (name, hash) in files {

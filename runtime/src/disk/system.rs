@@ -218,8 +218,8 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
         Err(error) if is_sync_unsupported(&error) => {
             WARNED.call_once(|| {
                 tracing::warn!(
-                    "cannot sync the directory {} ({error}): newly created files may be lost in a power failure. Use \
-                     a local disk",
+                    "cannot sync the directory {} ({error}): newly created files may be lost in a power failure. Move \
+                     the directory to a local disk",
                     path.display()
                 );
             });

@@ -139,7 +139,7 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
     let fields: Map<String, Value> = decoded(body).map_err(refuse)?;
     let mut settings = Autopilot::default();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
-        let invalid = |what: &str| refuse(format!("{name} must be {what}, not {value}"));
+        let invalid = |what: &str| refuse(format!("invalid value {value}: {name} must be {what}"));
         match &*name.to_ascii_lowercase() {
             "cleanupdeadservers" => {
                 settings.cleanup_dead_servers = value.as_bool().ok_or_else(|| invalid("true or false"))?;
@@ -157,16 +157,16 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
             }
             "minquorum" if *value != 0 => {
                 return Err(invalid(
-                    "0 (Lictor does not support this setting; to prevent the removal of dead servers, set \
-                     CleanupDeadServers to false)",
+                    "0, because Lictor does not support this setting. To prevent the removal of dead servers, set \
+                     CleanupDeadServers to false",
                 ));
             }
             // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
             "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
-                return Err(invalid("empty (Lictor does not support this feature)"));
+                return Err(invalid("empty, because Lictor does not support this feature"));
             }
             "disableupgrademigration" if *value != false => {
-                return Err(invalid("false (Lictor does not support this feature)"));
+                return Err(invalid("false, because Lictor does not support this feature"));
             }
             _ => {}
         }
@@ -352,8 +352,8 @@ mod tests {
             ("[]", "invalid type"),
             ("{} x", "trailing characters"),
             (r#"{"LastContactThreshold": "200"}"#, "LastContactThreshold must be a duration such as \"200ms\""),
-            (r#"{"LastContactThreshold": "-1s"}"#, "not \"-1s\""),
-            (r#"{"ServerStabilizationTime": -1}"#, "not -1"),
+            (r#"{"LastContactThreshold": "-1s"}"#, "invalid value \"-1s\""),
+            (r#"{"ServerStabilizationTime": -1}"#, "invalid value -1"),
             (r#"{"MaxTrailingLogs": 1.5}"#, "MaxTrailingLogs must be a non-negative integer"),
             (r#"{"CleanupDeadServers": "yes"}"#, "CleanupDeadServers must be true or false"),
         ] {

@@ -287,7 +287,7 @@ async fn deregister(visitor: Visitor<'_>, target: &Target) -> Result<(), Failure
         (Owner::Catalog, id) => target.deregistration(id, String::new()),
         (_, id) if id.is_empty() => {
             return Err(conflict(
-                "the node's agent would undo the deregistration: run lictor leave on that node instead",
+                "the node's agent would undo the deregistration: run \"lictor leave\" on that node instead",
             ));
         }
         (Owner::ThisAgent, id) => agent::Request::DeregisterService { id }.into(),

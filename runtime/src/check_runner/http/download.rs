@@ -30,7 +30,7 @@ impl Client {
             let status = answer.response.status();
             match step.redirected(status, answer.response.headers())? {
                 Some(next) if step.url.scheme() == "https" && next.url.scheme() != "https" => {
-                    return Err("the server redirects from HTTPS to a URL without TLS".to_owned());
+                    return Err("refusing to follow a redirect from HTTPS to an unencrypted URL".to_owned());
                 }
                 Some(next) => step = next,
                 None if status != StatusCode::OK => return Err(format!("the server responded with status {status}")),

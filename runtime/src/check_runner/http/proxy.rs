@@ -174,7 +174,7 @@ async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) 
     let line = head.lines().next().unwrap_or_default();
     match line.split(' ').nth(1) {
         Some("200") => Ok(()),
-        _ => Err(format!("the proxy did not connect to {server}: {line}")),
+        _ => Err(format!("the proxy did not connect to {server}: the proxy responded with {line}")),
     }
 }
 

@@ -42,7 +42,11 @@ pub(super) async fn connect(
                 return Err("the SOCKS proxy rejected the username and password".to_owned());
             }
         }
-        ([VERSION, _], _) => return Err("the SOCKS proxy requires a different authentication method".to_owned()),
+        ([VERSION, _], _) => {
+            return Err(
+                "the SOCKS proxy requires a username and password, or an unsupported authentication method".to_owned()
+            );
+        }
         _ => return Err("the proxy does not support SOCKS 5".to_owned()),
     }
     let request = [&[VERSION, CONNECT, 0], &*address(host)?, &port.to_be_bytes()].concat();

@@ -72,7 +72,10 @@ pub(super) fn file_name(prefix: &Key) -> String {
 
 fn serialize(entries: &Entries) -> Result<String, Failure> {
     if entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>() > EXPORT_BYTES {
-        return Err(invalid(format!("the folder is larger than {}: use lictor kv export", size(EXPORT_BYTES))));
+        return Err(invalid(format!(
+            "the folder exceeds the web UI's export limit of {}: use the lictor kv export command",
+            size(EXPORT_BYTES)
+        )));
     }
     let mut exported = Vec::new();
     for entry in entries {
@@ -97,7 +100,10 @@ fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     let entries =
         kv_export::parse(data.as_bytes()).map_err(|why| invalid(format!("the data cannot be imported: {why}")))?;
     if entries.len() > IMPORT_KEYS {
-        return Err(invalid(format!("the import has more than {} keys: use lictor kv import", number(IMPORT_KEYS))));
+        return Err(invalid(format!(
+            "the import exceeds the web UI's limit of {} keys: use the lictor kv import command",
+            number(IMPORT_KEYS)
+        )));
     }
     let (mut ops, mut repeated) = (BTreeMap::new(), Vec::new());
     for entry in entries {
