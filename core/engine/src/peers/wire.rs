@@ -72,7 +72,7 @@ pub enum Malformed {
     #[error("the message is addressed to another agent or belongs to another cluster")]
     Misdirected,
     /// Another server with the sender's ID is running at this address. The sender may be a clone of that server.
-    #[error("a server with the same ID is running at {0}: the sender may be a clone of that server")]
+    #[error("the sender has the same ID as the server running at {0}, and may be a clone of that server")]
     Copied(std::net::SocketAddr),
 }
 

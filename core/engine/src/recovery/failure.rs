@@ -58,8 +58,8 @@ pub enum Failure<E> {
     /// There are snapshots but no log.
     #[error(
         "the raft log is missing: there are snapshots but no log segments (raft/wal-…). The server cannot start from \
-         a snapshot alone, because only the log records how it voted. Nothing was changed. If files were moved out of \
-         the data directory, put them back and restart the agent. {ADVICE}"
+         a snapshot alone, because only the log records the server's votes. Nothing was changed. If files were moved \
+         out of the data directory, put them back and restart the agent. {ADVICE}"
     )]
     NoLog,
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records

@@ -140,9 +140,9 @@ impl Recovered {
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
             return Err(format!(
-                "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol. \
-                 To go back to an earlier release, restore a snapshot from before the upgrade into empty data \
-                 directories"
+                "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol \
+                 from the configuration. If you want to downgrade instead, start the earlier release with empty data \
+                 directories and restore a snapshot from before the upgrade"
             ));
         }
         let Some(forced) = self.forced.as_ref().filter(|forced| !forced.servers.contains_key(&config.id)) else {

@@ -153,7 +153,7 @@ fn by_id(fields: &Map<String, Value>) -> Result<(PeerId, Server), String> {
 
 fn address(text: &str) -> Result<SocketAddr, String> {
     let address = text.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
-    address.ok_or_else(|| format!("{text:?} is not an address with a port, such as \"10.1.0.1:8300\""))
+    address.ok_or_else(|| format!("{text:?} is not an address with a port: use IP:port, such as \"10.1.0.1:8300\""))
 }
 
 /// Formats a configuration for messages, such as "1 server (10.1.0.1:8300)".

@@ -32,22 +32,28 @@ pub enum Error {
         allowed: Vec<Algorithm>,
     },
     /// No key verifies the signature. If the keys were fetched, the issuer may have rotated them after the fetch.
-    #[error("no key of the auth method verifies the signature of the JWT: check the keys and the token's issuer")]
+    #[error(
+        "no key of the auth method verifies the JWT's signature: check that the method has the current key of the \
+         JWT's issuer"
+    )]
     NoMatchingKey,
     /// The JWT has no claim that limits its lifetime.
-    #[error("the JWT has none of the claims iat, nbf and exp: issue it with an expiry time")]
+    #[error("the JWT has no iat, nbf or exp claim: issue it with an expiry time (exp)")]
     NoTimes,
     /// The JWT has expired.
     #[error("the JWT expired {0} s ago: get a new one, or check the clocks")]
     Expired(u64),
     /// The JWT is not valid yet.
-    #[error("the JWT is not valid for another {0} s: check the clocks of the issuer and the servers")]
+    #[error(
+        "the JWT was used too early and is not valid for another {0} s: check the clocks of the issuer and the \
+         servers"
+    )]
     NotYetValid(u64),
     /// The JWT has no start time (`iat` or `nbf`) and is not valid yet. The start time of such a JWT is taken to be its
     /// expiration time minus `NotBeforeLeeway`.
     #[error(
-        "the JWT is not valid for another {0} s, because a JWT without an iat or nbf claim is valid only shortly \
-         before it expires: issue it with iat or nbf, or raise the auth method's NotBeforeLeeway"
+        "the JWT was used too early and is not valid for another {0} s. A JWT without an iat or nbf claim becomes \
+         valid only shortly before it expires: issue it with iat or nbf, or raise the auth method's NotBeforeLeeway"
     )]
     NoStart(u64),
     /// The JWT's issuer differs from the one that the auth method expects.

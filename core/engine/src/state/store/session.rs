@@ -200,7 +200,7 @@ impl Sessions {
     /// loaded.
     pub(super) fn load_changed(&mut self, changed: Index) -> Result<(), &'static str> {
         if changed < self.changed {
-            return Err("a session has a higher index than the session table's modify index");
+            return Err("a session's create index is higher than the session table's modify index");
         }
         self.changed = changed;
         Ok(())

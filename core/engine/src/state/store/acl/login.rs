@@ -141,8 +141,8 @@ impl Writer<'_> {
         }
         if self.tables.issued_by(name).map(imbl::OrdSet::len).sum::<usize>() >= MAX_TOKENS {
             return Err(Error::Invalid(format!(
-                "auth method {name:?} has reached the limit of {MAX_TOKENS} tokens: log out or delete unused tokens, \
-                 and set MaxTokenTTL"
+                "auth method {name:?} has reached the limit of {MAX_TOKENS} tokens: delete unused tokens, and set the \
+                 method's MaxTokenTTL so that new tokens expire"
             )));
         }
         login.token.grants = self.tables.existing_grants(login.token.grants);

@@ -186,7 +186,7 @@ impl Catalog {
             return Err("a network coordinate belongs to a node that does not exist");
         }
         if !node.coordinate.is_valid() || self.coordinates.by_node.get_max().is_some_and(|(last, _)| *last >= name) {
-            return Err("a node's network coordinate is invalid, or its row is out of order");
+            return Err("a node's network coordinate is invalid, or the coordinates are out of order");
         }
         self.coordinates.by_node.insert(name, Arc::new(node));
         Ok(())

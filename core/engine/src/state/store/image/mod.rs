@@ -105,8 +105,8 @@ pub enum Damaged {
     Version(u32),
     /// The image requires a protocol version that is newer than the active version.
     #[error(
-        "the snapshot requires protocol version {0}, which becomes active only after all servers have been upgraded: \
-         `lictor members -versions` shows their versions"
+        "the snapshot requires protocol version {0}, which is not active in this cluster yet: upgrade all servers \
+         first (`lictor members -versions` shows their versions)"
     )]
     NotInForce(Protocol),
     /// This release does not know the kind of a row.
