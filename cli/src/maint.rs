@@ -65,7 +65,9 @@ fn maintain(args: Args) -> Result<(), CommandError> {
     }
     let change = args.enable || args.disable;
     if !change && !args.service.is_empty() {
-        return Err(CommandError("Service requires either -enable or -disable".to_owned()));
+        return Err(CommandError(
+            "Service requires either -enable or -disable: add one of them, or omit -service".to_owned(),
+        ));
     }
     let failed = |error: Error| CommandError(format!("Error querying Lictor agent: {error}"));
     let client = Client::new(Options::from(args.client)).map_err(failed)?;
@@ -154,7 +156,10 @@ mod tests {
         assert_eq!(refused(true, true, "", ""), "Only one of -enable or -disable may be provided");
         assert_eq!(refused(false, true, "x", ""), "Reason may only be provided with -enable");
         assert_eq!(refused(false, false, "x", "y"), "Reason may only be provided with -enable");
-        assert_eq!(refused(false, false, "", "y"), "Service requires either -enable or -disable");
+        assert_eq!(
+            refused(false, false, "", "y"),
+            "Service requires either -enable or -disable: add one of them, or omit -service"
+        );
     }
 
     #[test]

@@ -143,7 +143,10 @@ fn set_config(args: SetConfig) -> Result<(), CommandError> {
         settings.modify_index = args.modify_index;
     }
     if !client.call(|api| api.operator().set_autopilot(&settings)).map_err(|error| setting(error.to_string()))? {
-        return Err(CommandError("Configuration could not be atomically updated, please try again".to_owned()));
+        return Err(CommandError(
+            "Configuration could not be atomically updated, please try again: it has changed since it was read"
+                .to_owned(),
+        ));
     }
     say!("Configuration updated!");
     Ok(())

@@ -46,7 +46,7 @@ fn restore(args: Args) -> Result<(), CommandError> {
     let left_out = answer.map_err(failed)?;
     say!("Restored snapshot");
     if let Some(left_out) = left_out {
-        say!("The snapshot was saved by Consul. Unsupported data that was skipped: {left_out}");
+        say!("The snapshot was saved by Consul. The restore skipped this unsupported data: {left_out}");
     }
     Ok(())
 }

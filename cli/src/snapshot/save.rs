@@ -146,7 +146,8 @@ impl PartialFile {
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
         if let expiring @ 1.. = snapshot.store.expiring_keys().count() {
             complain!(
-                "Warning: Consul's format has no TTLs, so {expiring} keys will no longer expire after a restore."
+                "Warning: Consul's format has no key TTLs. If you restore this snapshot, the keys that now have a TTL \
+                 ({expiring} in total) will never expire."
             );
         }
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);

@@ -215,7 +215,7 @@ pub enum Error {
     #[error("cannot find peer to transfer leadership to")]
     NoSuccessor,
     /// A restore step is out of sequence, because another restore has started or this restore was aborted.
-    #[error("the restore was interrupted because another restore started or this one timed out; start it again")]
+    #[error("the restore was interrupted because it timed out or another restore started: retry your restore")]
     RestoreInterrupted,
     /// The data to restore is not a snapshot image, or is corrupt.
     #[error("cannot restore: {0}")]
@@ -281,7 +281,9 @@ pub enum Error {
     #[error("this agent does not store the requested data: send the request to a server that stores it, such as {0}")]
     NoStateHere(std::net::IpAddr),
     /// The request asked for a snapshot chunk, but the leader no longer holds that snapshot.
-    #[error("the server that created this snapshot has discarded it: save the snapshot again")]
+    #[error(
+        "the snapshot download was interrupted because the server no longer has the snapshot: start a new download"
+    )]
     SnapshotGone,
     /// The agent did not complete the operation in time.
     #[error("the operation timed out: check the agent's log and try again")]

@@ -190,7 +190,7 @@ pub enum ServerEvent {
         we: u32,
     },
     /// This agent is not bootstrapping a cluster, because one already exists and will add this agent.
-    #[error("not bootstrapping a cluster: server {name} has already joined one")]
+    #[error("not bootstrapping a cluster: server {name} already belongs to an existing cluster")]
     AlreadyInCluster {
         /// The name of a server in the existing cluster.
         name: String,
@@ -203,8 +203,8 @@ pub enum ServerEvent {
     },
     /// A server's build is too old for the cluster.
     #[error(
-        "server {name} cannot participate in the cluster: it supports protocol version {knows}, but the active version \
-         is {needed}; upgrade it"
+        "server {name} cannot participate in the cluster: it supports protocol versions only up to {knows}, but the \
+         active version is {needed}; upgrade that server"
     )]
     TooOld {
         /// The server's name.
@@ -341,7 +341,7 @@ pub enum PoolEvent {
         name: String,
     },
     /// Other members reported that this agent had failed, and this agent has refuted the report.
-    #[error("refuted a report that this agent has failed: check for UDP packet loss or an overloaded machine")]
+    #[error("another member wrongly reported this agent as failed: check for UDP packet loss or an overloaded machine")]
     Refuted,
     /// Two addresses claim the same node name. Either two agents have that name, or one agent has changed its address
     /// and some members do not know this yet. The agent that was known first keeps the name.
@@ -400,8 +400,8 @@ pub enum PoolEvent {
     /// A server in the WAN pool claims to belong to this datacenter but is not in the LAN pool. This means that two
     /// datacenters have the same name.
     #[error(
-        "not forwarding requests to server {name} at {address}: it is in another datacenter that has the same name as \
-         the local datacenter. Rename one of the two datacenters"
+        "not forwarding requests to server {name} at {address}: its datacenter and this agent's datacenter are \
+         separate clusters with the same name. Rename one of the two datacenters"
     )]
     SameDatacenter {
         /// The server's name in the WAN pool.

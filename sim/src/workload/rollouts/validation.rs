@@ -36,7 +36,7 @@ fn draw_parameter_names(rng: &mut Rng) -> (Vec<String>, Defect) {
     let (invalid, numbered) = (Some("invalid parameter name"), |count| (0..count).map(|n| format!("p{n}")).collect());
     match rng.below(6) {
         0 => (numbered(16), None),
-        1 => (numbered(17), Some("17 parameters exceed the limit of 16")),
+        1 => (numbered(17), Some("17 parameters, but the limit is 16")),
         2 => (vec!["p".repeat(64), "_".to_owned(), "7".to_owned()], None),
         3 => (vec!["p".repeat(65)], invalid),
         _ => (vec![(*rng.pick(&["", "Up", "a-b", "a.b"])).to_owned()], invalid),
@@ -181,8 +181,8 @@ pub(super) fn check_commands(rng: &mut Rng) -> CheckOutcome {
     let parameters: [(&str, &[&str], Option<&str>, Defect); 9] = [
         ("a|b+", &[], Some("bb"), None),
         ("", &["a", "b"], Some("b"), None),
-        ("", &[], None, Some("exactly one of pattern and values")),
-        ("a", &["a"], None, Some("exactly one of pattern and values")),
+        ("", &[], None, Some("exactly one of the fields 'pattern' and 'values'")),
+        ("a", &["a"], None, Some("exactly one of the fields 'pattern' and 'values'")),
         ("(", &[], None, Some("invalid pattern")),
         ("a)|(b", &[], None, Some("invalid pattern")),
         ("a|b+", &[], Some("ab"), Some("invalid default: \"ab\" does not match")),
@@ -195,7 +195,7 @@ pub(super) fn check_commands(rng: &mut Rng) -> CheckOutcome {
     let defect = match rng.below(40) {
         0 => {
             copies = rng.between(255, 256);
-            (copies == 256).then_some("257 named commands exceed the limit of 256")
+            (copies == 256).then_some("257 named commands, but the limit is 256")
         }
         1..4 => {
             command.timeout = Some(Duration::from_nanos(rng.below(2)));

@@ -152,9 +152,9 @@ impl Agent {
             Err(self.not_yet(Protocol::V10))
         } else {
             Err(Error::Invalid(format!(
-                "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication. If \
-                 its servers have just started, the first replication may not have finished: check /v1/acl/replication \
-                 and try again. Otherwise, set acl.tokens.replication on those servers. If the primary datacenter \
+                "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication. Set \
+                 acl.tokens.replication on that datacenter's servers. If it is already set, wait for the first \
+                 replication to finish (see /v1/acl/replication). If the primary datacenter \
                  runs an older version, upgrade it",
                 self.cx.config.datacenter
             )))

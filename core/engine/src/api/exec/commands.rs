@@ -78,7 +78,7 @@ impl Commands {
     /// Returns a message that names the first invalid command and the problem.
     pub fn check(&self) -> Result<(), String> {
         if self.defined.len() > MAX_COMMANDS {
-            return Err(format!("{} named commands exceed the limit of {MAX_COMMANDS}", self.defined.len()));
+            return Err(format!("there are {} named commands, but the limit is {MAX_COMMANDS}", self.defined.len()));
         }
         self.defined.iter().try_for_each(|(name, command)| {
             check_call(name, &BTreeMap::new())?;
@@ -116,7 +116,7 @@ pub(crate) fn check_call(name: &str, params: &BTreeMap<String, String>) -> Resul
 
 fn check_param_names<T>(params: &BTreeMap<String, T>) -> Result<(), String> {
     if params.len() > MAX_PARAMS {
-        return Err(format!("{} parameters exceed the limit of {MAX_PARAMS}", params.len()));
+        return Err(format!("there are {} parameters, but the limit is {MAX_PARAMS}", params.len()));
     }
     params.keys().find(|name| !is_param_name(name)).map_or(Ok(()), |name| {
         Err(format!("invalid parameter name {name:?}: use up to {MAX_NAME_BYTES} lowercase letters, digits and '_'"))
@@ -181,8 +181,8 @@ impl NamedCommand {
             }
             if let Some(shell) = shell {
                 return Err(format!(
-                    "{shell} could run the value of {{{{{name}}}}} as code: read the environment variable \
-                     \"$LICTOR_PARAM_{}\" instead of using a placeholder",
+                    "{shell} could run the value of {{{{{name}}}}} as code: remove the placeholder, and make the \
+                     command read the environment variable \"$LICTOR_PARAM_{}\" instead",
                     name.to_ascii_uppercase()
                 ));
             }
@@ -234,7 +234,7 @@ impl NamedCommand {
 impl Parameter {
     fn check(&self) -> Result<(), String> {
         if self.pattern.is_empty() == self.values.is_empty() {
-            return Err("exactly one of pattern and values must be set".to_owned());
+            return Err("exactly one of the fields 'pattern' and 'values' must be set".to_owned());
         }
         // Compile the pattern by itself first. Otherwise a `)` in the pattern could close the group that is added to
         // anchor the pattern.
@@ -324,7 +324,7 @@ mod tests {
             (commands(&["/bin/{{v}}"], matching("a")), "must not contain a placeholder"),
             (commands(&["sudo", "/bin/sh", "-c", "echo {{v}}"], matching("a")), "$LICTOR_PARAM_V"),
             (commands(&["echo", "{{w}}"], matching("a")), "{{w}} has no parameter"),
-            (commands(&["echo"], Parameter::default()), "exactly one of pattern and values"),
+            (commands(&["echo"], Parameter::default()), "exactly one of the fields 'pattern' and 'values'"),
             (commands(&["echo"], matching("a)|(.*")), "invalid pattern"),
             (commands(&["echo"], Parameter { default: Some("b".to_owned()), ..matching("a") }), "invalid default"),
         ] {

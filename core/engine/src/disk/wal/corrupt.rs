@@ -89,7 +89,7 @@ pub enum Problem {
         other: Term,
     },
     /// The log refers to snapshots in the wrong order: an older snapshot follows a newer one.
-    #[error("the log refers to a snapshot at {found} after it referred to a newer snapshot at {last}")]
+    #[error("snapshot records are out of sequence: the snapshot at {last} is followed by an older one at {found}")]
     Base {
         /// The newest snapshot position seen so far.
         last: Position,
@@ -104,7 +104,7 @@ pub enum Problem {
     )]
     FirstWrite,
     /// There is a gap before the start of the log, and no complete snapshot covers it.
-    #[error("the log starts after index {up_to}, but no complete snapshot reaches that index")]
+    #[error("the entries up to index {up_to} are missing: they are neither in the log nor in a complete snapshot")]
     NeedsSnapshot {
         /// The index that the snapshot must reach.
         up_to: Index,
