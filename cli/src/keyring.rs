@@ -116,7 +116,9 @@ fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
     let mut tasks = tasks.into_iter().flatten();
     let operation = tasks.next();
     match tasks.next() {
-        Some(_) => Err(CommandError("Only a single action is allowed".to_owned())),
+        Some(_) => {
+            Err(CommandError("Only a single action is allowed: use one of -list, -install, -use or -remove".to_owned()))
+        }
         None => Ok(operation),
     }
 }
@@ -198,7 +200,12 @@ mod tests {
         for several in
             [operation(true, ["k", "", ""]), operation(false, ["k", "k", ""]), operation(false, ["", "k", "k"])]
         {
-            assert_eq!(several, Err(CommandError("Only a single action is allowed".to_owned())));
+            assert_eq!(
+                several,
+                Err(CommandError(
+                    "Only a single action is allowed: use one of -list, -install, -use or -remove".to_owned()
+                ))
+            );
         }
     }
 

@@ -46,8 +46,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     match export(&client, &prefix, &mut out) {
         Ok(Ending::Complete) => Ok(()),
         Ok(Ending::Truncated) => Err(CommandError::error(format!(
-            "The export is incomplete after {} keys: the remaining keys were deleted, or the token can no longer read them. \
-             Check the token's permissions, and run the export again.",
+            "The export is incomplete after {} keys: the remaining keys were deleted while it was running, or your \
+             ACL token lost access to them. Check the token's permissions, and run the export again.",
             out.entries
         ))),
         // The reader has closed the pipe.
@@ -89,8 +89,8 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
     out.finish().map_err(client::Error::Output)?;
     if expiring > 0 {
         complain!(
-            "Warning: {expiring} of the exported keys have a TTL. An export does not contain TTLs, so an import makes these keys \
-             permanent. `lictor snapshot save` keeps TTLs."
+            "Warning: {expiring} of the exported keys have a TTL. An export does not contain TTLs, so an import makes \
+             these keys permanent. `lictor snapshot save` keeps TTLs."
         );
     }
     if renamed > 0 {
@@ -102,7 +102,7 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
     // The index can also decrease. With `-stale`, a later page may come from a server that is lagging.
     if ended < started || ended > started && client.call(|api| has_changed(api, prefix, started))? {
         complain!(
-            "Warning: either the token's permissions or the keys under {prefix:?} changed during the export. The \
+            "Warning: the keys under {prefix:?}, or your ACL token's permissions, changed during the export. The \
              output may lack keys, or mix older and newer values. Run the export again, or use \
              `lictor snapshot save` for a consistent copy."
         );

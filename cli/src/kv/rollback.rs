@@ -71,8 +71,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     })?;
     if !outcome.applied {
         return Err(CommandError::error(format!(
-            "Did not roll back {keys}: CAS failed, because a key has changed after index {cas}, or the cluster has \
-             not reached that index. Review the changes with -dry-run, and try again"
+            "Did not roll back {keys}: CAS failed. Either a selected key has changed since index {cas}, or that \
+             index does not exist yet. Review the changes with -dry-run, and try again"
         )));
     }
     args.format.print(&outcome, |outcome| report(&keys, to, outcome));

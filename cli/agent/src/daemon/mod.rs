@@ -211,7 +211,8 @@ impl Daemon {
             if self.agent.plan.accepts_unauthenticated_peers(self.agent.running.has_keyring) {
                 warn!(
                     "agent: the cluster ports accept unauthenticated connections, so anyone who can reach them can \
-                     control the cluster: set encrypt or verify_incoming (see docs/guide/security.md)"
+                     control the cluster. Set encrypt (the gossip key) or verify_incoming (TLS) in the \
+                     configuration (see docs/guide/security.md)"
                 );
             }
             self.agent.start_watches();

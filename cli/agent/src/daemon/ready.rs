@@ -31,7 +31,8 @@ pub(super) fn publish(file: Option<ReadyFile>, running: &Running) -> impl Future
         if timeout(WARN_AFTER, registered(&agent, FAST_POLL)).await.is_err() {
             warn!(
                 "agent: cannot write the ready file yet, because the cluster has no leader or this node is not in the \
-                 catalog: run 'lictor status', and check that the agent's ACL token is allowed to register the node"
+                 catalog. Run 'lictor status' to see whether there is a leader. If there is one, check that the \
+                 agent's ACL token is allowed to register the node"
             );
             registered(&agent, SLOW_POLL).await;
         }

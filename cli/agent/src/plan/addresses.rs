@@ -148,7 +148,7 @@ pub(crate) fn api_addresses(addresses: &str, port: i32) -> Result<Vec<Address>, 
     };
     let found = addresses.split_whitespace().map(one).collect::<Result<Vec<_>, _>>()?;
     if found.is_empty() {
-        Err("client_addr or one of the addresses.* settings contains no address".to_owned())
+        Err("client_addr or an addresses.* setting is empty: set it to an IP address, or remove it".to_owned())
     } else {
         Ok(found)
     }

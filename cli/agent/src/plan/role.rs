@@ -29,13 +29,18 @@ impl Role {
         let bootstrap = config.bootstrap()?;
         let server = config.server()? || dev;
         if bootstrap && !server {
-            return Err("Bootstrap mode cannot be enabled when server mode is not enabled".to_owned());
+            return Err(
+                "Bootstrap mode cannot be enabled when server mode is not enabled: add -server, or remove -bootstrap"
+                    .to_owned(),
+            );
         }
         if expect > 0 && !server {
             return Err("Expect mode cannot be enabled when server mode is not enabled".to_owned());
         }
         if expect > 0 && dev {
-            return Err("Expect mode cannot be enabled in development mode".to_owned());
+            return Err(
+                "Expect mode cannot be enabled in development mode: remove -bootstrap-expect or -dev".to_owned()
+            );
         }
         if expect > 1 && bootstrap {
             return Err("Bootstrap cannot be provided with an expected server count".to_owned());

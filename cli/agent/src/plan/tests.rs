@@ -79,7 +79,10 @@ fn errors_are_reported_in_the_same_order_as_consul() {
     assert!(error(PartialConfig { data_dir: Some("/d".into()), ..name.clone() }).starts_with("Invalid encryption key"));
     let client = PartialConfig { server: None, bootstrap: Some(true), bootstrap_expect: Some(3), ..server() };
     assert!(error(PartialConfig { datacenter: name.datacenter, ..client.clone() }).starts_with("Datacenter must be"));
-    assert_eq!(error(client.clone()), "Bootstrap mode cannot be enabled when server mode is not enabled");
+    assert_eq!(
+        error(client.clone()),
+        "Bootstrap mode cannot be enabled when server mode is not enabled: add -server, or remove -bootstrap"
+    );
     assert!(error(PartialConfig { bootstrap: None, ..client }).starts_with("Expect mode cannot be enabled when"));
 }
 

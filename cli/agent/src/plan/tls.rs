@@ -112,7 +112,9 @@ fn requested_names(
             .to_owned());
     }
     if files.ca_file.is_none() && files.ca_path.is_none() {
-        return Err("auto_encrypt.tls is enabled, so ca_file or ca_path must be set to verify the servers".to_owned());
+        return Err("auto_encrypt.tls is enabled, so ca_file or ca_path must be set: the agent needs a CA \
+                    certificate to verify the servers"
+            .to_owned());
     }
     let ip = |text: &str| text.parse().map_err(|_| format!("{text:?} in auto_encrypt.ip_san is not an IP address"));
     // A template may expand to several addresses.
@@ -127,7 +129,9 @@ fn issued_lifetime(config: &PartialConfig, policy: &Policy) -> Result<Option<Dur
         return Ok(None);
     }
     if !is_server(config) {
-        return Err("auto_encrypt.allow_tls is only for servers: set auto_encrypt.tls on a client agent".to_owned());
+        return Err(
+            "auto_encrypt.allow_tls is only for servers: on a client agent, set auto_encrypt.tls instead".to_owned()
+        );
     }
     if !policy.verify_server_hostname {
         return Err("auto_encrypt.allow_tls is enabled, so verify_server_hostname must be set: otherwise any client \

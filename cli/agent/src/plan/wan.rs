@@ -28,7 +28,9 @@ pub(crate) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<
     let has_others = !start_join.is_empty() || !join.is_empty();
     let Ok(port) = u16::try_from(config.serf_wan_port()?) else {
         return match has_others {
-            true => Err("cannot join remote datacenters, because 'ports.serf_wan' is disabled (-1)".to_owned()),
+            true => Err("cannot join remote datacenters, because 'ports.serf_wan' is disabled (-1): set it to a \
+                         port, or remove start_join_wan and retry_join_wan"
+                .to_owned()),
             false => Ok(None),
         };
     };

@@ -117,7 +117,12 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<InterfaceAddress>) -> Resul
             all.retain(|found| reachable(found) && !is_private(found.address));
         }
         ("GetInterfaceIP" | "GetInterfaceIPs", [interface]) => all.retain(|found| found.interface == *interface),
-        _ => return Err(format!("there is no template function {name} that takes {} arguments", arguments.len())),
+        _ => {
+            return Err(format!(
+                "the function {name} is unknown, or has the wrong number of arguments ({} given)",
+                arguments.len()
+            ));
+        }
     }
     all.sort_by_key(|found| (!found.is_default, found.address.is_ipv6(), found.prefix));
     Ok(match name {

@@ -177,7 +177,7 @@ mod tests {
             ("{{ end }}", "unexpected {{end}}"),
             ("{{ $x }}", "undefined variable $x"),
             ("{{ printf \"%s\" }}", "printf is missing an argument"),
-            ("{{ GetMyIP }}", "there is no template function GetMyIP that takes 0 arguments"),
+            ("{{ GetMyIP }}", "the function GetMyIP is unknown, or has the wrong number of arguments (0 given)"),
             ("{{ GetAllInterfaces }}", "end the pipeline with attr \"address\""),
             ("{{ GetAllInterfaces | include \"network\" \"10\" | attr \"address\" }}", "is not a network"),
             ("{{ GetPrivateIP | limit 1 }}", "expects a list of addresses"),
