@@ -141,7 +141,7 @@ fn policies_roles_and_tokens_are_created_edited_and_deleted() {
     tab.assert_sound();
     tab.fill("#rules", "key_prefix \"public/\" { policy = \"dny\" }");
     save();
-    tab.wait_for_text(".notice.bad", "set each rule");
+    tab.wait_for_text(".notice.bad", "invalid access level");
     tab.fill("#rules", "key_prefix \"public/\" { policy = \"deny\" }");
     save();
     tab.wait_for_text("h1", "no-secrets");
