@@ -7,29 +7,38 @@ use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, swarm, swarm_until};
 use lictor_sim::{Plan, Simulation};
 
-/// Returns one of the scenario's smaller plans, because a debug build is ten times slower than a release build.
-fn small_plan(scenario: &str) -> Plan {
-    let size = |plan: &Plan| (plan.hosts.len() + plan.clients.len()) as u64 * (plan.fault_ms + plan.liveness_ms);
-    let plans = (0..30).map(|seed| Plan::draw(seed, scenario));
-    plans.filter(|plan| plan.hosts.len() >= 3 && !plan.faults.is_empty()).min_by_key(size).expect("a plan with faults")
+/// Asserts that repeating a seed produces the same trace and statistics, whichever simulation kernel runs it.
+fn assert_deterministic(scenario: &str, seeds: &[u64]) {
+    for seed in seeds {
+        let plan = Plan::draw(*seed, scenario);
+        let first = run(&plan, Kernel::default(), false);
+        assert_eq!(first.failure, None, "seed {seed}");
+        for kernel in Kernel::ALL {
+            let again = run(&plan, *kernel, false);
+            assert_eq!(first.trace, again.trace, "seed {seed} under {kernel:?}");
+            assert_eq!(first.stats, again.stats, "seed {seed} under {kernel:?}");
+        }
+    }
 }
 
-/// `.ci/seeds` checks all scenarios with a release build.
 #[test]
-fn main_scenarios_pass_with_the_same_trace_under_every_kernel() {
-    for scenario in ["kv", "members", "cluster", "locks", "exec", "acl", "wan"] {
-        let plan = small_plan(scenario);
-        let first = run(&plan, Kernel::default(), false);
-        assert_eq!(first.failure, None, "seed {} of {scenario}", plan.seed);
-        assert!(first.stats.operations() > 0, "{scenario}: {}", first.stats);
-        let again = run(&plan, Kernel::Plain, false);
-        assert_eq!((first.trace, first.stats), (again.trace, again.stats), "seed {} of {scenario}", plan.seed);
+fn every_scenario_is_deterministic() {
+    for (scenario, seeds) in [
+        ("kv", &[3, 7][..]),
+        ("members", &[2]),
+        ("cluster", &[1]),
+        ("locks", &[2]),
+        ("exec", &[3]),
+        ("acl", &[1]),
+        ("wan", &[2]),
+    ] {
+        assert_deterministic(scenario, seeds);
     }
 }
 
 #[test]
 fn run_is_independent_of_threads_and_event_log() {
-    let plan = small_plan("kv");
+    let plan = Plan::draw(7, "kv");
     let alone = Simulation::new(plan.clone()).with_event_log(true).run();
     assert!(!alone.event_log.is_empty());
     let traces: Vec<_> = std::thread::scope(|scope| {
@@ -47,10 +56,25 @@ fn different_seeds_produce_different_runs() {
 
 #[test]
 fn plan_survives_a_json_round_trip() {
-    let plan = small_plan("kv");
+    let plan = Plan::draw(5, "kv");
     let text = serde_json::to_string(&plan).expect("a plan is plain data");
     let read: Plan = serde_json::from_str(&text).expect("what was printed can be read");
     assert_eq!(run(&plan, Kernel::Plain, false).trace, run(&read, Kernel::Plain, false).trace);
+}
+
+/// Runs only a few seeds, because a debug build is ten times slower. `lictor-sim swarm --all-exercised` checks the full
+/// coverage of each scenario.
+#[test]
+fn some_seeds_of_each_scenario_pass() {
+    for scenario in ["kv", "members", "cluster", "locks", "exec", "acl", "wan"] {
+        let scenario = scenario.parse().expect("there is such a scenario");
+        let (size, check_determinism) = (Size::default(), false);
+        let options = Options { seeds: 0..2, jobs: 2, scenario, size, check_determinism, most_failures: 1 };
+        let summary = swarm(&options, |_| {});
+        let failures: Vec<_> = summary.failures.iter().map(|report| (report.seed, report.failure.clone())).collect();
+        assert!(failures.is_empty(), "{scenario}: {failures:?}");
+        assert!(summary.stats.operations() > 0, "{scenario}: {}", summary.stats);
+    }
 }
 
 #[test]
