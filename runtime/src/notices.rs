@@ -85,8 +85,8 @@ impl NoticeLog {
                  parsed: {reason}. Update the token's rules, or delete the token"
             ),
             Notice::KeyFetchFailed { url, reason } => tracing::warn!(
-                "acl: cannot fetch the keys of an auth method from {url:?}: {reason}. Logins use the keys that were \
-                 fetched earlier, if there are any"
+                "acl: cannot fetch the public keys of an auth method from {url:?}: {reason}. Logins are verified with \
+                 the keys that were fetched earlier, if there are any"
             ),
             Notice::Denied { token, rule } => tracing::warn!("acl: denied a request: {token} lacks {rule}"),
             Notice::NoManagementToken { reset_index: Index(0) } => tracing::warn!(

@@ -61,7 +61,7 @@ impl Ballast {
         if !system::is_full(&error) {
             tracing::warn!(
                 "cannot write the file {}, which is used to reserve disk space: {error}. If the disk fills up, this \
-                 server may be unable to act as leader",
+                 server may be unable to store its raft term and vote, which it must do to become leader",
                 self.path.display()
             );
         }

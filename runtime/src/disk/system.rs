@@ -219,7 +219,7 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
             WARNED.call_once(|| {
                 tracing::warn!(
                     "cannot sync the directory {} ({error}): newly created files may be lost in a power failure. Move \
-                     the directory to a local disk",
+                     the directory to a file system that can sync directories, such as ext4 on a local disk",
                     path.display()
                 );
             });

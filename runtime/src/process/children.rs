@@ -118,7 +118,9 @@ impl Command {
             CommandSpec::Command(line) => (shell(line), None),
             CommandSpec::Program(words) => (words, None),
             CommandSpec::Named { .. } => {
-                return Err(super::invalid("internal error: the named command was not looked up in exec.commands"));
+                return Err(super::invalid(
+                    "internal error: the agent tried to run a command before resolving its name in exec.commands",
+                ));
             }
             CommandSpec::Script(bytes) => {
                 let (program, file) = script(bytes).await?;

@@ -108,7 +108,11 @@ impl Authority {
         // expires.
         let expires = server.cert.iter().filter_map(|der| expiry(der)).fold(now + self.lifetime, Duration::min);
         if expires <= now {
-            return Err("the signing server's certificate has expired: replace cert_file on that server".to_owned());
+            return Err(
+                "the server cannot issue a client certificate because its own certificate has expired: replace \
+                        cert_file on that server"
+                    .to_owned(),
+            );
         }
         let dated = |mut parameters: CertificateParams| {
             let epoch = rcgen::date_time_ymd(1970, 1, 1);

@@ -43,9 +43,9 @@ pub(super) async fn connect(
             }
         }
         ([VERSION, _], _) => {
-            return Err(
-                "the SOCKS proxy requires a username and password, or an unsupported authentication method".to_owned()
-            );
+            return Err("the SOCKS proxy rejected the authentication methods that this agent offered. If the proxy \
+                        requires a username and password, add them to the proxy URL"
+                .to_owned());
         }
         _ => return Err("the proxy does not support SOCKS 5".to_owned()),
     }

@@ -218,7 +218,7 @@ fn apply(
         _ => {}
     }
     if !expected.keys().chain(rows.keys()).all(|key| content(expected.get(key)) == content(rows.get(key))) {
-        return Err(format!("resulted in the entries {rows:?}, but their values should match {expected:?}"));
+        return Err(format!("resulted in the wrong key-value entries: found {rows:?}, expected {expected:?}"));
     }
     model.write(index, author, rows);
     if let Some(scope) = purged {
