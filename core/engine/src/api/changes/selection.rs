@@ -37,10 +37,10 @@ pub struct Selection {
 #[non_exhaustive]
 pub enum InvalidSelection {
     /// There is no selector.
-    #[error("the change stream has no selector: name at least one key, prefix or service")]
+    #[error("the change stream has nothing to watch: select at least one key, prefix or service")]
     Empty,
     /// A key or a service name is empty.
-    #[error("a selected key or service name is empty: to watch all keys, select an empty prefix instead")]
+    #[error("a key or service to watch has an empty name: specify the name, or use the prefix \"\" to watch all keys")]
     EmptyName,
     /// The number of selectors exceeds [`Selection::MAX_SELECTORS`].
     #[error(

@@ -195,7 +195,7 @@ impl NamedCommand {
     fn resolve(&self, given: &BTreeMap<String, String>) -> Result<Invocation, String> {
         if let Some(unknown) = given.keys().find(|name| !self.params.contains_key(*name)) {
             let known: Vec<&String> = self.params.keys().collect();
-            return Err(format!("there is no parameter {unknown:?}; the parameters are {known:?}"));
+            return Err(format!("there is no parameter {unknown:?}; the command accepts only {known:?}"));
         }
         let mut params = BTreeMap::new();
         for (name, param) in &self.params {

@@ -48,7 +48,9 @@ fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) 
     let lifetime = match (token.expires, token.ttl, time_of_day) {
         (None, None, _) => return Ok(()),
         (Some(_), Some(_), _) => return Err("Token Expiration TTL and Expiration Time cannot both be set".to_owned()),
-        (_, _, None) => return Err("Cannot create an expiring token: the leader has no wall-clock time".to_owned()),
+        (_, _, None) => {
+            return Err("Cannot create an expiring token: the leader does not know the date and time".to_owned());
+        }
         (None, Some(ttl), _) => ttl,
         (Some(expires), None, Some(time)) => {
             expires.checked_sub(time).ok_or("ExpirationTime cannot be before CreateTime")?

@@ -172,7 +172,7 @@ impl Receiver {
         }
         let snapshot = std::mem::take(&mut self.decoder).finish().map_err(|damaged| damaged.to_string())?;
         if snapshot.meta.position != self.position {
-            return Err("the received snapshot is not at the log position that the leader announced".to_owned());
+            return Err("the received snapshot has a different index or term than the leader announced".to_owned());
         }
         self.snapshot = Some(snapshot);
         let file = snapshot::RECEIVED.to_owned();
