@@ -110,7 +110,7 @@ impl Authority {
         if expires <= now {
             return Err(
                 "the server cannot issue a client certificate because its own certificate has expired: replace \
-                        cert_file on that server"
+                 cert_file on that server"
                     .to_owned(),
             );
         }
