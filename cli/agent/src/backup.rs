@@ -245,7 +245,7 @@ fn verify(path: &Path, size: u64) -> Result<(), String> {
             return archive::verify_state(file, limit);
         }
         info!(
-            "backup: the snapshot holds more than {} MiB of data, so only its checksums will be verified",
+            "backup: verifying only the checksums, because the snapshot is too large to decode (over {} MiB of data)",
             DECODED_BYTES >> 20
         );
         archive::verify(file, limit)

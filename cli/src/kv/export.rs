@@ -46,8 +46,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     match export(&client, &prefix, &mut out) {
         Ok(Ending::Complete) => Ok(()),
         Ok(Ending::Truncated) => Err(CommandError::error(format!(
-            "The export is incomplete after {} keys: the remaining keys were deleted while it was running, or your \
-             ACL token lost access to them. Check the token's permissions, and run the export again.",
+            "The export is incomplete after {} keys. During the export, either the remaining keys were deleted or \
+             your ACL token lost access to them. Check the token's permissions, and run the export again.",
             out.entries
         ))),
         // The reader has closed the pipe.

@@ -150,7 +150,7 @@ fn enable(client: &Client, keys: &Selection, args: &Args) -> Result<(), CommandE
 fn disable(client: &Client, keys: &Selection, format: &Format) -> Result<(), CommandError> {
     if !client.call(|api| api.history().disable(&keys.name)).map_err(keys.failure("Did not disable history for"))? {
         return Err(CommandError::error(format!(
-            "Did not disable history for {keys}: no history setting matches exactly this prefix. Specify the same \
+            "Did not disable history for {keys}: history was not enabled for exactly this prefix. Specify the same \
              prefix that was used with -enable. To list the prefixes that have history, run \
              \"lictor kv history -list\""
         )));

@@ -35,8 +35,8 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     let file = data_dir.join(PEERS);
     if file.exists() {
         return Err(format!(
-            "the recovery file {} already exists: start the server to apply it, or remove it and run this command \
-             again",
+            "the recovery file {} already exists, so a recovery is pending. To complete it, start the server. To \
+             start over, delete the file and run this command again",
             file.display()
         ));
     }
@@ -67,8 +67,8 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
 fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
     let Some(this) = known.servers.get(&own) else {
         return Err(format!(
-            "the raft configuration in this server's log does not include this server (ID {own}): run this command \
-             on another server"
+            "the cluster's last known raft configuration does not include this server (ID {own}): run this command \
+             on another surviving server"
         ));
     };
     if !addresses.is_empty() && !addresses.contains(&this.address) {

@@ -135,7 +135,8 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
     let server_name = format!("server.{}.{}", args.dc, args.domain);
     if role != Role::Server && args.additional_dnsname.iter().any(|name| name.eq_ignore_ascii_case(&server_name)) {
         return Err(format!(
-            "the DNS name {server_name} is reserved for server certificates: use -server, or remove this name"
+            "the DNS name {server_name} is reserved for server certificates: use -server, or remove the name from \
+             -additional-dnsname"
         ));
     }
     let own_name = format!("{}.{}.{}", role.name(), args.dc, args.domain);

@@ -24,7 +24,7 @@ pub(super) fn write_numbered(prefix: &str, certificate: &str, key: &str) -> Resu
             return Ok(names);
         }
     }
-    Err(format!("this directory already contains {MAX_CERTIFICATES} certificates with the prefix {prefix}"))
+    Err(format!("all {MAX_CERTIFICATES} file names of the form {prefix}-N.pem are taken: use another directory"))
 }
 
 /// Writes a certificate and its key to new files. If either file already exists, writes nothing and returns the name of
