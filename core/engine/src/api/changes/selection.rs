@@ -37,7 +37,7 @@ pub struct Selection {
 #[non_exhaustive]
 pub enum InvalidSelection {
     /// There is no selector.
-    #[error("the change stream has nothing to watch: select at least one key, prefix or service")]
+    #[error("the change stream has no selector: specify at least one key, prefix or service to watch")]
     Empty,
     /// A key or a service name is empty.
     #[error("a key or service to watch has an empty name: specify the name, or use the prefix \"\" to watch all keys")]
