@@ -40,7 +40,7 @@ pub enum InvalidSelection {
     #[error("the change stream has no selector: specify at least one key, prefix or service to watch")]
     Empty,
     /// A key or a service name is empty.
-    #[error("a key or service to watch has an empty name: specify the name, or use the prefix \"\" to watch all keys")]
+    #[error("the name of a key or service is empty: specify the name, or use the prefix \"\" to watch all keys")]
     EmptyName,
     /// The number of selectors exceeds [`Selection::MAX_SELECTORS`].
     #[error(
