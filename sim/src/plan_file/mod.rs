@@ -112,7 +112,7 @@ impl FromStr for Plan {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if text.trim().is_empty() {
-            return Err("the plan is empty: the smallest plan is {}".to_owned());
+            return Err("the plan is empty: write a JSON object, such as `{}` to use the defaults".to_owned());
         }
         let Document(value) = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
         let root = Node::root(&value);
@@ -253,8 +253,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         if servers.is_some_and(|count| count != outline.servers) || client_agents.is_some_and(|count| count != clients)
         {
             return Err(format!(
-                "hosts: the list contradicts `servers` or `client_agents`. Make the numbers of hosts match. To \
-                 configure only some hosts, use an object with host names as keys: {}",
+                "hosts: the list contradicts `servers` or `client_agents`. List exactly as many hosts as those \
+                 keys specify. To configure only some hosts, use an object instead of a list, such as {}",
                 json!({ "hosts": { "n1": { "drift": "1%" } } })
             ));
         }

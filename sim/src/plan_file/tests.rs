@@ -168,7 +168,7 @@ fn workloads_can_be_added_and_removed() {
 #[test]
 fn field_errors_name_the_path_and_the_remedy() {
     assert_errors(&[
-        ("", "the smallest plan is {}"),
+        ("", "the plan is empty: write a JSON object"),
         ("[]", "expected an object"),
         ("{\n  \"servers\": 3,\n}", "at line 3 column 1"),
         (r#"{"faults": [], "faults": []}"#, "duplicate key `faults`"),

@@ -129,7 +129,10 @@ fn run_seeds(args: &TestArgs, program: &Program, given: Option<&Plan>) -> Result
     let (total, first) = (seeds.end - seeds.start, plan(seeds.start));
     let what = if given.is_some() { "the plan".to_owned() } else { count(total as usize, "seed") };
     let copies = if first.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", first.copies) };
-    complain!("running {what} in real time, with {copies} and {}", count(first.servers as usize, "server"));
+    complain!(
+        "running {what} in real time, with {copies} of your program and {}",
+        count(first.servers as usize, "server")
+    );
     let bar = progress_bar(ProgressBar::new(total), "{elapsed_precise} {bar:40} {pos}/{len} runs");
     let results = Mutex::new(Results::default());
     let plans = seeds.take_while(|_| !is_over.load(Ordering::Relaxed)).map(plan);

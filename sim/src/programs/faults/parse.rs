@@ -47,7 +47,7 @@ impl Plan {
 
     pub(super) fn parse(text: &str, size: Size) -> Result<Self, String> {
         if text.trim().is_empty() {
-            return Err("the file is empty: the smallest plan is {}".to_owned());
+            return Err("the file is empty: write a JSON object, such as `{}` for no faults".to_owned());
         }
         let value: Value = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
         let fields = value.as_object().ok_or("expected a JSON object")?;
@@ -84,7 +84,7 @@ impl Plan {
         let mut actions = Vec::new();
         for (key, target) in fields.iter().filter(|(key, _)| !FAULT_KEYS.contains(&key.as_str())) {
             let action = named::<Action>(key, "fault")
-                .map_err(|why| format!("{why}, or one of the fields {}", FAULT_KEYS.join(", ")))?;
+                .map_err(|why| format!("{why}. A fault can also have these fields: {}", FAULT_KEYS.join(", ")))?;
             actions.push((action, target));
         }
         let [(action, target)] = actions[..] else {

@@ -73,12 +73,14 @@ pub(super) fn responses(rng: &mut Rng) -> CheckOutcome {
     let found = [None, Some("dc1"), Some("dc2")].map(|asked| response.is_of_another(asked, "dc1"));
     same!("api/wan-addresses", found, [false, false, true], "whether a response is remote");
     response.use_outer_addresses();
-    let Response::Changes(read) = response else { return Err("a change stream returned no batch".to_owned()) };
+    let Response::Changes(read) = response else {
+        return Err("the response to a change stream request has the wrong type: expected a list of changes".to_owned());
+    };
     let node = &read.value.events[0].services[0].instances[0].node;
     same!("api/wan-addresses", node.address, "192.0.2.9", "the translated address in a change stream");
 
     let Response::Health(mut health) = lab.must(0, operator::Request::AutopilotHealth)? else {
-        return Err("autopilot returned no health report".to_owned());
+        return Err("the response to an autopilot health request has the wrong type".to_owned());
     };
     let server = health.servers.pop().ok_or("autopilot's health report lists no server")?;
     let mut surplus = 0;
