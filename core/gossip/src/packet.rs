@@ -133,10 +133,7 @@ pub enum Malformed {
     #[error("protocol version {0} is not supported; this agent supports version {VERSION}")]
     Version(u8),
     /// The packet belongs to a different datacenter or a different kind of pool.
-    #[error(
-        "the packet belongs to another gossip pool: check whether an agent in another datacenter is configured to join \
-         this one"
-    )]
+    #[error("the packet belongs to another gossip pool: check the sender's datacenter setting and join addresses")]
     ForeignPool,
     /// The packet is not encrypted, but this member requires encryption.
     #[error("the packet is not encrypted: check that the sender has the gossip encryption key")]

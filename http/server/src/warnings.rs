@@ -23,7 +23,7 @@ impl Remarks {
         for remark in remarks {
             if self.is_new(&remark) {
                 warn!(
-                    "http: a client registered a service or check with a questionable definition: {}",
+                    "http: a client registered a service or check whose definition may contain a mistake: {}",
                     truncate(&redact(&remark, &[]), REMARK_BYTES)
                 );
             }

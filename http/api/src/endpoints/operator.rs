@@ -157,8 +157,8 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
             }
             "minquorum" if *value != 0 => {
                 return Err(invalid(
-                    "0, because Lictor does not support this setting. To prevent the removal of dead servers, set \
-                     CleanupDeadServers to false",
+                    "0, because Lictor does not support this setting. If you want to keep autopilot from removing dead \
+                     servers, set CleanupDeadServers to false instead",
                 ));
             }
             // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.

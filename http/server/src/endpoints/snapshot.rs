@@ -136,8 +136,8 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         if let (Some((call, abort)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             warn!(
-                "http: the client disconnected during a snapshot restore, so the restore is aborted unless it was \
-                 already committed"
+                "http: aborting a snapshot restore, because the client disconnected. If the restore was already \
+                 committed, it stays in effect"
             );
             runtime.spawn(call(abort));
         }

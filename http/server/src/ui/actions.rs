@@ -233,7 +233,7 @@ fn keep_reason(visitor: Visitor<'_>, target: &Target, reason: &str, failure: &Fa
 async fn force_leave(visitor: Visitor<'_>, node: String) -> Result<(), Failure> {
     if !visitor.is_local() {
         return Err(conflict(format!(
-            "only an agent in the datacenter {} can force this member to leave: use the web UI of an agent there",
+            "this member can be forced to leave only from its own datacenter: use the web UI of an agent in {}",
             visitor.place.datacenter
         )));
     }
@@ -287,7 +287,8 @@ async fn deregister(visitor: Visitor<'_>, target: &Target) -> Result<(), Failure
         (Owner::Catalog, id) => target.deregistration(id, String::new()),
         (_, id) if id.is_empty() => {
             return Err(conflict(
-                "the node's agent would undo the deregistration: run \"lictor leave\" on that node instead",
+                "the node's agent would undo the deregistration by registering the node again: run \"lictor leave\" on \
+                 that node instead",
             ));
         }
         (Owner::ThisAgent, id) => agent::Request::DeregisterService { id }.into(),

@@ -182,8 +182,8 @@ fn check_rules(text: &str, syntax: Syntax) -> Result<(), Failure> {
     rules::Policy::check_words_as(text, syntax).map_err(|why| invalid(why.to_string()))?;
     match rules::Policy::parse_as(text, syntax).map_err(|why| why.to_string()) {
         Err(why) if why.starts_with("Invalid ") && why.contains(" policy: ") => Err(invalid(format!(
-            "a rule has an invalid access level: set its policy to \"read\", \"write\" or \"deny\", or to \"list\" \
-             for a key prefix. {why}"
+            "a rule has an invalid access level: use \"read\", \"write\" or \"deny\" (a key prefix rule also accepts \
+             \"list\"). Details: {why}"
         ))),
         _ => Ok(()),
     }

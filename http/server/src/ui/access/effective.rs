@@ -85,7 +85,7 @@ fn merge(sources: &[Source]) -> Result<Vec<Rule>, String> {
     let mut origins: BTreeMap<(Scope, Access), Vec<usize>> = BTreeMap::new();
     for (position, source) in sources.iter().enumerate() {
         let policy = Policy::parse_as(&source.rules.text, source.rules.syntax)
-            .map_err(|why| format!("The rules of {} cannot be parsed, so nothing is allowed: {why}", source.name))?;
+            .map_err(|why| format!("The rules of {} cannot be parsed, so all access is denied: {why}", source.name))?;
         for rule in rules_of(&policy) {
             origins.entry(rule).or_default().push(position);
         }
