@@ -217,7 +217,7 @@ pub enum ServerEvent {
     /// Bootstrapping is waiting until a failed server returns or is removed with `force-leave`.
     #[error(
         "not bootstrapping a cluster while server {name} is marked as failed: that server may already be part of \
-        a cluster"
+        a cluster. Restart that server, or remove it with `lictor force-leave`"
     )]
     WaitingForFailed {
         /// The failed server's name.
@@ -238,8 +238,8 @@ pub enum ServerEvent {
         address: SocketAddr,
     },
     /// Autopilot has removed a dead server from the cluster.
-    #[error("removed {name} ({address}) from the cluster: it has not responded for {}s and is no longer \
-        needed", silent_for.as_secs())]
+    #[error("removed {name} ({address}) from the cluster: it has not responded for {}s, and the remaining servers \
+        have a quorum without it", silent_for.as_secs())]
     RemovedDead {
         /// The server's name.
         name: String,
@@ -290,8 +290,8 @@ pub enum ServerEvent {
     CommitsAgain,
     /// A follower is still catching up after one snapshot and already needs another.
     #[error(
-        "server {name} is still catching up after a snapshot and already needs another one: its network or disk may \
-         be too slow for the write rate"
+        "server {name} is still catching up after a snapshot and already needs another snapshot: its network or disk \
+         may be too slow for the write rate"
     )]
     SnapshotRepeated {
         /// The follower's name.
@@ -388,8 +388,8 @@ pub enum PoolEvent {
     /// Another live agent already uses this agent's node ID. This agent therefore leaves the pool, stops gossiping and
     /// exits ([`Notice::is_fatal`]).
     #[error(
-        "the node ID of this agent belongs to {holder} at {at}: start this agent with an empty data directory instead \
-         of a copy"
+        "the node ID of this agent belongs to {holder} at {at}: the data directory was probably copied. Start this \
+         agent with an empty data directory"
     )]
     IdLost {
         /// The name of the agent that holds the ID.
@@ -412,8 +412,8 @@ pub enum PoolEvent {
     /// A server in the WAN pool claims a datacenter name that already belongs to a different datacenter.
     #[error(
         "not forwarding requests to server {name} at {address}: it is in a new datacenter named {datacenter}, but that \
-         name is already taken. Rename the new datacenter. To replace the original {datacenter} instead, start the \
-         new servers with -datacenter-id={expected}"
+         name is already taken. Rename the new datacenter. If it is meant to replace the original {datacenter}, keep \
+         the name and start its servers with -datacenter-id={expected}"
     )]
     NameTaken {
         /// The server's name in the WAN pool.
@@ -428,8 +428,9 @@ pub enum PoolEvent {
     /// Servers in the WAN pool report the same datacenter name but different datacenter IDs. This agent cannot
     /// determine which ID is the right one for that name.
     #[error(
-        "servers that use the datacenter name {datacenter} have different datacenter IDs, and requests for that name \
-         may reach any of them: {servers}. If these are two datacenters, rename one of them"
+        "servers that use the datacenter name {datacenter} have different datacenter IDs: {servers}. Requests for \
+         {datacenter} may reach any of these servers. If they belong to two separate datacenters, rename one \
+         datacenter"
     )]
     NameUndecided {
         /// The contested datacenter name.
@@ -456,8 +457,8 @@ pub enum PoolEvent {
     /// The configured gossip encryption key is not in the data directory's keyring. The keyring takes precedence.
     #[error(
         "the gossip key in the configuration is NOT used: the keyring {file} in the data directory takes precedence \
-         and does not contain that key. If the cluster has rotated its key, update the encrypt setting. To rotate the \
-         key, see docs/guide/security.md#replacing-a-key"
+         and does not contain that key. If the configured key is outdated, set `encrypt` to the cluster's current key. \
+         To switch the cluster to the configured key, see docs/guide/security.md#replacing-a-key"
     )]
     KeyUnused {
         /// The keyring file.

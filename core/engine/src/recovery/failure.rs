@@ -65,9 +65,9 @@ pub enum Failure<E> {
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
     /// how far the log once reached.
     #[error(
-        "the raft log has lost its most recent entries: its last file used to be {} ({} bytes). The log had reached \
-         write number {}, but now ends with write number {} (entry {} of term {}). Entries that this server \
-         acknowledged may be lost. Nothing was changed. \
+        "the raft log has lost its most recent entries: it used to end in the file {} ({} bytes) with disk write \
+         number {}, but now ends with disk write number {}. The last remaining entry is entry {} of term {}. Entries \
+         that this server acknowledged may be lost. Nothing was changed. \
          If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)

@@ -105,7 +105,7 @@ fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
         }
         .map_err(|problem| format!("server {n} of {}: {problem}", items.len()))?;
         if let Some((other, _)) = members.servers.iter().find(|(_, other)| other.address == server.address) {
-            return Err(format!("the address {} is listed twice, for {other} and for {id}", server.address));
+            return Err(format!("the address {} is listed twice, for servers {other} and {id}", server.address));
         }
         if members.servers.insert(id, server).is_some() {
             return Err(format!("the server {id} is listed twice"));

@@ -90,6 +90,6 @@ impl PublicKey {
 fn uncompressed(point: &[u8], coordinate_bytes: usize) -> Result<Vec<u8>, &'static str> {
     match point {
         [4, coordinates @ ..] if coordinates.len() == 2 * coordinate_bytes => Ok(point.to_vec()),
-        _ => Err("an ECDSA key must be an uncompressed point of its curve"),
+        _ => Err("an ECDSA key must be in uncompressed point format, with the right length for its curve"),
     }
 }
