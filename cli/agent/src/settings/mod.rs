@@ -293,11 +293,13 @@ settings! {
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
         /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
-        /// through the HTTP API. If you omit both this setting and `enable_local_script_checks`, script checks are
-        /// still allowed in both places, but the API restricts callers by their address or ACL token. See "Who may run
-        /// commands" in the guide to services and checks.
+        /// through the HTTP API. If false, the API rejects them, and configuration files may define them only if
+        /// `enable_local_script_checks` is true. If you omit both settings, script checks are allowed, but the API
+        /// restricts callers by their address or ACL token. See "Who may run commands" in the guide to services and
+        /// checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
-        /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
+        /// Allows script checks in configuration files only. If false, all script checks are rejected. This setting has
+        /// no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
         /// Delay before the agent sends a check's new output to the servers. The delay applies only if the check's
         /// status has not changed.
@@ -362,8 +364,8 @@ settings! {
         /// restart. Saved tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
         /// Extends access control to operations on nodes, agents and sessions, as Consul has done since version 0.8. If
-        /// this setting is false, those operations need no token. Depending on `enable_script_checks`, a caller without
-        /// a token may then be able to register a health check that runs a command on the node.
+        /// this setting is false, those operations need no token. In that case, also set `enable_script_checks` to
+        /// false, so that a caller without a token cannot register a health check that runs a command.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
         /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
