@@ -356,9 +356,9 @@ impl Fault for ZeroedLog {
 fault! {
     /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log is not allowed to
     /// vote, so no leader can be elected. The operator picks the server with the most up-to-date log, and recovers the
-    /// cluster from that server by writing the recovery file `raft/peers.json`. The simulator limits the damage on that
-    /// server, so that its log keeps every committed entry. The run fails if the recovery loses a committed entry.
-    /// Skipped unless all servers agree on the raft configuration.
+    /// cluster from that server by writing the recovery file `raft/peers.json`. The fault leaves every committed entry
+    /// intact on that server, and the run fails if the recovery loses one. Skipped unless all servers agree on the raft
+    /// configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
         /// Part of the log that is lost on every server except the one used for recovery.
         end: LogPart = LogPart::Tenth,

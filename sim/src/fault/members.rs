@@ -11,8 +11,8 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A host goes down and restarts at a different address. Skipped if too few servers to form a quorum would remain
-    /// at the addresses that the raft configuration lists.
+    /// A host goes down and restarts at a different address. Skipped if losing this host could cost the cluster its
+    /// quorum.
     Move("move", "move", Members) {
         /// Affected host.
         target: Target = Target::Leader,
