@@ -293,7 +293,10 @@ fn collected_output_is_served_over_http() {
     let target = "/v1/exec/output/adf4238a-882b-9ddc-4a9d-5b6758e4159e?prefix=p&wait=1ms";
     let asked = |method: &str, body: &[u8]| agent.ask(method, target, body);
     let none = asked("POST", b"{}");
-    assert_eq!((none.status, none.text()), (404, "this agent is not collecting the output of this job"));
+    assert_eq!(
+        (none.status, none.text()),
+        (404, "this agent is not collecting the output of this remote execution job")
+    );
     let inbox = asked("PUT", b"").json();
     assert!(inbox["ID"].is_string() && inbox["Peer"].is_string() && inbox["Address"].is_string(), "{inbox}");
     assert_eq!(asked("PUT", b"").json(), inbox, "once more does no harm");
