@@ -324,9 +324,8 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss when it restarts. The exception is damage to only the most recent writes, which the server
-    /// cannot tell apart from writes that the power loss interrupted. Skipped if losing this host could cost the
-    /// cluster its quorum.
+    /// detect the loss when it restarts, unless only the most recent writes were zeroed. Those writes look as if the
+    /// power loss had interrupted them. Skipped if losing this host could cost the cluster its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -356,11 +355,11 @@ impl Fault for ZeroedLog {
 fault! {
     /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log is not allowed to
     /// vote, so no leader can be elected. The operator picks the server with the most up-to-date log, and recovers the
-    /// cluster from that server by writing the recovery file `raft/peers.json`. The fault leaves every committed entry
-    /// intact on that server, and the run fails if the recovery loses one. Skipped unless all servers agree on the raft
-    /// configuration.
+    /// cluster from that server by writing the recovery file `raft/peers.json`. That server's lost tail contains no
+    /// committed entries, so the run fails if the recovery loses a committed entry. Skipped unless all servers agree on
+    /// the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
-        /// Part of the log that is lost on every server except the one used for recovery.
+        /// Part of the log that is lost. The server used for recovery loses only one uncommitted write instead.
         end: LogPart = LogPart::Tenth,
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,

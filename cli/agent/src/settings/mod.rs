@@ -295,11 +295,11 @@ settings! {
         /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
         /// through the HTTP API. If false, the API rejects them, and configuration files may define them only if
         /// `enable_local_script_checks` is true. If you omit both settings, script checks are allowed, but the API
-        /// restricts callers by their address or ACL token. See "Who may run commands" in the guide to services and
-        /// checks.
+        /// accepts them only from certain callers, depending on the caller's address and ACL token. See "Who may run
+        /// commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
-        /// Allows script checks in configuration files only. If false, all script checks are rejected. This setting has
-        /// no effect if `enable_script_checks` is true.
+        /// Allows script checks in configuration files only. If `enable_script_checks` is true, this setting has no
+        /// effect. Otherwise, setting it to false disables all script checks.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
         /// Delay before the agent sends a check's new output to the servers. The delay applies only if the check's
         /// status has not changed.

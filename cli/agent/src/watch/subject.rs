@@ -76,7 +76,7 @@ impl SubjectOptions {
             "nodes" => Ok(Subject::Nodes),
             "service" => Ok(Subject::Service { name: needed("service", service)?, tags, passing }),
             "checks" if !service.is_empty() && !state.is_empty() => {
-                Err("Cannot specify service and state: a checks watch accepts only one of them".to_owned())
+                Err("Cannot specify service and state: a 'checks' watch accepts only one of them".to_owned())
             }
             "checks" if !service.is_empty() => Ok(Subject::ChecksOf(service)),
             "checks" if state.is_empty() => Ok(Subject::ChecksIn("any".to_owned())),
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(error("keyprefix"), "Must specify a single prefix to watch");
         assert_eq!(error("service"), "Must specify a single service to watch");
         let both = of("checks", |options| (options.service, options.state) = ("a".into(), "b".into()));
-        assert_eq!(both.unwrap_err(), "Cannot specify service and state: a checks watch accepts only one of them");
+        assert_eq!(both.unwrap_err(), "Cannot specify service and state: a 'checks' watch accepts only one of them");
         for kind in ["service", "nodes", "nosuch"] {
             assert!(of(kind, |options| options.passing_only = "x".into()).unwrap_err().contains("passingonly"));
         }
