@@ -218,7 +218,8 @@ pub(crate) static SUBJECTS: Table = &[
         row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
             "Closes a job's output stream. The three `exec/output` endpoints are only for programs that coordinate a \
              job themselves, as `lictor exec` does. Such a program opens a stream with `PUT`, reads the nodes' output \
-             with `POST`, and closes the stream with `DELETE`. `<session>` is the ID of the job's session."),
+             with `POST`, and closes the stream with `DELETE`. `<session>` is the ID of the session that the program \
+             created for the job."),
         row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/exec.md#the-direct-stream",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
              \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. In this example, the \

@@ -181,8 +181,8 @@ impl NamedCommand {
             }
             if let Some(shell) = shell {
                 return Err(format!(
-                    "{shell} could run the value of {{{{{name}}}}} as code: remove the placeholder, and make the \
-                     command read the environment variable \"$LICTOR_PARAM_{}\" instead",
+                    "args is unsafe, because {shell} could run the value of {{{{{name}}}}} as code: remove the \
+                     placeholder, and make the command read the environment variable \"$LICTOR_PARAM_{}\" instead",
                     name.to_ascii_uppercase()
                 ));
             }

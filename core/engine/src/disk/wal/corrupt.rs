@@ -49,7 +49,7 @@ pub enum Problem {
         found: WriteSeq,
     },
     /// A write that was known to be durable is missing.
-    #[error("log frame {missing} is missing, although it was synced to disk according to {file}, byte {offset}")]
+    #[error("log frame {missing} is missing, but a later frame ({file}, byte {offset}) shows it was synced to disk")]
     Lost {
         /// The lost write.
         missing: WriteSeq,
@@ -99,7 +99,7 @@ pub enum Problem {
     /// The first write of the oldest segment is incomplete. That write held the only copy of the raft state from
     /// earlier segments, which have been deleted.
     #[error(
-        "the first frame of the log is damaged, and the raft state in that frame cannot be rebuilt because the \
+        "the first frame of this segment is damaged, and the raft state in that frame cannot be rebuilt because the \
          preceding segments have been deleted"
     )]
     FirstWrite,
