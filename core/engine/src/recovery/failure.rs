@@ -65,9 +65,9 @@ pub enum Failure<E> {
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
     /// how far the log once reached.
     #[error(
-        "the raft log has lost its most recent entries: it used to end in the file {} ({} bytes) with disk write \
-         number {}, but now ends with disk write number {}. The last remaining entry is entry {} of term {}. Entries \
-         that this server acknowledged may be lost. Nothing was changed. \
+        "the raft log has lost its most recent entries: it used to end in the file {}, which had {} bytes. The server \
+         had completed write number {} to the log, but the last write found is number {}. The last remaining entry is \
+         entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. \
          If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)
@@ -82,8 +82,8 @@ pub enum Failure<E> {
     },
     /// The log mark cannot be read. The mark is the file `agent/log`, which records where the raft log ended.
     #[error(
-        "cannot read agent/log, which records how far the raft log reached: {problem}. The log ends with entry {} of \
-         term {}, and later entries may be lost. Nothing was changed. {ADVICE} {}",
+        "cannot read agent/log, which records how far the raft log reached: {problem}. The raft log ends with entry \
+         {} of term {}, and later entries may be lost. Nothing was changed. {ADVICE} {}",
         .last.index, .last.term, go_on(*.has_peers)
     )]
     LogMark {
