@@ -49,7 +49,9 @@ fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) 
         (None, None, _) => return Ok(()),
         (Some(_), Some(_), _) => return Err("Token Expiration TTL and Expiration Time cannot both be set".to_owned()),
         (_, _, None) => {
-            return Err("Cannot create an expiring token: the leader does not know the wall-clock time".to_owned());
+            return Err("Cannot create an expiring token: the leader does not know the wall-clock time. \
+                 Check that the leader's system clock is set correctly"
+                .to_owned());
         }
         (None, Some(ttl), _) => ttl,
         (Some(expires), None, Some(time)) => {
