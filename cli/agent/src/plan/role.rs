@@ -38,9 +38,7 @@ impl Role {
             return Err("Expect mode cannot be enabled when server mode is not enabled".to_owned());
         }
         if expect > 0 && dev {
-            return Err(
-                "Expect mode cannot be enabled in development mode: remove -bootstrap-expect or -dev".to_owned()
-            );
+            return Err("development mode runs only one server: remove either -bootstrap-expect or -dev".to_owned());
         }
         if expect > 1 && bootstrap {
             return Err("Bootstrap cannot be provided with an expected server count".to_owned());

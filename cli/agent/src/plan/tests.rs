@@ -47,7 +47,7 @@ fn invalid_settings_are_rejected_with_consul_messages() {
         (PartialConfig { raft_multiplier: Some(11), ..dev() }, "raft_multiplier must be from 1 to 10"),
         (PartialConfig { log_level: Some("loud".into()), ..dev() }, "Invalid log level: LOUD"),
         (PartialConfig { advertise_addr: Some("0.0.0.0".into()), ..dev() }, "cannot advertise the address"),
-        (PartialConfig { bootstrap_expect: Some(3), ..dev() }, "Expect mode cannot be enabled in development mode"),
+        (PartialConfig { bootstrap_expect: Some(3), ..dev() }, "development mode runs only one server"),
         (PartialConfig { encrypt: Some("bad".into()), ..dev() }, "Invalid encryption key: illegal base64"),
         (PartialConfig { serf_lan_bind: Some("host".into()), ..dev() }, "the serf_lan bind address must be"),
         (PartialConfig { serf_lan_port: Some(-1), ..dev() }, "ports.serf_lan must be from 0 to 65535"),
