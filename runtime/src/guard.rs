@@ -269,7 +269,7 @@ impl Guarded {
     async fn receive(&mut self) -> io::Result<(u8, i32)> {
         while self.filled < MESSAGE_BYTES {
             match self.socket.read(&mut self.message[self.filled..]).await? {
-                0 => return Err(io::Error::other("the guard process that supervises the command has exited")),
+                0 => return Err(io::Error::other("the command's result is unknown: its supervisor process exited")),
                 count => self.filled += count,
             }
         }
