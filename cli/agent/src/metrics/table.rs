@@ -200,7 +200,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "lictor.gossip.failed_probes_total", "pool", |r| pools(r, |pool| one(pool.counters.probes_failed)),
             "Number of unanswered probes. This agent sends probes to check that other members are alive."),
         row(Gauge, "lictor.gossip.queued_broadcasts", "pool", |r| pools(r, |pool| one(pool.queued)),
-            "Number of messages that are waiting to be broadcast. User events, join announcements and leave \
+            "Number of messages that are waiting to be broadcast. Only user events, join announcements and leave \
              announcements are counted."),
         row(Counter, "lictor.gossip.dropped_total", "pool reason", |r| pools(r, dropped),
             "Number of dropped gossip messages, by reason: `malformed`, `version` (different protocol version), \
