@@ -172,7 +172,7 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
     match (low <= high, high <= LONGEST_US) {
         (true, true) => Ok((low, high)),
         (false, _) => Err(format!("the range {low}..{high} is empty: the start must not be greater than the end")),
-        (_, false) => Err(format!("the end of the range must be at most 10 seconds, but is {high} microseconds")),
+        (_, false) => Err(format!("the end of the range must be at most 10000000 microseconds, but is {high}")),
     }
 }
 
