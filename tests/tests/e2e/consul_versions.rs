@@ -100,7 +100,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "`event/list` with `?node`, `?service` or `?tag`",
-        lictor: "Lists only the events whose filters match these parameters.",
+        lictor: "Lists only the events that were fired with the same values of these parameters.",
         other: "1.7.3 and 1.10 ignore the parameters.", source: Source::Documents,
         request: "GET /v1/event/list?service=nobody&token=root", answer: (200, "[]"),
     },
@@ -112,7 +112,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "A request for a key that the token cannot read",
-        lictor: "Returns status 403. If only the legacy `acl_datacenter` setting enables ACLs, returns 404.",
+        lictor: "Returns status 403, or 404 if ACLs are enabled with `acl_datacenter` instead of `acl.enabled`.",
         other: "0.7.2 always returns status 404.", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },

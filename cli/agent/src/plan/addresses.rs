@@ -203,7 +203,8 @@ pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<V
             let provider = entry.split_whitespace().find(|word| word.contains("provider=")).unwrap_or_default();
             Err(format!(
                 "cannot join \"{provider} ...\": Lictor has no built-in cloud providers. Use a command that prints the \
-                 addresses instead, such as go-discover's: retry_join = [\"exec=discover -q addrs {provider} ...\"]"
+                 addresses instead. For example, with the go-discover tool, set \
+                 retry_join = [\"exec=discover -q addrs {provider} ...\"]"
             ))
         }
         _ => Ok(entry.to_string()),

@@ -298,8 +298,8 @@ settings! {
         /// accepts them only from certain callers, depending on the caller's address and ACL token. See "Who may run
         /// commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
-        /// Allows script checks in configuration files only. If `enable_script_checks` is true, this setting has no
-        /// effect. Otherwise, setting it to false disables all script checks.
+        /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
+        /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
         /// Delay before the agent sends a check's new output to the servers. The delay applies only if the check's
         /// status has not changed.
