@@ -231,7 +231,7 @@ settings! {
     }
     "Request limits" {
         /// Maximum size of a value in the key-value store, in bytes. The highest supported setting is 4194304 (4 MiB).
-        /// Set it on the servers and on every client agent that forwards such values.
+        /// Set it on the servers and on every client agent that forwards large values.
         kv_max_value_size as "limits.kv_max_value_size": usize, default "524288 (512 KiB)";
         /// Maximum size of a transaction's request body in bytes. The highest supported setting is 8388608 (8 MiB). The
         /// [size limits of a transaction](limits.md#sizes) also depend on `limits.kv_max_value_size`.
