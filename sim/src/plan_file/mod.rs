@@ -279,8 +279,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
     if !supported.contains(&outline.datacenters) {
         let supported: Vec<String> = supported.iter().map(ToString::to_string).collect();
         return Err(format!(
-            "datacenters: the scenario `{}` requires a datacenter count of {}, not {}. The scenario `wan` supports 2 \
-             to 4 datacenters",
+            "datacenters: the scenario `{}` requires a datacenter count of {}, not {}. For 2 to 4 datacenters, you can \
+             use the scenario `wan`",
             outline.scenario,
             supported.join(" or "),
             outline.datacenters
