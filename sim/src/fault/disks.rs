@@ -355,11 +355,12 @@ impl Fault for ZeroedLog {
 fault! {
     /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log is not allowed to
     /// vote, so no leader can be elected. The operator picks the server with the most up-to-date log, and recovers the
-    /// cluster from that server by writing the recovery file `raft/peers.json`. That server's lost tail contains no
-    /// committed entries, so the run fails if the recovery loses a committed entry. Skipped unless all servers agree on
-    /// the raft configuration.
+    /// cluster from that server by writing the recovery file `raft/peers.json`. The fault leaves all committed entries
+    /// intact on that server. The run fails if the recovery loses any of them. Skipped unless all servers agree on the
+    /// raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
-        /// Part of the log that is lost. The server used for recovery loses only one uncommitted write instead.
+        /// Part of the log that each server loses. The exception is the server used for recovery, which loses only one
+        /// uncommitted write.
         end: LogPart = LogPart::Tenth,
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,

@@ -10,7 +10,7 @@ use crate::kernel::{World, log_fault};
 fault! {
     /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool,
     /// which connects the servers of all datacenters. The new server keeps running until the run ends. The run fails if
-    /// another server mistakes it for the existing datacenter and sends it a request.
+    /// another server sends the new server a request that is meant for the existing datacenter.
     TakenName("taken_name", "taken name", Datacenters) {
         /// Index of the datacenter whose name the new server uses, counted from 0.
         datacenter: usize = 0,

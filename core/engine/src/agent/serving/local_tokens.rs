@@ -154,8 +154,8 @@ impl Agent {
             Err(Error::Invalid(format!(
                 "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication. Set \
                  acl.tokens.replication on that datacenter's servers. If it is already set, wait for the first \
-                 replication to finish (see /v1/acl/replication). Also upgrade the primary datacenter if it runs an \
-                 older version",
+                 replication to finish (see /v1/acl/replication). If the primary datacenter runs an older Lictor \
+                 release than the secondary, also upgrade the primary",
                 self.cx.config.datacenter
             )))
         }
