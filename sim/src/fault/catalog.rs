@@ -102,10 +102,12 @@ exceptions: they last for the rest of the run.
 A workload is a simulated user of the cluster. After some faults, the cluster can recover only if servers
 are added or removed. These faults require a workload that makes such changes possible:
 
-- The `operator` workload ("the operator" below) adds and removes servers through the API.
+- The `operator` workload adds and removes servers through the API.
 - The `registrar` workload registers services. It also turns on gossip, the protocol by which agents discover
   each other, so the cluster adds and removes servers by itself. The agents that gossip with each other form
   a gossip pool, and are called its members.
+
+In the descriptions below, "the operator" means the simulated administrator in either workload.
 "#;
 
 /// Returns the fault list as plain text for a terminal.
