@@ -105,7 +105,7 @@ settings! {
     }
     "Scheduled snapshots" {
         /// Directory in which this server, while it is the leader, saves snapshots (backups) of the cluster's data. The
-        /// directory must exist. Set it on all servers, because any server can become the leader.
+        /// directory must exist. Set this key on all servers, because any server can become the leader.
         backup_directory as "backup.directory": String;
         /// Time between two scheduled snapshots.
         backup_interval as "backup.interval": Duration = HOUR, in Duration::from_secs(1)..=8760 * HOUR;
@@ -193,7 +193,7 @@ settings! {
     "Ports" {
         /// Port for the HTTP API. -1 disables it.
         http_port as "ports.http": i32 = 8500, in ..=65535, "-http-port=<port>";
-        /// Port for the HTTP API over TLS. -1 disables it. Enabling it requires `cert_file` and `key_file`.
+        /// Port for the HTTP API over TLS. -1 disables it. HTTPS requires `cert_file` and `key_file`.
         https_port as "ports.https": i32 = -1, in ..=65535, "-https-port=<port>";
         /// Port for DNS. -1 disables it.
         dns_port as "ports.dns": i32 = 8600, in ..=65535, "-dns-port=<port>";
