@@ -49,7 +49,9 @@ pub enum Problem {
         found: WriteSeq,
     },
     /// A write that was known to be durable is missing.
-    #[error("log frame {missing} is missing, but a later frame ({file}, byte {offset}) shows it was synced to disk")]
+    #[error(
+        "log frame {missing} is missing, but was synced to disk according to a later frame ({file}, byte {offset})"
+    )]
     Lost {
         /// The lost write.
         missing: WriteSeq,
