@@ -174,7 +174,7 @@ pub(crate) static SUBJECTS: Table = &[
     ("Change streams", &[
         row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "internals/changes.md",
             "Sends the current state of the selected keys, prefixes and services, and then streams their changes. \
-             With `POST`, the body adds to the selection: `{\"Keys\": [\"a\"], \
+             With `POST`, the body can select more keys, prefixes and services: `{\"Keys\": [\"a\"], \
              \"Prefixes\": [\"app/\"], \"Services\": [\"web\"]}`."),
     ]),
     ("Key history", &[
