@@ -66,7 +66,7 @@ pub enum Failure<E> {
     /// how far the log once reached.
     #[error(
         "the raft log has lost its most recent entries: it used to end in the file {}, which had {} bytes. The server \
-         had completed disk write number {}, but the log now ends with disk write number {}, at \
+         numbers its disk writes and had completed number {}, but the log now ends with number {}, at \
          entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. \
          If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,

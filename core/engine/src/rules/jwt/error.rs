@@ -52,8 +52,8 @@ pub enum Error {
     /// The JWT has no start time (`iat` or `nbf`) and is not valid yet. The start time of such a JWT is taken to be its
     /// expiration time minus `NotBeforeLeeway`.
     #[error(
-        "the JWT was used too early and is not valid for another {0} s. A JWT without an iat or nbf claim is valid \
-         only for a period before it expires. The auth method's NotBeforeLeeway sets the length of that period. Issue \
+        "the JWT was used too early and is not valid for another {0} s. A JWT without an iat or nbf claim becomes \
+         valid a fixed time before it expires. The auth method's NotBeforeLeeway sets that time. Issue \
          the JWT with iat or nbf, or raise NotBeforeLeeway"
     )]
     NoStart(u64),
