@@ -240,7 +240,7 @@ async fn force_leave(visitor: Visitor<'_>, node: String) -> Result<(), Failure> 
     let members = Reader::new(visitor).members(false).await?;
     let Some(member) = members.into_iter().find(|member| member.name.eq_ignore_ascii_case(&node)) else {
         return Err(conflict(format!(
-            "{} is not a cluster member, or your token is not allowed to read it",
+            "{} is not a cluster member, or your token is not allowed to read that node",
             name(&node)
         )));
     };
