@@ -35,7 +35,9 @@ async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -
 async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = u64::from(stream.read_u32().await?);
     if length > MAX_MESSAGE_BYTES as u64 {
-        return Err(io::Error::other(format!("the message exceeds the limit of {MAX_MESSAGE_BYTES} bytes")));
+        return Err(io::Error::other(format!(
+            "the other agent's message exceeds the limit of {MAX_MESSAGE_BYTES} bytes"
+        )));
     }
     let mut message = Vec::new();
     stream.take(length).read_to_end(&mut message).await?;

@@ -196,7 +196,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     // listener.
     match UnixStream::connect(path).now_or_never() {
         Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            info!("http: replacing the stale socket {}", path.display());
+            info!("http: replacing the socket file {}, because no process is listening on it", path.display());
             std::fs::remove_file(path)
         }
         Some(Err(error)) => Err(error),

@@ -200,7 +200,7 @@ impl<R: Read> Tar<R> {
             padding += length as u64;
             all_zero(&buffer[..length])?;
             if padding > PADDING_LIMIT {
-                return Err(Error::Malformed("there is too much padding after the last file".to_owned()));
+                return Err(Error::Malformed("the tar archive has too much padding after its last file".to_owned()));
             }
         }
         if padding < 2 * BLOCK as u64 {

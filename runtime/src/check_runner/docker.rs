@@ -209,7 +209,7 @@ fn escaped(part: &str) -> String {
 
 async fn parsed(mut answer: Answer) -> Result<Value, String> {
     let body = answer.read_up_to(ANSWER_BYTES).await.map_err(|error| with_cause(&error))?;
-    serde_json::from_slice(&body).map_err(|error| format!("the response is not valid JSON: {error}"))
+    serde_json::from_slice(&body).map_err(|error| format!("Docker's response is not valid JSON: {error}"))
 }
 
 /// Decodes the multiplexed stream in which Docker sends a command's stdout and stderr. Each chunk has an eight-byte

@@ -115,7 +115,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
             fail_by_status(trailers)?;
         } else if let Some(data) = frame.data_ref() {
             if answer.len() + data.len() > ANSWER_BYTES {
-                return Err("the response is too large".to_owned());
+                return Err("the health check response exceeds the limit of 4 KiB".to_owned());
             }
             answer.extend_from_slice(data);
         }
@@ -123,7 +123,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
     match status(&answer) {
         Some(SERVING) => Ok(()),
         Some(NOT_SERVING) => Err("the service reported NOT_SERVING".to_owned()),
-        Some(_) => Err("the service reported an unknown health status".to_owned()),
+        Some(_) => Err("the service reported a status other than SERVING or NOT_SERVING".to_owned()),
         None => Err("the response is not a valid gRPC health check response".to_owned()),
     }
 }
@@ -164,7 +164,7 @@ fn fail_by_status(headers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| headers.get(name).map(HeaderValue::as_bytes).map(String::from_utf8_lossy);
     match text("grpc-status").as_deref() {
         None | Some("0") => Ok(()),
-        Some("5") => Err("the server does not recognize the service name".to_owned()),
+        Some("5") => Err("the server does not recognize the gRPC service name in the check".to_owned()),
         Some("12") => Err("the server does not implement the gRPC health service".to_owned()),
         Some(status) => {
             Err(format!("the server responded with gRPC status {status}: {}", text("grpc-message").unwrap_or_default()))
@@ -245,7 +245,10 @@ mod tests {
         let failed = |why: &str| CheckResult::Failed { reason: format!("gRPC check {address}: {why}") };
         assert_eq!(ask_for(&address, "pay").await, CheckResult::Connected);
         assert_eq!(ask_for(&address, "").await, failed("the service reported NOT_SERVING"));
-        assert_eq!(ask_for(&address, "who?").await, failed("the server does not recognize the service name"));
+        assert_eq!(
+            ask_for(&address, "who?").await,
+            failed("the server does not recognize the gRPC service name in the check")
+        );
         let CheckResult::Failed { reason } = ask_for("127.0.0.1:1", "").await else { panic!("nobody listens there") };
         assert!(reason.ends_with("connection refused"), "{reason}");
     }

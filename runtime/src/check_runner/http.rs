@@ -186,7 +186,8 @@ impl Step {
         for (name, values) in &request.header {
             let field = HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("invalid header name {name:?}"))?;
             for value in values {
-                let value = HeaderValue::from_str(value).map_err(|_| format!("invalid value for header {name:?}"))?;
+                let value = HeaderValue::from_str(value)
+                    .map_err(|_| format!("invalid character in the value of request header {name:?}"))?;
                 if field == header::HOST {
                     host.get_or_insert(value);
                 } else {

@@ -51,7 +51,7 @@ fn ops(body: &Value) -> Result<Vec<Op>, String> {
             // An empty operation is skipped.
             None => {
                 if let Some((kind, _)) = raw.as_object().and_then(|op| op.iter().find(|(_, op)| !op.is_null())) {
-                    return Err(format!("unknown type of operation {kind:?}"));
+                    return Err(format!("unknown type of operation {kind:?}: use KV, Node, Service or Check"));
                 }
             }
         }
@@ -344,7 +344,10 @@ mod tests {
         ];
         assert_eq!(ops(&body), Ok(expected));
         let unknown = json!([{"KV": null, "Session": {"Verb": "delete"}}]);
-        assert_eq!(ops(&unknown), Err("unknown type of operation \"Session\"".to_owned()));
+        assert_eq!(
+            ops(&unknown),
+            Err("unknown type of operation \"Session\": use KV, Node, Service or Check".to_owned())
+        );
     }
 
     proptest! {

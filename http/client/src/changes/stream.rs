@@ -111,7 +111,11 @@ impl ChangeStream {
                 return Err(Error::Status { status: status.unwrap_or(StatusCode::BAD_GATEWAY), text: event.error });
             }
             // Skipping an unexpected event could lose changes.
-            (kind, _) => return Err(Error::Decode(format!("the change stream has an unexpected {kind:?} event"))),
+            (kind, _) => {
+                return Err(Error::Decode(format!(
+                    "the change stream sent a {kind:?} event that is unknown or out of sequence"
+                )));
+            }
         };
         let (has_more, position) = (event.more, event.index.zip(event.cursor.take()));
         partial.add(event);

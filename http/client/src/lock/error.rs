@@ -55,7 +55,7 @@ pub enum LockError {
     #[error("{} in use", match .0 { LockKind::Lock => "Lock", LockKind::Semaphore => "Semaphore" })]
     InUse(LockKind),
     /// The executor dropped the guard's background task, so the lock is freed only when its session ends.
-    #[error("the lock's background task was stopped: the lock will be released when its session ends")]
+    #[error("the async runtime dropped the lock's background task: the lock will be released when its session ends")]
     Stopped,
 }
 

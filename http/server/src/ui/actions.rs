@@ -321,7 +321,7 @@ async fn maintain(visitor: Visitor<'_>, target: &Target, enable: bool, reason: &
         }
         _ => {
             return Err(conflict(format!(
-                "the agent on {} has failed: restart that agent, then try again",
+                "the agent on {} is not responding: restart that agent, then try again",
                 name(&target.node)
             )));
         }

@@ -92,7 +92,7 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitte
 /// Sends a write request. A failed check-and-set condition is returned as a conflict.
 pub(super) async fn apply(visitor: Visitor<'_>, request: Request) -> Result<(), Failure> {
     match visitor.send(request).await? {
-        Response::Done(false) => Err(conflict("someone else changed the same data in the meantime")),
+        Response::Done(false) => Err(conflict("someone else changed this data first: review it and try again")),
         _ => Ok(()),
     }
 }

@@ -168,7 +168,7 @@ async fn docker_error_is_reported_verbatim() {
     let found = run(&socket, &program, "").await;
     assert_eq!(found, refused("Unable to start Exec, error: 409 Conflict: it is paused"));
     let CheckResult::Failed { reason } = run(&socket, &program, "").await else { panic!() };
-    assert!(reason.starts_with("Unable to inspect Exec, error: the response is not valid JSON"), "{reason}");
+    assert!(reason.starts_with("Unable to inspect Exec, error: Docker's response is not valid JSON"), "{reason}");
     assert!(engine.seen()[0].ends_with(r#""Cmd":["/check","a b"],"Tty":false}"#), "{}", engine.seen()[0]);
 }
 

@@ -147,7 +147,7 @@ pub(super) async fn connect(
             socks::connect(&mut stream, proxy.credentials(), (host, port)).await?;
             return Ok(Box::new(stream));
         }
-        other => return Err(format!("proxies with the scheme {other:?} are not supported")),
+        other => return Err(format!("unsupported proxy scheme {other:?}: use http, https, socks5 or socks5h")),
     };
     if !is_request {
         open_tunnel(&mut stream, proxy, &tcp::join(host, Some(port))).await?;
@@ -167,7 +167,7 @@ async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) 
         // Read one byte at a time, because any data after the headers comes from the server.
         answer.push(stream.read_u8().await.map_err(failed)?);
         if answer.len() > ANSWER_BYTES {
-            return Err("the proxy's response is too large".to_owned());
+            return Err("the proxy's response to CONNECT exceeds the limit of 8 KiB".to_owned());
         }
     }
     let head = String::from_utf8_lossy(&answer);

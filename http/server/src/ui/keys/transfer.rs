@@ -136,7 +136,7 @@ impl Plan {
     async fn new(visitor: Visitor<'_>, data: &str, prefix: &str) -> Result<Self, Failure> {
         let (mut writes, repeated) = parse(data, prefix)?;
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
-            return Err(invalid("the list of entries is empty"));
+            return Err(invalid("there is nothing to import: the JSON array is empty"));
         };
         let common = first.key.slice(..first.key.iter().zip(last.key.iter()).take_while(|(a, b)| a == b).count());
         let (stored, total) = (current(visitor, common.clone()).await?, writes.len());
