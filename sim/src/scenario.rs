@@ -109,7 +109,10 @@ impl ScenarioName {
         if !self.scenario().can_have_access_control() {
             let able = SCENARIOS.iter().filter(|scenario| scenario.can_have_access_control());
             let names: Vec<&str> = able.map(|scenario| scenario.name).collect();
-            return Err(format!("ACLs cannot be turned on for scenario `{self}`: use one of {}", names.join(", ")));
+            return Err(format!(
+                "ACLs cannot be turned on for scenario `{self}`: use one of the scenarios {}",
+                names.join(", ")
+            ));
         }
         Ok(Self { forces_access_control: true, ..self })
     }

@@ -111,12 +111,7 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
         if args.verbose {
             let (seeds, seconds) = (&args.seeds, elapsed.as_secs_f64());
-            say!(
-                "ran {} simulations with seeds {}..{}, {jobs} in parallel",
-                summary.stats.runs,
-                seeds.start,
-                seeds.end
-            );
+            say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
             say!("{}", summary.stats);
             let speed = summary.stats.simulated.as_secs_f64() / seconds;
             say!("speed       {speed:.0} simulated seconds per second ({seconds:.1} s elapsed)");

@@ -31,7 +31,7 @@ impl Plan {
         }
         if let Some(client) = self.clients.iter().find(|client| client.host >= self.hosts.len()) {
             return Err(format!(
-                "a client starts on host {}, but the plan has only {} hosts (numbered from 0)",
+                "a client in `clients` starts on host {}, but the plan has only {} hosts (numbered from 0)",
                 client.host,
                 self.hosts.len()
             ));

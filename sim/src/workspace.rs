@@ -10,7 +10,10 @@ pub(crate) fn root() -> Result<PathBuf, String> {
     if root.join("sim/mutants").is_dir() {
         Ok(root)
     } else {
-        Err(format!("{} is not a checkout of Lictor: it has no folder sim/mutants", root.display()))
+        Err(format!(
+            "{} is not a checkout of Lictor: it has no folder sim/mutants. Run this command in a Lictor checkout",
+            root.display()
+        ))
     }
 }
 

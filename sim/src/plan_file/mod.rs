@@ -132,7 +132,9 @@ impl Plan {
     pub fn load(path: impl AsRef<Path>) -> Result<Self, String> {
         let (path, mut bytes) = (path.as_ref(), Vec::new());
         let text = match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
-            Ok(size) if size as u64 > MAX_BYTES => Err(format!("the file is larger than {} MiB", MAX_BYTES >> 20)),
+            Ok(size) if size as u64 > MAX_BYTES => {
+                Err(format!("the file is larger than {} MiB, the limit for a plan", MAX_BYTES >> 20))
+            }
             Ok(_) => text_file::decode(&bytes),
             Err(why) => Err(why.to_string()),
         };
@@ -248,7 +250,7 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         let clients = hosts.iter().filter(|host| host["client"] == true).count();
         (outline.servers, outline.client_agents) = (hosts.len() - clients, clients);
         if !(1..=7).contains(&outline.servers) || hosts.len() > MAX_HOSTS {
-            return Err(format!("hosts: the list must have 1 to 7 servers and at most {MAX_HOSTS} hosts"));
+            return Err(format!("hosts: the list must have 1 to 7 servers and at most {MAX_HOSTS} hosts in total"));
         }
         if servers.is_some_and(|count| count != outline.servers) || client_agents.is_some_and(|count| count != clients)
         {

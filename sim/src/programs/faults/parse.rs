@@ -37,7 +37,9 @@ impl Plan {
     pub(in crate::programs) fn load(path: &Path, size: Size) -> Result<Self, String> {
         let mut bytes = Vec::new();
         let text = match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
-            Ok(length) if length as u64 > MAX_FILE_BYTES => Err("the file is larger than 1 MiB".to_owned()),
+            Ok(length) if length as u64 > MAX_FILE_BYTES => {
+                Err("the file is larger than 1 MiB, the limit for a plan".to_owned())
+            }
             Ok(_) => lictor_core::text_file::decode(&bytes),
             Err(why) => Err(why.to_string()),
         };

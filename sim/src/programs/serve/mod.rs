@@ -65,7 +65,7 @@ async fn run(args: &Args) -> Result<(), String> {
         let port = if args.port == 0 { 0 } else { args.port + offset };
         let address = port::listen(port, number, sender.clone()).await;
         addresses.push(
-            address.map_err(|why| format!("cannot listen on port {port}: {why}. Choose other ports with --port"))?,
+            address.map_err(|why| format!("cannot listen on port {port}: {why}. Set the first port with --port"))?,
         );
     }
     let addresses =
@@ -96,7 +96,7 @@ async fn run(args: &Args) -> Result<(), String> {
         }
     }
     if control.save(&live)? {
-        say!("saved the actions as a plan in {}", args.output.display());
+        say!("saved the actions (the faults that you injected) as a plan in {}", args.output.display());
     }
     Ok(())
 }

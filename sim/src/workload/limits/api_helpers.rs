@@ -80,7 +80,9 @@ pub(super) fn responses(rng: &mut Rng) -> CheckOutcome {
     same!("api/wan-addresses", node.address, "192.0.2.9", "the translated address in a change stream");
 
     let Response::Health(mut health) = lab.must(0, operator::Request::AutopilotHealth)? else {
-        return Err("the response to an autopilot health request has the wrong type".to_owned());
+        return Err(
+            "the response to an autopilot health request has the wrong type: expected a health report".to_owned()
+        );
     };
     let server = health.servers.pop().ok_or("autopilot's health report lists no server")?;
     let mut surplus = 0;
