@@ -269,7 +269,11 @@ impl Guarded {
     async fn receive(&mut self) -> io::Result<(u8, i32)> {
         while self.filled < MESSAGE_BYTES {
             match self.socket.read(&mut self.message[self.filled..]).await? {
-                0 => return Err(io::Error::other("the command's result is unknown: its supervisor process exited")),
+                0 => {
+                    return Err(io::Error::other(
+                        "the command's result is unknown: the Lictor process that supervised it exited unexpectedly",
+                    ));
+                }
                 count => self.filled += count,
             }
         }

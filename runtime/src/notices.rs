@@ -69,7 +69,7 @@ impl NoticeLog {
             Notice::PeersRecovered => {
                 tracing::warn!(
                     "recovery is complete: the servers listed in {PEERS} now form the raft configuration. This server \
-                     is removing {PEERS}"
+                     is deleting that file"
                 );
             }
             Notice::Dropped { from, reason } => {

@@ -113,7 +113,7 @@ impl Group {
         let status = match &mut self.leader {
             Some(Leader::Child(child, _)) => child.wait().await?,
             Some(Leader::Guarded(guarded)) => guarded.wait().await?,
-            None => return Err(io::Error::other("the process has already been reaped")),
+            None => return Err(io::Error::other("internal error: the command's exit status was already collected")),
         };
         // These signals fail harmlessly if the group is empty. The group's ID cannot be reused while a process remains
         // in it.

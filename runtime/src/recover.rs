@@ -79,8 +79,8 @@ pub(crate) fn recover(
                     _ => ("the raft log has lost its most recent entries", Position::START),
                 };
                 tracing::error!(
-                    "{what}. The remaining log ends at entry {} of term {}. Its files are being renamed to \
-                     raft/lost-*, and are kept only for manual recovery. \
+                    "{what}. The log ends at entry {} of term {} and will no longer be used: its files are being \
+                     renamed to raft/lost-* for manual recovery. \
                      This server will rejoin its cluster with the new ID {id}, and will be a non-voter until it has \
                      caught up. Check the disk. If every server logs this error, the cluster cannot recover by \
                      itself: follow the instructions in raft/lost-info.",

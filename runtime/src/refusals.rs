@@ -35,7 +35,10 @@ impl Refusals {
                 None => std::future::pending().await,
             }
             if let Some(count) = self.repeated.rest(Instant::now()) {
-                tracing::warn!("closed {count} more connections to port {} in the last {LINE_EVERY:?}", self.port);
+                tracing::warn!(
+                    "closed {count} more connections to port {} in the last {LINE_EVERY:?} (not logged individually)",
+                    self.port
+                );
             }
         }
     }

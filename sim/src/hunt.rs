@@ -231,7 +231,7 @@ impl Case {
         save("saved", path, &(plan_text(&plan) + "\n"))?;
         let smallest = Self::saved(plan, path);
         if !is_complete {
-            say!("the time limit was reached; to continue, run: lictor-sim shrink {}", smallest.options);
+            say!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
         }
         Ok(Some((smallest, failure)))
     }

@@ -119,7 +119,7 @@ impl Command {
             CommandSpec::Program(words) => (words, None),
             CommandSpec::Named { .. } => {
                 return Err(super::invalid(
-                    "internal error: the agent tried to run a command before resolving its name in exec.commands",
+                    "internal error: the agent tried to run a command before looking up its name in exec.commands",
                 ));
             }
             CommandSpec::Script(bytes) => {

@@ -168,7 +168,9 @@ impl ClusterKeys {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let Some(encryption) = self.0.encryption.load_full() else {
-            return Err("the peer uses a gossip key, but this agent has none".to_owned());
+            return Err(
+                "the peer uses a gossip key, but this agent has none: check the encrypt setting on both".to_owned()
+            );
         };
         let lost = |error: io::Error| format!("the peer did not complete the gossip key handshake: {error}");
         stream.read_u8().await.map_err(lost)?;

@@ -263,7 +263,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 fn system_roots() -> RootCertStore {
     let found = rustls_native_certs::load_native_certs();
     for error in found.errors {
-        tracing::warn!("cannot read some of the system's certificates: {error}");
+        tracing::warn!("cannot read some of the system's CA certificates: {error}");
     }
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);

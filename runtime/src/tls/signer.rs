@@ -37,7 +37,7 @@ impl Signer {
     /// Fails if the key is corrupt or uses an unsupported algorithm.
     pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, String> {
         let key = ring::default_provider().key_provider.load_private_key(key);
-        Self::of(key.map_err(|error| format!("the key cannot be used: {error}"))?)
+        Self::of(key.map_err(|error| format!("the private key cannot be used for signing: {error}"))?)
     }
 
     pub(super) fn of(key: Arc<dyn rustls::sign::SigningKey>) -> Result<Self, String> {

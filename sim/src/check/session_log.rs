@@ -77,12 +77,12 @@ fn describe(model: &Model, index: Index, event: &SessionEvent) -> Option<String>
                 End::Invalidated => "is invalidated",
             };
             let delays = model.delays_at(index).filter(|(_, delay)| delay.since == index);
-            let delays =
-                delays.map(|(key, delay)| format!("; a lock delay of {:?} begins for {:?}", delay.length, text(key)));
+            let delays = delays
+                .map(|(key, delay)| format!("; a lock delay of {:?} begins for key {:?}", delay.length, text(key)));
             format!("session {id} {how}{}", delays.collect::<String>())
         }
         SessionEvent::Locked(..) => return None,
-        SessionEvent::Freed(key, _) => format!("the lock delay of {:?} ends", text(key)),
+        SessionEvent::Freed(key, _) => format!("the lock delay for key {:?} ends", text(key)),
     })
 }
 

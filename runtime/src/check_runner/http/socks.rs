@@ -85,7 +85,8 @@ fn address(host: &str) -> Result<Vec<u8>, String> {
         Ok(IpAddr::V4(ip)) => [&[IPV4], &ip.octets()[..]].concat(),
         Ok(IpAddr::V6(ip)) => [&[IPV6], &ip.octets()[..]].concat(),
         Err(_) => {
-            let length = u8::try_from(host.len()).map_err(|_| format!("the host name {host} is too long"))?;
+            let length = u8::try_from(host.len())
+                .map_err(|_| format!("the host name {host} is too long for a SOCKS proxy (limit: 255 bytes)"))?;
             [&[NAME, length], host.as_bytes()].concat()
         }
     })

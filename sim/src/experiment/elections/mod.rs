@@ -166,7 +166,8 @@ impl Election {
 }
 
 fn parse_range(text: &str) -> Result<(u64, u64), String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a number of microseconds"));
+    let number =
+        |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a whole number of microseconds"));
     let (low, high) = text.split_once("..").ok_or("expected a range in the form A..B, for example 500..1500")?;
     let (low, high) = (number(low)?, number(high)?);
     match (low <= high, high <= LONGEST_US) {
