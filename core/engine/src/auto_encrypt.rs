@@ -219,7 +219,7 @@ impl SigningRate {
         const SECOND: Duration = Duration::from_secs(1);
         let drained_at = self.drained_at.max(now) + SECOND / SIGNATURES_PER_SECOND;
         if drained_at > now + SECOND {
-            return Err(format!("the server has reached its limit of {SIGNATURES_PER_SECOND} certificates per second"));
+            return Err(format!("the server hit its signing limit of {SIGNATURES_PER_SECOND} certificates per second"));
         }
         self.drained_at = drained_at;
         Ok(())

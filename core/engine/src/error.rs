@@ -215,7 +215,7 @@ pub enum Error {
     #[error("cannot find peer to transfer leadership to")]
     NoSuccessor,
     /// A restore step is out of sequence, because another restore has started or this restore was aborted.
-    #[error("the restore was interrupted because it timed out or another restore started: retry your restore")]
+    #[error("the snapshot restore timed out or was interrupted by another restore: try again")]
     RestoreInterrupted,
     /// The data to restore is not a snapshot image, or is corrupt.
     #[error("cannot restore: {0}")]
@@ -278,7 +278,7 @@ pub enum Error {
     NoServers,
     /// This agent does not store the requested state. Either it is a client agent, or the request is for another
     /// datacenter. The field holds the address of a server that stores the state.
-    #[error("this agent does not store the requested data: send the request to a server that stores it, such as {0}")]
+    #[error("this agent is not a server of the requested datacenter: send the request to one, such as {0}")]
     NoStateHere(std::net::IpAddr),
     /// The request asked for a snapshot chunk, but the leader no longer holds that snapshot.
     #[error(
@@ -292,7 +292,7 @@ pub enum Error {
     #[error("the agent is shutting down")]
     ShuttingDown,
     /// This agent is not collecting the job's output, or has stopped collecting it (404).
-    #[error("this agent is not collecting the output of this remote execution job")]
+    #[error("output collection for this exec job was closed, timed out or was never opened on this agent")]
     NotCollected,
     /// A client tried to deregister the built-in `consul` service.
     #[error("Deregistering the consul service is not allowed")]

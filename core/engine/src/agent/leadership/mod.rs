@@ -271,7 +271,7 @@ impl Leadership {
         let is_stored = store.node(&node.name).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&node.id));
         if !is_stored && reconcile::has_foreign_id(node, gossip) {
             let id = &node.id;
-            return Err(Error::BadDefinition(format!("node ID {id} belongs to a live agent with another name")));
+            return Err(Error::BadDefinition(format!("node ID {id} belongs to another live agent: use a unique ID")));
         }
         // This adds a check to the node, so the caller needs write permission for the node.
         if authority.may_write_node(&node.name) {

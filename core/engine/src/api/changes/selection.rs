@@ -44,7 +44,8 @@ pub enum InvalidSelection {
     EmptyName,
     /// The number of selectors exceeds [`Selection::MAX_SELECTORS`].
     #[error(
-        "the change stream has {0} selectors, and the limit is {limit}: use prefixes or several streams",
+        "the change stream selects {0} keys, prefixes and services, but the limit is {limit}: use broader prefixes \
+         or several streams",
         limit = Selection::MAX_SELECTORS
     )]
     TooMany(usize),

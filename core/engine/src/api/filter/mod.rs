@@ -214,7 +214,7 @@ fn parse(fields: &'static [Field], expression: &str) -> Result<Expression, Strin
         if conditions > MAX_CONDITIONS || patterns > MAX_PATTERNS {
             return Err(format!(
                 "the expression has more than {MAX_CONDITIONS} conditions, or more than {MAX_PATTERNS} `matches` \
-                 conditions"
+                 conditions: use fewer conditions"
             ));
         }
         test(fields, condition)

@@ -50,7 +50,7 @@ pub enum Problem {
     },
     /// A write that was known to be durable is missing.
     #[error(
-        "log frame {missing} is missing, but was synced to disk according to a later frame ({file}, byte {offset})"
+        "log frame {missing} was lost: a later frame ({file}, byte {offset}) shows that it had been synced to disk"
     )]
     Lost {
         /// The lost write.
@@ -91,7 +91,7 @@ pub enum Problem {
         other: Term,
     },
     /// The log refers to snapshots in the wrong order: an older snapshot follows a newer one.
-    #[error("snapshot records are out of sequence: the snapshot at {last} is followed by an older one at {found}")]
+    #[error("snapshot records are out of sequence: position {last} (index@term) is followed by {found}")]
     Base {
         /// The newest snapshot position seen so far.
         last: Position,
