@@ -465,13 +465,13 @@ pub enum PoolEvent {
         file: &'static str,
     },
     /// This agent has joined the pool through the configured agents.
-    #[error("joined the gossip pool: {contacted} of the configured agents responded")]
+    #[error("joined the gossip pool: {contacted} of the retry-join addresses responded")]
     RetrySucceeded {
         /// The number of configured agents that responded.
         contacted: usize,
     },
     /// None of the configured agents responded. The agent will try again.
-    #[error("attempt {attempt} to join the configured agents failed, retrying in {again_in:.1?}: {reason}")]
+    #[error("attempt {attempt} to join through the retry-join addresses failed, retrying in {again_in:.1?}: {reason}")]
     RetryFailed {
         /// The number of the attempt, starting at 1.
         attempt: u32,
@@ -482,7 +482,7 @@ pub enum PoolEvent {
     },
     /// The agent could not join any of the configured agents and has no attempts left. The agent exits
     /// ([`Notice::is_fatal`]).
-    #[error("gave up joining the configured agents after {attempts} attempts: {reason}")]
+    #[error("gave up joining through the retry-join addresses after {attempts} attempts: {reason}")]
     GaveUp {
         /// The number of attempts.
         attempts: u32,
@@ -496,7 +496,10 @@ pub enum PoolEvent {
         address: SocketAddr,
     },
     /// None of the previously known members responded. The agent keeps retrying while it is alone in the pool.
-    #[error("none of the {asked} previously known members responded; retrying every {again_in:.1?}")]
+    #[error(
+        "cannot rejoin the gossip pool: none of the {asked} previously known members responded; \
+         retrying every {again_in:.1?}"
+    )]
     RejoinFailed {
         /// The number of members that were contacted.
         asked: usize,

@@ -57,7 +57,7 @@ pub enum Malformed {
     #[error("a frame body of {0} bytes exceeds the limit of {MAX_BODY_BYTES} bytes")]
     TooLong(usize),
     /// The checksum of the body does not match.
-    #[error("the checksum of the frame body does not match")]
+    #[error("the frame body is corrupt: it does not match its checksum")]
     Checksum,
     /// The body is not a valid message.
     #[error("the frame body is not a valid message")]
@@ -72,7 +72,7 @@ pub enum Malformed {
     #[error("the message is addressed to another agent or belongs to another cluster")]
     Misdirected,
     /// Another server with the sender's ID is running at this address. The sender may be a clone of that server.
-    #[error("the sender has the same ID as the server running at {0}, and may be a clone of that server")]
+    #[error("the sender has the same node ID as the server running at {0}, and may be a clone of that server")]
     Copied(std::net::SocketAddr),
 }
 

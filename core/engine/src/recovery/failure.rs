@@ -66,7 +66,7 @@ pub enum Failure<E> {
     /// how far the log once reached.
     #[error(
         "the raft log has lost its most recent entries: it used to end in the file {}, which had {} bytes. The server \
-         numbers its disk writes and had completed number {}, but the log now ends with number {}, at \
+         had completed disk write #{}, but the log now ends with write #{}, at \
          entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. \
          If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
@@ -133,6 +133,6 @@ pub enum SnapshotProblem {
     #[error(transparent)]
     Damaged(#[from] Damaged),
     /// The file is a complete snapshot, but its log position differs from the position in the file name.
-    #[error("the file's content does not match its name: the file contains snapshot {0}")]
+    #[error("the log position in the file name is wrong: the file contains snapshot {0}")]
     Renamed(FileName),
 }

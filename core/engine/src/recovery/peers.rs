@@ -94,14 +94,16 @@ fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
     let text = text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(text);
     let value: Value = serde_json::from_slice(text).map_err(|error| format!("invalid JSON: {error}"))?;
     let Value::Array(items) = value else {
-        return Err("expected a list of addresses, such as [\"10.1.0.1:8300\"], or a list of server objects".to_owned());
+        return Err("expected a list of addresses, such as [\"10.1.0.1:8300\"], or a list of objects with \
+            \"id\" and \"address\""
+            .to_owned());
     };
     let mut members = Configuration::default();
     for (n, item) in (1..).zip(&items) {
         let (id, server) = match item {
             Value::String(text) => by_address(text, known),
             Value::Object(fields) => by_id(fields),
-            _ => Err("expected an address string or a server object".to_owned()),
+            _ => Err("expected an address string or an object with \"id\" and \"address\"".to_owned()),
         }
         .map_err(|problem| format!("server {n} of {}: {problem}", items.len()))?;
         if let Some((other, _)) = members.servers.iter().find(|(_, other)| other.address == server.address) {
@@ -112,7 +114,7 @@ fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
         }
     }
     if members.voter_count() == 0 {
-        return Err("the list has no voter; a cluster needs at least one".to_owned());
+        return Err("the list has no voter: include at least one server without \"non_voter\": true".to_owned());
     }
     Ok(members)
 }

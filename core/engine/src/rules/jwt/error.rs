@@ -53,7 +53,7 @@ pub enum Error {
     /// expiration time minus `NotBeforeLeeway`.
     #[error(
         "the JWT was used too early and is not valid for another {0} s. A JWT without an iat or nbf claim becomes \
-         valid a fixed time before it expires. The auth method's NotBeforeLeeway sets that time. Issue \
+         valid at its expiry time minus the auth method's NotBeforeLeeway. Issue \
          the JWT with iat or nbf, or raise NotBeforeLeeway"
     )]
     NoStart(u64),
@@ -91,7 +91,7 @@ pub enum Error {
         problem: &'static str,
     },
     /// There are more than [`MAX_KEYS`] keys.
-    #[error("there are more than {MAX_KEYS} keys: remove the keys that no longer sign tokens")]
+    #[error("the auth method has more than {MAX_KEYS} keys: remove the keys that the JWT issuer no longer uses")]
     TooManyKeys,
     /// A CA certificate is invalid.
     #[error("the CA certificate is invalid: {0}")]

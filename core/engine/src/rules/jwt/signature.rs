@@ -30,7 +30,7 @@ impl PublicKey {
             return Err("an RSA key must have 2048 to 8192 bits");
         }
         if !(1..=5).contains(&exponent.len()) {
-            return Err("the exponent of the RSA key is out of range");
+            return Err("the exponent of the RSA key is zero or too large: use a key with the exponent 65537");
         }
         Ok(Self::Rsa { modulus, exponent })
     }

@@ -293,7 +293,7 @@ fn renamed_snapshot_is_ignored() {
     server.disk.0.insert(snapshot::file_name(third), content);
     let recovered = server.disk.recover().unwrap();
     server.check(&recovered);
-    assert!(recovered.warnings[0].contains("does not match its name"), "{:?}", recovered.warnings);
+    assert!(recovered.warnings[0].contains("file name is wrong"), "{:?}", recovered.warnings);
 }
 
 #[test]

@@ -191,7 +191,7 @@ impl Options {
         }
         match command {
             CommandSpec::Named { .. } if self.prefix != DEFAULT_PREFIX => {
-                Err(format!("named commands always store jobs under {NAMED_KEY_PREFIX}: remove the prefix option"))
+                Err(format!("named commands always use the KV prefix {NAMED_KEY_PREFIX}: remove the prefix option"))
             }
             CommandSpec::Named { name, params } => check_call(name, params),
             _ if JobPath::new(&self.prefix, SessionId(uuid::Uuid::nil())).is_named() => {
