@@ -245,7 +245,7 @@ fn verify(path: &Path, size: u64) -> Result<(), String> {
             return archive::verify_state(file, limit);
         }
         info!(
-            "backup: verifying only the checksums, because the snapshot is too large to decode (over {} MiB of data)",
+            "backup: verifying the snapshot's checksums but not decoding it, to save memory (over {} MiB of data)",
             DECODED_BYTES >> 20
         );
         archive::verify(file, limit)

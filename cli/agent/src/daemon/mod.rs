@@ -361,7 +361,7 @@ fn raise_file_limit() -> Option<u64> {
         return None;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        warn!("agent: cannot raise the open file limit: {error}");
+        warn!("agent: cannot raise the open file limit, so the current limit (ulimit -n) still applies: {error}");
     }
     current
 }

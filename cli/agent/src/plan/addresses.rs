@@ -123,7 +123,8 @@ fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String>
     };
     match chosen.is_unspecified() {
         true => Err(format!(
-            "cannot advertise the address {chosen}: set -advertise to an address that other agents can reach"
+            "cannot advertise the address {chosen}, because it is a wildcard: set -advertise to an address that other \
+             agents can reach"
         )),
         false => Ok(chosen),
     }

@@ -296,7 +296,8 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
     let reload = move || {
         let requests = requests.clone();
         async move {
-            let busy = || Err("too many reloads are in progress, or the agent is shutting down".to_owned());
+            let busy =
+                || Err("cannot reload now: too many reloads are queued, or the agent is shutting down".to_owned());
             let (answer, done) = oneshot::channel();
             if requests.try_send(answer).is_err() {
                 return busy();

@@ -98,7 +98,7 @@ fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
             ('s' | 'v' | 'd', value) => text.push_str(&value.shown()?),
             ('q', value) => text.push_str(&format!("{:?}", value.shown()?)),
             ('x', Value::Number(number)) => text.push_str(&format!("{number:x}")),
-            _ => return Err(format!("printf cannot format this type of argument with %{verb}")),
+            _ => return Err(format!("printf cannot use %{verb} here: use %s, %v, %d, %q or (for numbers only) %x")),
         }
     }
     if arguments.next().is_some() { Err("printf has too many arguments".to_owned()) } else { Ok(text) }
@@ -170,12 +170,9 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<InterfaceAddress>) -> R
         }
         ("join", [attribute, separator]) => return Ok(Value::Text(joined(&found, attribute, separator)?)),
         _ => {
-            return Err(format!(
-                "this call has an unknown function name or invalid arguments: {name} {}",
-                arguments.join(" ")
-            )
-            .trim_end()
-            .to_owned());
+            return Err(format!("unknown function or invalid arguments in the call: {name} {}", arguments.join(" "))
+                .trim_end()
+                .to_owned());
         }
     }
     Ok(Value::Addresses(found))
@@ -206,7 +203,12 @@ fn with_bits(one: &InterfaceAddress, bits: u128) -> InterfaceAddress {
 
 /// Applies an arithmetic operation to an address: `"address" "+1"`, `"network" "-2"` or `"mask" "24"`.
 fn calculated(one: &InterfaceAddress, operation: &str, value: &str) -> Result<InterfaceAddress, String> {
-    let malformed = || format!("invalid arguments for the template function \"math\": \"{operation}\" \"{value}\"");
+    let malformed = || {
+        format!(
+            "the function math expects arguments such as \"address\" \"+1\", \"network\" \"-2\" or \"mask\" \"24\", \
+             not \"{operation}\" \"{value}\""
+        )
+    };
     let (address, network) = bits(one);
     if operation.eq_ignore_ascii_case("mask") {
         let prefix: u8 = value.trim_start_matches('/').parse().map_err(|_| malformed())?;
@@ -302,7 +304,10 @@ fn is_selected(one: &InterfaceAddress, selector: &str, wanted: &str) -> Result<b
         ("rfc" | "rfcs", "1918") => Ok(matches!(one.address, IpAddr::V4(address) if address.is_private())),
         ("rfc" | "rfcs", "6890") => Ok(is_private(one.address) || !is_forwardable(one.address)),
         ("flag" | "flags", flags) => flags.split('|').try_fold(true, |all, flag| Ok(is_flagged(flag)? && all)),
-        _ => Err(format!("cannot filter addresses by {selector} \"{wanted}\": this selector is not supported")),
+        _ => Err(format!(
+            "cannot filter addresses by {selector} \"{wanted}\": filter by address, name, network, size, flag, \
+             type (IP, IPv4 or IPv6) or rfc (1918 or 6890)"
+        )),
     }
 }
 

@@ -81,7 +81,7 @@ impl<'a> Runner<'a> {
         for node in nodes {
             self.steps += 1;
             if self.steps > MAX_STEPS {
-                return Err("the template takes too many steps to evaluate".to_owned());
+                return Err("evaluation takes too many steps: use fewer nested range loops".to_owned());
             }
             match node {
                 Node::Text(text) => self.output.push_str(text),
