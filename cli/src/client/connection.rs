@@ -134,7 +134,9 @@ fn go_connect_reason(error: &io::Error) -> String {
 fn parse(address: &str, ssl: bool) -> Result<(Socket, bool), Error> {
     let (is_encrypted, rest) = match address.split_once("://") {
         Some(("unix", "")) => {
-            return Err(Error::Unsupported(format!("The agent's address \"{address}\" has no socket path")));
+            return Err(Error::Unsupported(format!(
+                "The agent's address \"{address}\" has no socket path: use unix:///path/to/socket"
+            )));
         }
         Some(("unix", path)) => return Ok((Socket::Unix(path.into()), ssl)),
         Some(("http", rest)) => (ssl, rest),

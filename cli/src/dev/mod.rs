@@ -110,7 +110,9 @@ async fn serve(
     let address = match (description["http"].as_str(), description["https"].as_str()) {
         (Some(http), _) => http.to_owned(),
         (None, Some(https)) => format!("https://{https}"),
-        (None, None) => return Err("the servers have no HTTP API: remove the setting that disables ports.http".into()),
+        (None, None) => {
+            return Err("the servers have no HTTP API: do not disable ports.http in -hcl or -config-file".into());
+        }
     };
     let file = cluster.directory().join("cluster.json");
     ReadyFile::prepare(file.clone())?.write(description.clone())?;

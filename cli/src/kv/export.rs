@@ -95,8 +95,8 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
     }
     if renamed > 0 {
         complain!(
-            "Warning: {renamed} of the exported keys contain U+FFFD, the placeholder for invalid UTF-8. An import \
-             cannot restore the original bytes. To preserve them, use `lictor snapshot save`."
+            "Warning: {renamed} of the exported keys contain U+FFFD in their names, in place of invalid UTF-8. An \
+             import cannot restore the original names. To preserve them, use `lictor snapshot save`."
         );
     }
     // The index can also decrease. With `-stale`, a later page may come from a server that is lagging.

@@ -71,7 +71,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     })?;
     if !outcome.applied {
         return Err(CommandError::error(format!(
-            "Did not roll back {keys}: CAS failed. Either a selected key has changed since index {cas}, or that \
+            "Did not roll back {keys}: CAS failed. Either a key to roll back has changed since index {cas}, or that \
              index does not exist yet. Review the changes with -dry-run, and try again"
         )));
     }

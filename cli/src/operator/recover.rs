@@ -30,7 +30,10 @@ pub(super) struct Args {
 
 pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     if !data_dir.join(wal::DIRECTORY).is_dir() {
-        return Err(format!("{} is not the data directory of a server", data_dir.display()));
+        return Err(format!(
+            "{} is not the data directory of a server: it has no raft subdirectory",
+            data_dir.display()
+        ));
     }
     let file = data_dir.join(PEERS);
     if file.exists() {

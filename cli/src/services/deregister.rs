@@ -31,7 +31,12 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let ids = match (args.id.is_empty(), args.files.is_empty()) {
         (false, true) => vec![args.id],
         (true, false) => super::from_files(&args.files)?.into_iter().map(|service| service.id).collect(),
-        _ => return Err(help::after("Specify either -id or at least one file.", &["services", "deregister"])),
+        _ => {
+            return Err(help::after(
+                "Specify either -id or at least one service definition file.",
+                &["services", "deregister"],
+            ));
+        }
     };
     let client =
         Client::new(args.client).map_err(|error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;

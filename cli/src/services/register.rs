@@ -75,7 +75,9 @@ impl Service {
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let usage = |message| help::after(message, &["services", "register"]);
     let services = match (args.files.is_empty(), args.service) {
-        (true, service) if service.name.is_empty() => return Err(usage("Specify either -name or at least one file.")),
+        (true, service) if service.name.is_empty() => {
+            return Err(usage("Specify either -name or at least one service definition file."));
+        }
         (true, service) => vec![(service.name.clone(), service.into_body())],
         (false, service) if service != Service::default() => {
             return Err(usage("Describe the service either with options or with files, not with both."));

@@ -60,7 +60,7 @@ fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandEr
     let failed = |why: String| CommandError(format!("Error writing snapshot to standard output: {why}"));
     if io::stdout().is_terminal() {
         return Err(failed(
-            "standard output is a terminal. Redirect it to a file or a pipe, or specify a file name".to_owned(),
+            "cannot write binary data to a terminal. Redirect the output, or specify a file name".to_owned(),
         ));
     }
     let directory =
@@ -146,7 +146,7 @@ impl PartialFile {
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
         if let expiring @ 1.. = snapshot.store.expiring_keys().count() {
             complain!(
-                "Warning: Consul's format has no key TTLs. If you restore this snapshot, the keys that now have a TTL \
+                "Warning: Consul's format has no key TTLs. If you restore this snapshot, the keys that had a TTL \
                  ({expiring} in total) will never expire."
             );
         }

@@ -116,7 +116,7 @@ fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
     let certificates = tls::certificates(ca).map_err(|error| error.to_string())?;
     let private_key = tls::private_key(key).map_err(|error| error.to_string())?;
     let signer = Signer::new(private_key).map_err(|why| format!("{}: {why}", key.display()))?;
-    let unusable = |why: String| format!("{}: the certificate cannot be used: {why}", ca.display());
+    let unusable = |why: String| format!("{}: the CA certificate cannot be used: {why}", ca.display());
     let parsed = ParsedCertificate::try_from(&certificates[0]).map_err(|error| unusable(error.to_string()))?;
     if *parsed.subject_public_key_info() != *signer.public_key() {
         return Err(format!("{}: the key does not match the certificate in {}", key.display(), ca.display()));
@@ -125,7 +125,10 @@ fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
     // A certificate that lists no key usages is unrestricted.
     match issuer.key_usages().is_empty() || issuer.key_usages().contains(&KeyUsagePurpose::KeyCertSign) {
         true => Ok(issuer),
-        false => Err(format!("{}: the certificate is not a CA certificate", ca.display())),
+        false => Err(format!(
+            "{}: this certificate cannot sign other certificates: set -ca to a CA certificate",
+            ca.display()
+        )),
     }
 }
 
@@ -147,8 +150,10 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
     };
     let names = args.additional_dnsname.iter().cloned().chain(node_name).chain([own_name, "localhost".to_owned()]);
     for name in names {
-        let parsed =
-            name.clone().try_into().map_err(|_| format!("\"{name}\" is not a valid DNS name for a certificate"))?;
+        let parsed = name
+            .clone()
+            .try_into()
+            .map_err(|_| format!("\"{name}\" is not a valid DNS name: use only ASCII characters"))?;
         parameters.subject_alt_names.push(SanType::DnsName(parsed));
     }
     let local = (role != Role::Cli).then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));

@@ -24,7 +24,9 @@ pub(super) fn write_numbered(prefix: &str, certificate: &str, key: &str) -> Resu
             return Ok(names);
         }
     }
-    Err(format!("all {MAX_CERTIFICATES} file names of the form {prefix}-N.pem are taken: use another directory"))
+    Err(format!(
+        "all {MAX_CERTIFICATES} file names of the form {prefix}-N.pem are taken: run the command in another directory"
+    ))
 }
 
 /// Writes a certificate and its key to new files. If either file already exists, writes nothing and returns the name of
