@@ -130,7 +130,7 @@ pub enum Malformed {
     #[error("the data is not a Lictor gossip packet")]
     Magic,
     /// The packet has a protocol version that this program does not support.
-    #[error("protocol version {0} is not supported; this agent supports version {VERSION}")]
+    #[error("the sender uses gossip protocol version {0}, but this agent supports only version {VERSION}")]
     Version(u8),
     /// The packet belongs to a different datacenter or a different kind of pool.
     #[error("the packet belongs to another gossip pool: check the sender's datacenter setting and join addresses")]
@@ -139,13 +139,13 @@ pub enum Malformed {
     #[error("the packet is not encrypted: check that the sender has the gossip encryption key")]
     Unencrypted,
     /// The packet is encrypted, but this member has no key.
-    #[error("the packet is encrypted, but this agent has no gossip encryption key")]
+    #[error("the packet is encrypted, but this agent has no gossip encryption key: check its `encrypt` setting")]
     Encrypted,
     /// The packet was encrypted with an unknown key, or was tampered with.
     #[error("the packet is encrypted with a key that is not in this agent's keyring, or was tampered with")]
     Undecryptable,
     /// The packet was corrupted in transit.
-    #[error("the packet's checksum does not match")]
+    #[error("the packet is corrupt: its checksum does not match its contents")]
     Checksum,
     /// A message in the packet is invalid.
     #[error("a message in the packet is malformed")]

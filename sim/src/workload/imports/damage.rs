@@ -154,7 +154,7 @@ fn damage_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static str> {
     Some(match rng.below(8) {
         0 | 1 if ![SESSIONS, NODE_SESSIONS].contains(&kind) => {
             rows.insert(at, rows[at].clone());
-            "out of order"
+            "not sorted"
         }
         2 | 3 if INDEXED.contains(&kind) => {
             overwrite(&mut rows[at], 1, u64::MAX);

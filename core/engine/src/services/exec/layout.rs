@@ -58,7 +58,7 @@ const MAX_EXIT_BYTES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The value exceeds the size limit.
-    #[error("a value of {bytes} bytes exceeds the size limit")]
+    #[error("its encoded size of {bytes} bytes exceeds the limit")]
     TooLong {
         /// The size of the value in bytes.
         bytes: usize,
@@ -70,7 +70,7 @@ pub enum Malformed {
     #[error("invalid session ID '{0}'")]
     Session(String),
     /// The script is not valid base64.
-    #[error("the script is not valid base64")]
+    #[error("the Script field is not valid base64")]
     Script,
     /// The job does not specify a command.
     #[error("the command is missing")]

@@ -327,7 +327,7 @@ impl Table {
     /// Restores a key's lock delay from a snapshot. Fails if the key is locked, so the KV entries must be loaded first.
     pub(super) fn load_delay(&mut self, key: Key, delay: Delay) -> Result<(), &'static str> {
         if self.entry(&key).is_some_and(|entry| entry.session.is_some()) {
-            return Err("a key is locked and also has a lock delay");
+            return Err("a locked key has a lock delay, which only an unlocked key can have");
         }
         self.locks.delay(key, delay);
         Ok(())

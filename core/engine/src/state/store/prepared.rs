@@ -221,7 +221,7 @@ impl Queries {
     /// Restores a prepared query from a snapshot. Queries must be loaded in ID order.
     pub(super) fn load(&mut self, query: Query, sessions: &Sessions) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= query.id) {
-            return Err("prepared queries are out of order");
+            return Err("prepared queries are duplicated or not sorted by ID");
         }
         let (created, modified) = (query.create_index, query.modify_index);
         if created == Index(0) || created > modified || modified > self.changed {

@@ -61,7 +61,9 @@ impl Candidate {
     pub fn finish(self) -> Result<Store, String> {
         let (_, image) = self.0.finish().map_err(|damaged| damaged.to_string())?;
         match image.visible_index() {
-            index if index >= MAX_INDEX => Err(format!("the snapshot's index {index} is too large")),
+            index if index >= MAX_INDEX => {
+                Err(format!("the snapshot's index {index} is too large: it must be below 2^62"))
+            }
             _ => Ok(image),
         }
     }

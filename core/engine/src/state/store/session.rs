@@ -184,7 +184,7 @@ impl Sessions {
     /// Restores a session from a snapshot. Sessions must be loaded in ID order.
     pub(super) fn load(&mut self, session: Session) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= session.id) {
-            return Err("sessions are out of order");
+            return Err("sessions are duplicated or not sorted by ID");
         }
         if session.create_index == Index(0) {
             return Err("a session has an invalid create index");

@@ -454,11 +454,11 @@ fn inconsistent_rows_are_refused() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(reason(&|p| p.swap(1, 2)), "keys are out of order");
-    assert_eq!(reason(&|p| p.swap(2, 3)), "rows are out of order");
-    assert_eq!(reason(&|p| p.swap(0, 1)), "rows are out of order");
-    assert_eq!(reason(&|p| p[2] = p[1].clone()), "keys are out of order");
-    assert_eq!(reason(&|p| drop(p.drain(0..4))), "the end marker appears too early");
+    assert_eq!(reason(&|p| p.swap(1, 2)), "keys are duplicated or not sorted");
+    assert_eq!(reason(&|p| p.swap(2, 3)), "rows are duplicated or not sorted by kind");
+    assert_eq!(reason(&|p| p.swap(0, 1)), "rows are duplicated or not sorted by kind");
+    assert_eq!(reason(&|p| p[2] = p[1].clone()), "keys are duplicated or not sorted");
+    assert_eq!(reason(&|p| drop(p.drain(0..4))), "the end marker appears before the end of the data");
     assert_eq!(reason(&|p| drop(p.remove(1))), "the totals in the end marker do not match the snapshot's contents");
     assert_eq!(reason(&|p| p[1].truncate(HEADER_BYTES)), "the chunk is empty");
     assert_eq!(reason(&|p| p[1].truncate(60)), "a row is malformed");

@@ -128,7 +128,7 @@ impl Methods {
     /// Loads an auth method from a snapshot. Methods must be loaded in name order.
     pub(in crate::state::store) fn load_method(&mut self, method: AuthMethod) -> Result<(), &'static str> {
         if self.methods.get_max().is_some_and(|(last, _)| *last >= method.name) {
-            return Err("auth methods are out of order");
+            return Err("auth methods are duplicated or not sorted by name");
         }
         self.check_indexes(method.create_index, method.modify_index)?;
         self.methods.insert(method.name.clone(), Arc::new(method));
@@ -138,7 +138,7 @@ impl Methods {
     /// Loads a binding rule from a snapshot. Rules must be loaded after the auth methods, in ID order.
     pub(in crate::state::store) fn load_rule(&mut self, rule: BindingRule) -> Result<(), &'static str> {
         if self.rules.get_max().map_or(Uuid::nil(), |(last, _)| *last) >= rule.id {
-            return Err("binding rules are out of order");
+            return Err("binding rules are duplicated or not sorted by ID");
         }
         self.method(&rule.auth_method).ok_or("a binding rule refers to an auth method that does not exist")?;
         self.check_indexes(rule.create_index, rule.modify_index)?;

@@ -272,7 +272,7 @@ impl Tokens {
     /// Loads a token from a snapshot. Tokens must be loaded in ID order.
     pub(super) fn load(&mut self, token: Token) -> Result<(), &'static str> {
         if self.rows.get_max().is_some_and(|(last, _)| *last >= token.id) {
-            return Err("tokens are out of order");
+            return Err("tokens are duplicated or not sorted by ID");
         }
         let (created, modified) = (token.create_index, token.modify_index);
         if created == Index(0) || created > modified || modified > self.changed {

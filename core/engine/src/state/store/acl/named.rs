@@ -258,7 +258,7 @@ impl<T: Named> Table<T> {
     pub(in crate::state::store) fn load(&mut self, mut record: T, changed: Index) -> Result<(), &'static str> {
         let (&mut id, &mut created, &mut modified) = record.stamps();
         if self.rows.get_max().map_or(id.is_nil(), |(last, _)| *last >= id) {
-            return Err("policies or roles are out of order");
+            return Err("policies or roles are duplicated or not sorted by ID");
         }
         if created == Index(0) || created > modified || modified > changed {
             return Err("a policy or role has an invalid create or modify index");

@@ -237,8 +237,8 @@ fn inconsistent_tokens_are_rejected() {
         ..token(id, "")
     };
     assert_eq!(tokens.load(at("b", 2, 3)), Ok(()));
-    assert_eq!(tokens.load(at("a", 2, 3)), Err("tokens are out of order"));
-    assert_eq!(tokens.load(at("b", 2, 3)), Err("tokens are out of order"));
+    assert_eq!(tokens.load(at("a", 2, 3)), Err("tokens are duplicated or not sorted by ID"));
+    assert_eq!(tokens.load(at("b", 2, 3)), Err("tokens are duplicated or not sorted by ID"));
     for (created, modified) in [(0, 1), (3, 2), (2, 10)] {
         assert_eq!(tokens.load(at("c", created, modified)), Err("a token has an invalid create or modify index"));
     }

@@ -13,7 +13,7 @@ use crate::id::Index;
 use crate::state::store::table::after;
 
 const INVALID_INDEX: &str = "a catalog entry has an invalid create or modify index";
-const ORDER: &str = "catalog entries are out of order";
+const ORDER: &str = "catalog entries are duplicated or not sorted";
 const NO_NODE: &str = "a service or check is registered on a node that does not exist";
 
 impl Catalog {
@@ -186,7 +186,7 @@ impl Catalog {
             return Err("a network coordinate belongs to a node that does not exist");
         }
         if !node.coordinate.is_valid() || self.coordinates.by_node.get_max().is_some_and(|(last, _)| *last >= name) {
-            return Err("a node's network coordinate is invalid, or the coordinates are out of order");
+            return Err("network coordinates are invalid, duplicated or not sorted by node name");
         }
         self.coordinates.by_node.insert(name, Arc::new(node));
         Ok(())
@@ -203,10 +203,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("the modify index of a node, service or other part of the catalog is out of range");
+            return Err("a catalog entry or listing has an invalid modify index");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("a part of the catalog has a higher modify index than the catalog as a whole");
+            return Err("a catalog entry or listing has a higher modify index than the catalog as a whole");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())

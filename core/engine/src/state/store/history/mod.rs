@@ -139,7 +139,7 @@ impl History {
     pub(super) fn load_prefix(&mut self, tracked: Tracked, visible: Index) -> Result<(), &'static str> {
         let follows = |last: &Tracked| last.prefix < tracked.prefix && overlap(&last.prefix, &tracked.prefix).is_none();
         if self.prefixes().len() >= MAX_PREFIXES || !self.prefixes().last().is_none_or(follows) {
-            return Err("there are too many history-enabled prefixes, or they overlap or are out of order");
+            return Err("history-enabled prefixes overlap, are not sorted, or exceed the maximum number");
         }
         if tracked.settings.validate().is_err() || !tracked.has_valid_indexes(visible) {
             return Err("a history-enabled prefix has invalid settings or indexes");

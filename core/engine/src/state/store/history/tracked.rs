@@ -274,7 +274,7 @@ impl Tracked {
         let is_late = index >= self.since && self.log(key).map_or(Index(0), KeyLog::newest) < index;
         let previous = change.previous.as_ref().map(OwnedRow::row);
         if !is_late || previous.is_some_and(|row| row.key != key || row.modify_index >= index) {
-            return Err("a key's history contains a change with an invalid index or an invalid previous version");
+            return Err("a change in a key's history has an invalid index, or refers to the wrong previous version");
         }
         self.update(key, |log| log.push(change));
         Ok(())

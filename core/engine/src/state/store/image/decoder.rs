@@ -239,7 +239,7 @@ impl Decoder {
             Kind::End => false,
         };
         if !in_order {
-            return Err("rows are out of order");
+            return Err("rows are duplicated or not sorted by kind");
         }
         if next != last {
             self.key = None;
@@ -296,7 +296,7 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("the modify index of a node, service or other part of the catalog is out of range");
+                return Err("a catalog entry or listing has an invalid modify index");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {
@@ -344,7 +344,7 @@ impl Decoder {
                 history::load(&mut self.store, row)?;
             }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
-                return Err("the record that tracks time for key TTLs has an invalid modify index");
+                return Err("the key expiry clock has an invalid modify index");
             }
             Row::ExpiryClock { time, changed } => self.store.kv.expiries.clock = Clock { time, changed },
             Row::Expiry { deadline, ttl, expires_after, key } => {
@@ -382,7 +382,7 @@ impl Decoder {
             .as_mut()
             .ok_or("the snapshot contains a chunk of an unfinished restore, but no restore is in progress")?;
         if number != staging.pieces() {
-            return Err("the chunks of an unfinished restore are out of order");
+            return Err("the chunks of an unfinished restore are missing, duplicated or not sorted by number");
         }
         staging
             .push(Bytes::copy_from_slice(bytes), self.store.protocol)
@@ -401,7 +401,7 @@ impl Decoder {
     /// Checks that a row's key sorts after the key of the previous row.
     fn check_key_order(&mut self, key: &[u8]) -> Result<(), &'static str> {
         if self.key.as_deref().is_some_and(|last| last >= key) {
-            return Err("keys are out of order");
+            return Err("keys are duplicated or not sorted");
         }
         self.key = Some(Key::copy_from_slice(key));
         Ok(())
@@ -409,7 +409,7 @@ impl Decoder {
 
     fn end(&mut self, end: &Row<'_>, alone: bool) -> Result<(), &'static str> {
         if !alone || self.kind < Kind::Kv {
-            return Err("the end marker appears too early");
+            return Err("the end marker appears before the end of the data");
         }
         if *end != (Row::End { pieces: self.pieces, rows: self.rows, checksums: self.checksums }) {
             return Err("the totals in the end marker do not match the snapshot's contents");
@@ -418,7 +418,7 @@ impl Decoder {
             return Err("an unfinished restore is recorded without any of its data");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
-            return Err("the history of a key is unexpectedly empty");
+            return Err("a key's history has no changes, although they have neither expired nor been purged");
         }
         self.complete = true;
         Ok(())

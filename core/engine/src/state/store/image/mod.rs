@@ -127,7 +127,7 @@ pub enum Damaged {
         piece: u32,
     },
     /// There is data after the last chunk.
-    #[error("the snapshot is damaged: there is data after its end; use another copy")]
+    #[error("the snapshot is damaged: there is extra data after its end marker; use another copy")]
     Trailing,
     /// A chunk's header is invalid.
     #[error("the snapshot is damaged: chunk {piece} has an invalid header; use another copy")]
@@ -158,7 +158,7 @@ pub enum Damaged {
         bytes: u32,
     },
     /// The number of chunks overflows the counter.
-    #[error("the snapshot has too many chunks; use another copy")]
+    #[error("the snapshot is damaged: it has more chunks than the format allows; use another copy")]
     TooMany,
     /// A row is malformed, or is inconsistent with the preceding rows.
     #[error("chunk {piece} of the snapshot has a valid checksum but invalid contents: {reason}; use another copy")]
@@ -269,6 +269,6 @@ mod tests {
         };
         let mut decoder = Decoder::new();
         let fed = pieces.iter().try_for_each(|piece| decoder.feed(piece));
-        assert_eq!(fed, Err(Damaged::Row { piece: 2, reason: "sessions are out of order" }));
+        assert_eq!(fed, Err(Damaged::Row { piece: 2, reason: "sessions are duplicated or not sorted by ID" }));
     }
 }
