@@ -355,10 +355,10 @@ settings! {
         /// How long an agent caches the permissions of a token.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
         /// How long an agent caches a policy (a named set of rules). A token is cached together with its policies, so
-        /// the shorter of this value and `acl_ttl` applies to both.
+        /// the shorter of this value and `acl_ttl` applies to the token and its policies.
         acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
         /// How long an agent caches a role (a named set of policies). A token is cached together with its roles, so the
-        /// shorter of this value and `acl_ttl` applies to both.
+        /// shorter of this value and `acl_ttl` applies to the token and its roles.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
         /// Makes `lictor acl set-agent-token` save tokens in the agent's data directory, so that they survive a
         /// restart. Saved tokens override the tokens in the configuration.
