@@ -66,7 +66,7 @@ fn maintain(args: Args) -> Result<(), CommandError> {
     let change = args.enable || args.disable;
     if !change && !args.service.is_empty() {
         return Err(CommandError(
-            "Service requires either -enable or -disable: add one of them, or omit -service".to_owned(),
+            "The option -service requires either -enable or -disable: add one of them, or omit -service".to_owned(),
         ));
     }
     let failed = |error: Error| CommandError(format!("Error querying Lictor agent: {error}"));
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(refused(false, false, "x", "y"), "Reason may only be provided with -enable");
         assert_eq!(
             refused(false, false, "", "y"),
-            "Service requires either -enable or -disable: add one of them, or omit -service"
+            "The option -service requires either -enable or -disable: add one of them, or omit -service"
         );
     }
 
