@@ -203,10 +203,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("a catalog entry or listing has an invalid modify index");
+            return Err("the modify index stored for a catalog query is invalid");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("a catalog entry or listing has a higher modify index than the catalog as a whole");
+            return Err("the modify index stored for a catalog query is higher than that of the whole catalog");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())

@@ -296,7 +296,7 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("a catalog entry or listing has an invalid modify index");
+                return Err("the modify index stored for a catalog query is invalid");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {
@@ -418,7 +418,7 @@ impl Decoder {
             return Err("an unfinished restore is recorded without any of its data");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
-            return Err("a key's history has no changes, although they have neither expired nor been purged");
+            return Err("a key's history is empty, but is not recorded as expired or purged");
         }
         self.complete = true;
         Ok(())
