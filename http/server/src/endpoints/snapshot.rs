@@ -197,7 +197,7 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
             Some(Ok(Some(chunk))) => Some(Ok(chunk)),
             Some(Ok(None)) => None,
             Some(Err(error)) => Some(Err(error)),
-            None => Some(Err(io::Error::other("the agent stopped writing the snapshot before its end"))),
+            None => Some(Err(io::Error::other("the snapshot is incomplete: the agent stopped writing it"))),
         })
     });
     response::stream(&meta, "application/x-gzip", pieces)
