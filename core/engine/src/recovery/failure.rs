@@ -133,6 +133,6 @@ pub enum SnapshotProblem {
     #[error(transparent)]
     Damaged(#[from] Damaged),
     /// The file is a complete snapshot, but its log position differs from the position in the file name.
-    #[error("the log position in the file name is wrong: the file contains snapshot {0}")]
+    #[error("the file name is wrong: the snapshot in this file should be named {0}")]
     Renamed(FileName),
 }

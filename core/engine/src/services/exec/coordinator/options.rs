@@ -181,7 +181,7 @@ impl Options {
 
     fn check_combination(&self, command: &CommandSpec) -> Result<(), String> {
         if !self.service.is_empty() && !self.service_name.is_empty() {
-            return Err("the options service and service-name cannot be combined: use one of them".to_owned());
+            return Err("the options `service` and `service-name` cannot be combined: use one of them".to_owned());
         }
         if self.wait_healthy.is_some() && self.service_name.is_empty() {
             return Err("wait-healthy needs service-name, which names the service to wait for".to_owned());
