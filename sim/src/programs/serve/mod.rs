@@ -65,7 +65,7 @@ async fn run(args: &Args) -> Result<(), String> {
         let port = if args.port == 0 { 0 } else { args.port + offset };
         let address = port::listen(port, number, sender.clone()).await;
         addresses.push(
-            address.map_err(|why| format!("cannot listen on port {port}: {why}. Set the first port with --port"))?,
+            address.map_err(|why| format!("cannot listen on port {port}: {why}. Choose another port with --port"))?,
         );
     }
     let addresses =
