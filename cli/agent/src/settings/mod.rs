@@ -345,7 +345,7 @@ settings! {
         acl_agent_token | "acl.tokens.agent": String, default "`acl_token`", on reload;
         /// Recovery token that grants control over this agent only. It works even when no server is reachable.
         acl_agent_master_token | "acl.tokens.agent_master" | "acl.tokens.agent_recovery": String, on reload;
-        /// Management token that servers outside the primary datacenter use to replicate ACL tokens.
+        /// Token with `acl:write` that servers outside the primary datacenter use to replicate ACL tokens.
         acl_replication_token | "acl.tokens.replication": String, on reload;
         /// Token that the agent uses to answer DNS queries.
         acl_dns_token as "acl.tokens.dns": String, default "`acl_token`", on reload;
