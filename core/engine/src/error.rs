@@ -292,7 +292,7 @@ pub enum Error {
     #[error("the agent is shutting down")]
     ShuttingDown,
     /// This agent is not collecting the job's output, or has stopped collecting it (404).
-    #[error("output collection for this exec job was closed, timed out or was never opened on this agent")]
+    #[error("this agent is not collecting the exec job's output: collection ended, timed out or never started")]
     NotCollected,
     /// A client tried to deregister the built-in `consul` service.
     #[error("Deregistering the consul service is not allowed")]

@@ -50,7 +50,8 @@ pub enum Problem {
     },
     /// A write that was known to be durable is missing.
     #[error(
-        "log frame {missing} was lost: a later frame ({file}, byte {offset}) shows that it had been synced to disk"
+        "log frame {missing} was lost after it had been synced to disk: a later frame ({file}, byte {offset}) records \
+         the sync"
     )]
     Lost {
         /// The lost write.
