@@ -80,7 +80,7 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
     ),
 ];
 
-const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run. It lists its faults under
+const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run. The plan lists its faults under
 `troubles`. Each entry gives a fault's start time in milliseconds, its type and its fields:
 
     { "at_ms": 3231, "fault": { "power_cut": { "target": { "host": 1 }, "down_ms": 400 } } }
@@ -99,7 +99,7 @@ Each fault specifies its own duration, so a plan needs no separate entry to end 
 plan's `trouble_ms` field sets a deadline by which all faults end. Clock drift and clock jumps are
 exceptions: they last for the rest of the run.
 
-A workload is a simulated user of the cluster. After some faults, the cluster can recover only if servers
+A workload is a group of simulated users. After some faults, the cluster can recover only if servers
 are added or removed. These faults require a workload that makes such changes possible:
 
 - The `operator` workload adds and removes servers through the API.
