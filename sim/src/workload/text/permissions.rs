@@ -56,7 +56,7 @@ impl Service {
         match self.exists && self.access >= Access::Read {
             true => self.require_named(needed),
             false if self.looks_readable => Err(absent),
-            false => Err(format!("lacks the service:{} permission for the service with this ID", needed.word())),
+            false => Err(format!("lacks the service:{} permission for the requested service", needed.word())),
         }
     }
 

@@ -168,7 +168,7 @@ impl Permissions<'_> {
         match self.service_name(id).filter(|name| self.allows(name, Access::Read)) {
             Some(name) => self.require(name, access).map(|()| Target::Accessible),
             None if self.suggests_readable_service(id) => Ok(Target::Unknown),
-            None => Err(self.lacks_for("the service with this ID", access)),
+            None => Err(self.lacks_for("the requested service", access)),
         }
     }
 
