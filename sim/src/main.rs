@@ -152,7 +152,7 @@ fn bench(runs: u64, multiplier: u32) -> ExitCode {
     }
     let seconds = processor_seconds() - begin;
     say!("five servers and five clients under faults, raft multiplier {multiplier}, {runs} runs:");
-    say!("{:.0} simulated seconds and {:.0} events", simulated / seconds, events as f64 / seconds);
-    say!("per second of CPU time ({seconds:.1} s of CPU time in total)");
+    say!("{:.0} simulated seconds and {:.0} events per CPU second", simulated / seconds, events as f64 / seconds);
+    say!("the runs took {seconds:.1} s of CPU time in total");
     ExitCode::SUCCESS
 }

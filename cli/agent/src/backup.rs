@@ -245,7 +245,7 @@ fn verify(path: &Path, size: u64) -> Result<(), String> {
             return archive::verify_state(file, limit);
         }
         info!(
-            "backup: verifying the snapshot's checksums but not decoding it, to save memory (over {} MiB of data)",
+            "backup: the snapshot has over {} MiB of data, so only its checksums are verified, to save memory",
             DECODED_BYTES >> 20
         );
         archive::verify(file, limit)

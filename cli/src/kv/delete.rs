@@ -84,7 +84,7 @@ fn delete_and_purge(client: &Client, keys: &Selection, cas: Option<u64>) -> Resu
         return Err(failed(&"CAS failed"));
     }
     if let Some(why) = why_nothing {
-        say!("Deleted {keys} if it existed, but found no history to purge. {why}");
+        say!("The request to delete {keys} succeeded, but there was no history to purge. {why}");
     } else {
         say!("Success! Deleted {keys} and purged its history");
         hint::hint(

@@ -278,7 +278,7 @@ pub enum Error {
     NoServers,
     /// This agent does not store the requested state. Either it is a client agent, or the request is for another
     /// datacenter. The field holds the address of a server that stores the state.
-    #[error("this agent is not a server of the requested datacenter: send the request to one, such as {0}")]
+    #[error("this agent is not a server of the requested datacenter: send the request to a server, such as {0}")]
     NoStateHere(std::net::IpAddr),
     /// The request asked for a snapshot chunk, but the leader no longer holds that snapshot.
     #[error(
@@ -292,7 +292,7 @@ pub enum Error {
     #[error("the agent is shutting down")]
     ShuttingDown,
     /// This agent is not collecting the job's output, or has stopped collecting it (404).
-    #[error("this agent is not collecting the exec job's output: collection ended, timed out or never started")]
+    #[error("this agent is not collecting the exec job's output: the job is unknown, or its collection has ended")]
     NotCollected,
     /// A client tried to deregister the built-in `consul` service.
     #[error("Deregistering the consul service is not allowed")]

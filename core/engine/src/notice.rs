@@ -290,7 +290,7 @@ pub enum ServerEvent {
     CommitsAgain,
     /// A follower is still catching up after one snapshot and already needs another.
     #[error(
-        "server {name} is still catching up after a snapshot and already needs another snapshot: its network or disk \
+        "server {name} needs another snapshot, because it did not catch up after the previous one: its network or disk \
          may be too slow for the write rate"
     )]
     SnapshotRepeated {
@@ -400,8 +400,8 @@ pub enum PoolEvent {
     /// A server in the WAN pool claims to belong to this datacenter but is not in the LAN pool. This means that two
     /// datacenters have the same name.
     #[error(
-        "not forwarding requests to server {name} at {address}: its datacenter and this agent's datacenter are \
-         separate clusters with the same name. Rename one of the two datacenters"
+        "not forwarding requests to server {name} at {address}: it belongs to a different datacenter that has the same \
+         name as this one. Rename one of the two datacenters"
     )]
     SameDatacenter {
         /// The server's name in the WAN pool.

@@ -98,7 +98,7 @@ impl Invariant {
             let (Some(value), Some(writer)) = (&last.value, &last.writer) else { return Ok(()) };
             let Some(new) = last.number() else {
                 return Err(format!(
-                    "{writer} wrote {} to {shown}, but that value is not a decimal integer. The invariant requires one",
+                    "{writer} wrote {} to {shown}, but the test requires that key to hold a decimal integer",
                     quote(value)
                 ));
             };

@@ -70,7 +70,7 @@ fn failure_is_shrunk_to_the_necessary_fault_and_reproduces() {
     let failed = start("", &options).finish();
     failed
         .expect(1, "FAILED stuck-watch: copy 1 ")
-        .expect(1, "had 2 faults. The failure needs 1, and was reproduced in 3 of 3 runs");
+        .expect(1, "had 2 faults. A plan with 1 fault reproduced the failure in 3 of 3 runs");
     let replay = failed.out.lines().find_map(|line| line.strip_prefix("Replay: ")).unwrap();
     let again = std::process::Command::new("sh").args(["-c", replay]).current_dir(&failed.folder).output().unwrap();
     assert_eq!(again.status.code(), Some(1), "{again:?}");

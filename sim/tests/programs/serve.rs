@@ -39,7 +39,7 @@ fn actions_take_effect_and_are_saved_as_a_plan() {
     until("the cluster recovers", || status(agents[0], "GET /v1/kv/a").filter(|status| *status == 200));
 
     serve.signal(Signal::INT);
-    let plan = serve.finish().expect(0, "saved the actions").read("serve-plan.json");
+    let plan = serve.finish().expect(0, "saved the faults").read("serve-plan.json");
     assert!(plan.contains(r#""crash": "n1""#) && plan.contains(r#""isolate": "n2""#), "{plan}");
     start(&plan, &["run", "--plan=plan.json"]).finish().expect(0, "passed");
 }

@@ -149,7 +149,7 @@ fn history_survives_a_crash_and_a_restore() {
     assert_eq!(json_of(&agent, "history", "app/key"), before);
     let archive = backups.path().join("backup.snap").display().to_string();
     assert_eq!(run(&agent, &["snapshot", "save", &archive]).0, 0);
-    assert!(ok(&agent, "delete -purge app/").contains("found no history to purge"));
+    assert!(ok(&agent, "delete -purge app/").contains("no history to purge"));
     assert!(ok(&agent, "delete -purge app/key").starts_with("Success!"));
     assert!(indexes(&agent, "app/key").is_empty());
     assert_fails(&agent, &format!("get -at={first} app/key"), "410");

@@ -65,10 +65,9 @@ pub enum Failure<E> {
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
     /// how far the log once reached.
     #[error(
-        "the raft log has lost its most recent entries: it used to end in the file {}, which had {} bytes. The server \
-         had completed disk write #{}, but the log now ends with write #{}, at \
-         entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. \
-         If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
+        "the raft log has lost its most recent entries: it used to end in the file {} ({} bytes) with frame {}, but \
+         now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing was \
+         changed. If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)
     )]
@@ -133,6 +132,6 @@ pub enum SnapshotProblem {
     #[error(transparent)]
     Damaged(#[from] Damaged),
     /// The file is a complete snapshot, but its log position differs from the position in the file name.
-    #[error("the file name is wrong: the snapshot in this file should be named {0}")]
+    #[error("the file name is wrong for the snapshot that the file contains: expected {0}")]
     Renamed(FileName),
 }

@@ -156,17 +156,17 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
                     parse_duration(value).ok_or_else(|| invalid("a duration such as \"10s\""))?;
             }
             "minquorum" if *value != 0 => {
-                return Err(invalid(
-                    "0, because Lictor does not support this setting. If you want to keep autopilot from removing dead \
-                     servers, set CleanupDeadServers to false instead",
-                ));
+                return Err(refuse(format!(
+                    "{name} must be 0, not {value}, because Lictor does not support this setting. To keep autopilot \
+                     from removing dead servers, set CleanupDeadServers to false"
+                )));
             }
             // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
             "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
-                return Err(invalid("empty, because Lictor does not support this feature"));
+                return Err(refuse(format!("{name} must be empty, not {value}: Lictor lacks this feature")));
             }
             "disableupgrademigration" if *value != false => {
-                return Err(invalid("false, because Lictor does not support this feature"));
+                return Err(refuse(format!("{name} must be false, not {value}: Lictor lacks this feature")));
             }
             _ => {}
         }

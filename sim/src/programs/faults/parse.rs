@@ -44,7 +44,7 @@ impl Plan {
             Err(why) => Err(why.to_string()),
         };
         let text = text.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-        Self::parse(&text, size).map_err(|why| format!("{} is not a valid plan for a program: {why}", path.display()))
+        Self::parse(&text, size).map_err(|why| format!("{} is not a valid fault plan: {why}", path.display()))
     }
 
     pub(super) fn parse(text: &str, size: Size) -> Result<Self, String> {

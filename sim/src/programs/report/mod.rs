@@ -98,8 +98,9 @@ impl Failure {
                 format!("The failure occurs without any fault, and was reproduced in {times} of {REPEATS} runs.")
             }
             Some(times) => {
+                let needed = count(needed, "fault");
                 format!(
-                    "The run had {fired}. The failure needs {needed}, and was reproduced in {times} of {REPEATS} runs."
+                    "The run had {fired}. A plan with {needed} reproduced the failure in {times} of {REPEATS} runs."
                 )
             }
         }

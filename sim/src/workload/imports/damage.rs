@@ -195,10 +195,10 @@ fn add_invalid_row(rng: &mut Rng, rows: &mut Vec<Vec<u8>>) -> Option<&'static st
     let key: &[u8] = &[1, 0, 0, 0, b'k'];
     let (row, error) = match rng.below(6) {
         0 => ([&[RESTORING][..], &[7; 16], &invalid].concat(), "unfinished restore"),
-        1 => ([&[TOMBSTONE][..], &invalid, key].concat(), "deletion index"),
+        1 => ([&[TOMBSTONE][..], &invalid, key].concat(), "tombstone of a"),
         2 => ([&[TOMBSTONE][..], &valid, &field(first(ENTRY)?, 50)].concat(), "also has a tombstone"),
         3 => first(CATALOG).map(|_| ([&[LOCK_DELAY][..], &invalid, &valid, &[0; 4], key].concat(), "lock delay"))?,
-        4 => first(TOKENS).map(|_| ([&[TOKEN_TOMBSTONE][..], &invalid, key].concat(), "deletion index"))?,
+        4 => first(TOKENS).map(|_| ([&[TOKEN_TOMBSTONE][..], &invalid, key].concat(), "tombstone of a"))?,
         _ => ([&[TOKEN_TOMBSTONE][..], &valid, &field(first(TOKEN)?, 18)].concat(), "also has a tombstone"),
     };
     rows.insert(rows.partition_point(|other| other[0] < row[0]), row);

@@ -50,8 +50,7 @@ pub enum Problem {
     },
     /// A write that was known to be durable is missing.
     #[error(
-        "log frame {missing} was lost after it had been synced to disk: a later frame ({file}, byte {offset}) records \
-         the sync"
+        "log frame {missing} is lost, although a later frame ({file}, byte {offset}) shows that it was synced to disk"
     )]
     Lost {
         /// The lost write.
@@ -92,7 +91,7 @@ pub enum Problem {
         other: Term,
     },
     /// The log refers to snapshots in the wrong order: an older snapshot follows a newer one.
-    #[error("snapshot records are out of sequence: position {last} (index@term) is followed by {found}")]
+    #[error("the log lists snapshots in the wrong order: snapshot {last} is followed by the older snapshot {found}")]
     Base {
         /// The newest snapshot position seen so far.
         last: Position,
@@ -101,10 +100,7 @@ pub enum Problem {
     },
     /// The first write of the oldest segment is incomplete. That write held the only copy of the raft state from
     /// earlier segments, which have been deleted.
-    #[error(
-        "the first frame of this segment is damaged, and the raft state in that frame cannot be rebuilt because the \
-         preceding segments have been deleted"
-    )]
+    #[error("the first frame of this segment is damaged, and it held the only copy of part of the raft state")]
     FirstWrite,
     /// There is a gap before the start of the log, and no complete snapshot covers it.
     #[error("the entries up to index {up_to} are missing: they are neither in the log nor in a complete snapshot")]

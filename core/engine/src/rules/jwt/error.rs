@@ -52,9 +52,8 @@ pub enum Error {
     /// The JWT has no start time (`iat` or `nbf`) and is not valid yet. The start time of such a JWT is taken to be its
     /// expiration time minus `NotBeforeLeeway`.
     #[error(
-        "the JWT was used too early and is not valid for another {0} s. A JWT without an iat or nbf claim becomes \
-         valid at its expiry time minus the auth method's NotBeforeLeeway. Issue \
-         the JWT with iat or nbf, or raise NotBeforeLeeway"
+        "the JWT was used too early and is not valid for another {0} s. A JWT without an iat or nbf claim is accepted \
+         only shortly before it expires. Add one of these claims, or raise the auth method's NotBeforeLeeway"
     )]
     NoStart(u64),
     /// The JWT's issuer differs from the one that the auth method expects.

@@ -318,7 +318,7 @@ impl Table {
             return Err("a key exists and also has a tombstone");
         }
         if index <= self.tombstones.floor() || index > self.changed {
-            return Err("a key has an invalid deletion index");
+            return Err("the tombstone of a deleted key has an invalid index");
         }
         self.tombstones.insert(key, index);
         Ok(())

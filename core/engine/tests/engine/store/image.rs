@@ -467,7 +467,7 @@ fn inconsistent_rows_are_refused() {
     assert_eq!(reason(&|p| p[1][HEADER_BYTES + 9] = 99), "a key has an invalid create or modify index");
     assert_eq!(reason(&|p| p[1][HEADER_BYTES + 33] = 1), "a lock is held by a session that does not exist");
     // Corrupt the tombstone's index, and then its key.
-    assert_eq!(reason(&|p| p[3][HEADER_BYTES + 1] = 99), "a key has an invalid deletion index");
+    assert_eq!(reason(&|p| p[3][HEADER_BYTES + 1] = 99), "the tombstone of a deleted key has an invalid index");
     let buried_alive = |p: &mut Vec<Vec<u8>>| {
         p[3].truncate(HEADER_BYTES + 9);
         p[3].extend_from_slice(b"\x01\0\0\0a");

@@ -258,7 +258,7 @@ impl Tokens {
         let record = feed::record_of(key).filter(|record| !matches!(record, RecordKey::Token(_)));
         let record = record.ok_or("a tombstone does not refer to a policy or role")?;
         if index <= self.tombstones.floor() || index > self.changed {
-            return Err("a policy or role has an invalid deletion index");
+            return Err("the tombstone of a deleted policy or role has an invalid index");
         }
         self.add_record_tombstone(&record, index);
         Ok(())
@@ -298,7 +298,7 @@ impl Tokens {
             return Err("a token exists and also has a tombstone");
         }
         if index <= self.tombstones.floor() || index > self.changed {
-            return Err("a token has an invalid deletion index");
+            return Err("the tombstone of a deleted token has an invalid index");
         }
         self.tombstones.insert(key_of(id), index);
         Ok(())

@@ -245,7 +245,7 @@ fn inconsistent_tokens_are_rejected() {
     assert_eq!(tokens.load_tombstone("b", Index(5)), Err("a token exists and also has a tombstone"));
     for index in [4, 10] {
         let rejected = tokens.load_tombstone("d", Index(index));
-        assert_eq!(rejected, Err("a token has an invalid deletion index"));
+        assert_eq!(rejected, Err("the tombstone of a deleted token has an invalid index"));
     }
     assert_eq!(tokens.load_tombstone("d", Index(5)), Ok(()));
 }

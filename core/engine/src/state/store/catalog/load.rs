@@ -203,10 +203,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("the modify index stored for a catalog query is invalid");
+            return Err("a part of the catalog has an invalid modify index");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("the modify index stored for a catalog query is higher than that of the whole catalog");
+            return Err("a part of the catalog has a higher modify index than the whole catalog");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())

@@ -139,10 +139,12 @@ impl History {
     pub(super) fn load_prefix(&mut self, tracked: Tracked, visible: Index) -> Result<(), &'static str> {
         let follows = |last: &Tracked| last.prefix < tracked.prefix && overlap(&last.prefix, &tracked.prefix).is_none();
         if self.prefixes().len() >= MAX_PREFIXES || !self.prefixes().last().is_none_or(follows) {
-            return Err("history-enabled prefixes overlap, are not sorted, or exceed the maximum number");
+            return Err(
+                "the prefixes in the key history settings overlap, are not sorted, or exceed the maximum number",
+            );
         }
         if tracked.settings.validate().is_err() || !tracked.has_valid_indexes(visible) {
-            return Err("a history-enabled prefix has invalid settings or indexes");
+            return Err("the history of a key prefix has invalid settings or indexes");
         }
         self.0.get_mut().push(tracked);
         Ok(())
@@ -151,7 +153,7 @@ impl History {
     /// Returns the history-enabled prefix that contains `key`, so that a snapshot row can be loaded into it. Fails if
     /// there is no such prefix.
     pub(super) fn for_row(&mut self, key: &[u8]) -> Result<&mut Tracked, &'static str> {
-        let position = self.0.position(key).ok_or("a key has history but is not under any history-enabled prefix")?;
+        let position = self.0.position(key).ok_or("a key has history, but history is not enabled for that key")?;
         Ok(&mut self.0.get_mut()[position])
     }
 }

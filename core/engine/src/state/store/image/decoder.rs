@@ -270,7 +270,7 @@ impl Decoder {
             }
             Row::Restoring { id, last_step } => {
                 if last_step == Index(0) || last_step > self.store.applied {
-                    return Err("an unfinished restore has an invalid index");
+                    return Err("the record of an unfinished restore operation has an invalid log index");
                 }
                 self.store.staging = self.keep_staging.then(|| Staging::new(id, last_step));
             }
@@ -296,7 +296,7 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("the modify index stored for a catalog query is invalid");
+                return Err("a part of the catalog has an invalid modify index");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {
@@ -344,7 +344,7 @@ impl Decoder {
                 history::load(&mut self.store, row)?;
             }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
-                return Err("the key expiry clock has an invalid modify index");
+                return Err("the stored state of the key TTL timer is invalid");
             }
             Row::ExpiryClock { time, changed } => self.store.kv.expiries.clock = Clock { time, changed },
             Row::Expiry { deadline, ttl, expires_after, key } => {
@@ -382,7 +382,7 @@ impl Decoder {
             .as_mut()
             .ok_or("the snapshot contains a chunk of an unfinished restore, but no restore is in progress")?;
         if number != staging.pieces() {
-            return Err("the chunks of an unfinished restore are missing, duplicated or not sorted by number");
+            return Err("the data of an unfinished restore operation has missing, duplicated or reordered chunks");
         }
         staging
             .push(Bytes::copy_from_slice(bytes), self.store.protocol)
@@ -415,10 +415,10 @@ impl Decoder {
             return Err("the totals in the end marker do not match the snapshot's contents");
         }
         if self.store.staging.as_ref().is_some_and(|staging| staging.pieces() == 0) {
-            return Err("an unfinished restore is recorded without any of its data");
+            return Err("the data of an unfinished restore operation is missing");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
-            return Err("a key's history is empty, but is not recorded as expired or purged");
+            return Err("a key's history is unexpectedly empty");
         }
         self.complete = true;
         Ok(())
