@@ -19,7 +19,7 @@ use crate::format::JsonOnly;
 #[command(
     disable_help_flag = true,
     long_about = "Exports all entries under a prefix as JSON, in the format that lictor kv import reads. TTLs\n\
-                  are not exported. A large tree is read in pages, and a warning says if keys changed meanwhile.\n\n    \
+                  are not exported. A large tree is read in pages, with a warning if keys change meanwhile.\n\n    \
                   $ lictor kv export config/ > config.json"
 )]
 pub(crate) struct Args {

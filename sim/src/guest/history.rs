@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(weak(&[Some("9"), Some("9")]), Ok(()));
         assert_eq!(weak(&[Some("9"), None]), Ok(()));
         assert_eq!(weak(&[Some("9"), None, Some("3")]), Err("w-1 wrote 3 over 9 in \"k\"".to_owned()));
-        assert!(weak(&[Some("nine")]).unwrap_err().contains("not a decimal integer"));
+        assert!(weak(&[Some("nine")]).unwrap_err().contains("to hold a decimal integer"));
         assert!(check(Invariant::monotonic("k", true), &[Some("9"), Some("9")]).is_err());
     }
 

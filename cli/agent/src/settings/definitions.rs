@@ -161,7 +161,8 @@ mod tests {
     fn unknown_and_ignored_keys_cause_warnings() {
         let service =
             json!({ "name": "a", "kind": "x", "weights": { "passing": 3 }, "colour": "red", "check": { "ttl": "1s" } });
-        let told = ["'a': unknown key colour of the service", "'a': no effect in this release: kind of the service"];
+        let told =
+            ["'a': unknown key colour of the service", "'a': the service's field `kind` has no effect in this release"];
         assert_eq!(remarks("service", &service), Ok(told.map(str::to_owned).to_vec()));
     }
 }

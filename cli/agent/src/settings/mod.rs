@@ -292,11 +292,9 @@ settings! {
         /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
-        /// through the HTTP API. If false, the API rejects them, and configuration files may define them only if
-        /// `enable_local_script_checks` is true. If you omit both settings, script checks are allowed, but the API
-        /// accepts them only from certain callers, depending on the caller's address and ACL token. See "Who may run
-        /// commands" in the guide to services and checks.
+        /// Allows script checks (checks that run a command) in configuration files and through the HTTP API. Omitting
+        /// this setting differs from setting it to false: by default, script checks are allowed, but the API accepts
+        /// them only from certain callers. See "Who may run commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.

@@ -65,10 +65,11 @@ pub enum Failure<E> {
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
     /// how far the log once reached.
     #[error(
-        "the raft log has lost its most recent entries: it used to end in the file {} ({} bytes) with frame {}, but \
-         now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing was \
-         changed. If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
-        segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
+        "the raft log has lost its most recent entries: disk write {} had completed, but everything after write {} is \
+         missing. The log now ends with entry {} of term {}. The log's last file should be {} ({} bytes). Entries that \
+         this server acknowledged may be lost. Nothing was changed. If files were moved out of the data directory, put \
+         them back and restart the agent. {ADVICE} {}",
+        .mark.extent.seq, .found.seq, .last.index, .last.term, segment_name(.mark.extent.segment), .mark.extent.bytes,
         go_on(.mark.has_peers)
     )]
     LogLost {

@@ -67,7 +67,8 @@ impl Object {
         for key in ignored {
             let is_set = rng.one_in(4);
             self.value[*key] = draw_value(rng, is_set);
-            self.warnings.extend(is_set.then(|| format!("no effect in this release: {key} of the {}", self.what)));
+            self.warnings
+                .extend(is_set.then(|| format!("the {}'s field `{key}` has no effect in this release", self.what)));
         }
     }
 
@@ -110,9 +111,9 @@ pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
         if rng.one_in(3) {
             let kind = *rng.pick(&["", "typical", "database"]);
             service.value["Kind"] = json!(kind);
-            service
-                .warnings
-                .extend((kind == "database").then(|| "no effect in this release: Kind of the service".into()));
+            service.warnings.extend(
+                (kind == "database").then(|| "the service's field `Kind` has no effect in this release".into()),
+            );
         }
         let [listed, single] = [(); 2].map(|()| Object::draw_check(rng, "service's check"));
         service.set(rng, "Checks", json!([null, listed.value]));

@@ -81,7 +81,8 @@ impl Binding {
             ("templated-policy", "builtin/node") => (Target::Node, variable),
             ("templated-policy", _) => (Target::Rules(template(name)?), ""),
             (_, _) if !variable.is_empty() => {
-                return Err("BindVars needs BindType templated-policy: change BindType, or remove BindVars".to_owned());
+                return Err("BindVars needs BindType to be \"templated-policy\": change BindType, or remove BindVars"
+                    .to_owned());
             }
             ("service", _) => (Target::Service, name),
             ("node", _) => (Target::Node, name),

@@ -208,7 +208,7 @@ impl Keys {
                 let suggestion = near.map(|near| format!(", did you mean {near}?")).unwrap_or_default();
                 format!("unknown key {key} of the {object}{suggestion}")
             } else {
-                format!("no effect in this release: {key} of the {object}")
+                format!("the {object}'s field `{key}` has no effect in this release")
             };
             Some(KeyWarning { text, is_unknown })
         });

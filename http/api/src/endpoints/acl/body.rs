@@ -68,7 +68,7 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
     let refused = ["Rules", "Type"];
     fields.only(&[COMMON, GRANTS, &own, &refused, &["Legacy", "AuthMethod", "AuthMethodNamespace"]]);
     if let Some(name) = refused.into_iter().find(|name| !fields.text(name).is_empty()) {
-        return Err(invalid(format!("{name} cannot be specified for this token")));
+        return Err(invalid(format!("{name} cannot be specified for this token: only legacy tokens have this field")));
     }
     let nanos = fields.nanos("ExpirationTTL");
     let ttl = Duration::from_nanos(nanos.unsigned_abs());
