@@ -25,7 +25,7 @@ pub(crate) fn response(response: &Response) -> String {
                 .value
                 .events
                 .iter()
-                .map(|it| format!("{:?} with {} rows at index {}", it.kind, it.rows(), it.index));
+                .map(|it| format!("{:?} event with {} rows at index {}", it.kind, it.rows(), it.index));
             format!("[{}] index={}", events.collect::<Vec<_>>().join(", "), read.meta.index)
         }
         Response::History(read) => format!("{:?} index={}", read.value, read.meta.index),

@@ -353,11 +353,11 @@ impl Fault for ZeroedLog {
 }
 
 fault! {
-    /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log is not allowed to
-    /// vote, so no leader can be elected. The operator picks the server with the most up-to-date log, and recovers the
-    /// cluster from that server by writing the recovery file `raft/peers.json`. The fault leaves all committed entries
-    /// intact on that server. The run fails if the recovery loses any of them. Skipped unless all servers agree on the
-    /// raft configuration.
+    /// All hosts lose power, and every server loses the tail of its log. One server loses only an uncommitted write, so
+    /// it keeps all committed entries. A server with a damaged log is not allowed to vote, so no leader can be elected.
+    /// The operator recovers the cluster from the most up-to-date server by writing the recovery file
+    /// `raft/peers.json`. The run fails if the recovery loses a committed entry. Skipped unless all servers agree on
+    /// the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
         /// Part of the log that each server loses. The exception is the server used for recovery, which loses only one
         /// uncommitted write.

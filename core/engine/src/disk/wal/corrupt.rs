@@ -100,7 +100,7 @@ pub enum Problem {
     },
     /// The first write of the oldest segment is incomplete. That write held the only copy of the raft state from
     /// earlier segments, which have been deleted.
-    #[error("the first frame of this segment is damaged, and it held the only copy of part of the raft state")]
+    #[error("the first frame of this segment is damaged: the raft state that was stored in that frame is lost")]
     FirstWrite,
     /// There is a gap before the start of the log, and no complete snapshot covers it.
     #[error("the entries up to index {up_to} are missing: they are neither in the log nor in a complete snapshot")]
