@@ -127,7 +127,11 @@ impl Replica {
         let texts = page.policies.iter().map(|it| &it.description).chain(page.roles.iter().map(|it| &it.description));
         let large = texts.chain(page.tokens.iter().map(|it| &it.name)).filter(|it| it.len() == LARGE_BYTES).count();
         let is_last = page.digest.is_some();
-        require!(large == 4 || large < 4 && is_last, "acl/page-size", [], "a page has {large} large records");
+        // Changes to roles and tokens are held back while a full copy scans the records that they link to. The page
+        // that completes such a scan need not be full, although another page follows with those changes.
+        let held_back = matches!(page.scanned_after, Some(RecordKey::Policy(_) | RecordKey::Role(_)));
+        let may_be_short = is_last || held_back && page.to.scan.is_none();
+        require!(large == 4 || large < 4 && may_be_short, "acl/page-size", [], "a page has {large} large records");
         self.apply_page(primary, &page)
     }
 
