@@ -652,13 +652,24 @@ pub(super) fn is_valid_reason(world: &World, host: usize, place: &JobPath, why: 
     match why {
         Loss::SessionEnded => !world.record.model.sessions.is_alive(place.session()),
         Loss::ServersUnreachable(_) => !world.plan.is_flawless(),
-        // Every agent's token may write the keys of all jobs. Only the down policy can deny these writes, when a
-        // secondary datacenter cannot resolve the token.
-        Loss::Denied(error) => {
-            *error == Error::PermissionDenied
-                && world.plan.is_secondary()
-                && matches!(AccessPlan::of(&world.plan), Ok(Some(access)) if access.down_policy != DownPolicy::Allow)
-        }
+        Loss::Denied(error) => is_caused_by_primary(world, error),
         Loss::Leaving => world.hosts[host].leaving.is_some(),
     }
+}
+
+/// Returns whether a fault in the primary datacenter can explain why an agent was refused access to a job's keys.
+///
+/// Every agent's token may read and write the keys of all jobs. However, a secondary datacenter depends on the primary
+/// for that token, and the secondary's plan does not list the primary's faults.
+pub(super) fn is_caused_by_primary(world: &World, error: &Error) -> bool {
+    world.plan.is_secondary()
+        && match error {
+            // The primary datacenter has not created the token yet.
+            Error::UnknownToken => true,
+            // The primary datacenter is unreachable.
+            Error::PermissionDenied => {
+                matches!(AccessPlan::of(&world.plan), Ok(Some(access)) if access.down_policy != DownPolicy::Allow)
+            }
+            _ => false,
+        }
 }

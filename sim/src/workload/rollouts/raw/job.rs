@@ -23,7 +23,7 @@ use crate::check::CheckOutcome;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
-use crate::workload::exec::is_valid_reason;
+use crate::workload::exec::{is_caused_by_primary, is_valid_reason};
 
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -367,7 +367,7 @@ impl Job {
         let is_first = self.decided_by != Some(generation);
         let is_true = match event {
             JobEvent::Known { .. } => true,
-            JobEvent::Unread { .. } => is_first && has_faults,
+            JobEvent::Unread { error, .. } => is_first && (has_faults || is_caused_by_primary(world, error)),
             JobEvent::NoJob { .. } => is_first && (has_ended || order.verdict == Verdict::Missing),
             JobEvent::Malformed { why, .. } => is_first && order.verdict == Verdict::Malformed(why.clone()),
             JobEvent::TooLate { .. } => is_first && has_ended,
