@@ -188,7 +188,8 @@ pub(crate) static SUBJECTS: Table = &[
              prefix had no history."),
         row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. Seeing the writer's `AccessorID` also needs `acl:read`.", "guide/history.md",
             "Lists the versions of a key, newest first. A version's `AccessorID` identifies the token that wrote it. \
-             With `?recurse`, covers all keys under the prefix `<key>` that have a recorded change."),
+             With `?recurse`, lists the versions of all keys under the prefix `<key>`, omitting keys with no recorded \
+             change."),
         row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/history.md",
             "Discards the earlier versions of a key or prefix. With `?delete`, also deletes the keys themselves, in \
              the same atomic write."),
