@@ -107,7 +107,7 @@ are added or removed. These faults require a workload that makes such changes po
   each other, so the cluster adds and removes servers by itself. The agents that gossip with each other form
   a gossip pool, and are called its members.
 
-In the descriptions below, "the operator" means a simulated administrator, which both of these workloads include.
+Both workloads include a simulated administrator, called "the operator" below.
 "#;
 
 /// Returns the fault list as plain text for a terminal.

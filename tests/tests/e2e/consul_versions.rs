@@ -112,7 +112,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "A request for a key that the token cannot read",
-        lictor: "Returns status 403. If only the legacy setting `acl_datacenter` enables ACLs, returns status 404.",
+        lictor: "Returns status 403. The status is 404 if you use the legacy `acl_datacenter` instead of `acl.enabled`.",
         other: "0.7.2 always returns status 404.", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },
