@@ -107,7 +107,7 @@ are added or removed. These faults require a workload that makes such changes po
   each other, so the cluster adds and removes servers by itself. The agents that gossip with each other form
   a gossip pool, and are called its members.
 
-Both workloads include a simulated administrator, called "the operator" below.
+Some faults include manual steps, such as replacing a disk. A simulated person, "the operator", performs them.
 "#;
 
 /// Returns the fault list as plain text for a terminal.

@@ -353,9 +353,9 @@ impl Fault for ZeroedLog {
 }
 
 fault! {
-    /// All hosts lose power, and every server loses the tail of its log. One server loses only an uncommitted write, so
-    /// it keeps all committed entries. A server with a damaged log is not allowed to vote, so no leader can be elected.
-    /// The operator recovers the cluster from the most up-to-date server by writing the recovery file
+    /// All hosts lose power, and every server loses the tail of its log. Servers with damaged logs may not vote, so no
+    /// leader can be elected. However, one server still has all committed entries, because its lost tail held only an
+    /// uncommitted write. The operator recovers the cluster from that server by writing the recovery file
     /// `raft/peers.json`. The run fails if the recovery loses a committed entry. Skipped unless all servers agree on
     /// the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {

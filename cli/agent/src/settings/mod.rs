@@ -292,10 +292,10 @@ settings! {
         /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// If true, script checks (checks that run a command) are allowed in configuration files and through the HTTP
-        /// API. If false, they are disabled, unless `enable_local_script_checks` allows them in files. If you omit both
-        /// settings, script checks are allowed, but the API accepts them only from certain callers. See "Who may run
-        /// commands" in the guide to services and checks.
+        /// Controls whether the HTTP API accepts script checks (checks that run a command). There are three choices:
+        /// true accepts them, false rejects them, and omitting the setting accepts them only from certain callers.
+        /// False also forbids script checks in configuration files, unless you set `enable_local_script_checks` to
+        /// true. See "Who may run commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.

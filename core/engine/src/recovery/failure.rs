@@ -65,11 +65,11 @@ pub enum Failure<E> {
     /// The log has lost its most recent entries. The loss is detected with the log mark, a separate file that records
     /// how far the log once reached.
     #[error(
-        "the raft log has lost its most recent entries: disk write {} had completed, but everything after write {} is \
-         missing. The log now ends with entry {} of term {}. The log's last file should be {} ({} bytes). Entries that \
-         this server acknowledged may be lost. Nothing was changed. If files were moved out of the data directory, put \
-         them back and restart the agent. {ADVICE} {}",
-        .mark.extent.seq, .found.seq, .last.index, .last.term, segment_name(.mark.extent.segment), .mark.extent.bytes,
+        "the raft log has lost its most recent entries, which this server may have acknowledged. The log now ends with \
+         entry {} of term {}. Its last file should be {} ({} bytes). The log's write counter should be at least {}, \
+         but is {}. Nothing was changed. If files were moved out of the data directory, put them back and restart the \
+         agent. {ADVICE} {}",
+        .last.index, .last.term, segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq,
         go_on(.mark.has_peers)
     )]
     LogLost {

@@ -91,7 +91,7 @@ pub enum Problem {
         other: Term,
     },
     /// The log refers to snapshots in the wrong order: an older snapshot follows a newer one.
-    #[error("the log lists snapshots in the wrong order: {found} must not follow {last} (both as index@term)")]
+    #[error("the log lists snapshots in the wrong order: snapshot {found} is listed after snapshot {last}")]
     Base {
         /// The newest snapshot position seen so far.
         last: Position,
