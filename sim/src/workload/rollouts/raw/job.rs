@@ -397,8 +397,12 @@ impl Job {
             self.command
         );
         match event {
-            // The notice for a second event says nothing about the first.
-            JobEvent::Known { .. } if order.verdict != Verdict::Known => return Ok(()),
+            // A second event also causes this notice, possibly while the agent is still reading the job for the first
+            // event. The notice therefore does not show that the agent has decided on the job.
+            JobEvent::Known { .. } => {
+                self.is_over |= order.verdict == Verdict::Known;
+                return Ok(());
+            }
             JobEvent::Started { .. } => {}
             JobEvent::Failed { reason, .. } => self.failure = Some(reason.clone()),
             JobEvent::GaveUp { reason, .. } => self.gave_up = Some(reason.clone()),
