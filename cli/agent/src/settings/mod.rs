@@ -292,10 +292,9 @@ settings! {
         /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Controls whether the HTTP API accepts script checks (checks that run a command). There are three choices:
-        /// true accepts them, false rejects them, and omitting the setting accepts them only from certain callers.
-        /// False also forbids script checks in configuration files, unless you set `enable_local_script_checks` to
-        /// true. See "Who may run commands" in the guide to services and checks.
+        /// Allows script checks (checks that run a command), both in configuration files and through the HTTP API. To
+        /// disable script checks, set it to false explicitly: by default, they are allowed with restrictions. See "Who
+        /// may run commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
