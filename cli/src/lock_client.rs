@@ -86,7 +86,7 @@ pub enum Error {
     Conflict(LockKind),
     /// This client could not register as a contender for the semaphore. A contender registers by locking its own key
     /// under the semaphore's prefix.
-    #[error("cannot join the semaphore: failed to make contender entry (the key that represents this client)")]
+    #[error("failed to make contender entry: could not lock the key that registers this client with the semaphore")]
     NoContender,
     /// The semaphore's stored holder limit differs from this client's limit.
     #[error("semaphore limit conflict (lock: {theirs}, local: {ours})")]

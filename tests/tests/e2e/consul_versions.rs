@@ -112,7 +112,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "A request for a key that the token cannot read",
-        lictor: "Returns status 403. With the legacy `acl_datacenter` instead of `acl.enabled`, returns status 404.",
+        lictor: "Returns status 403. Returns status 404 if ACLs are enabled the legacy way, with `acl_datacenter`.",
         other: "0.7.2 always returns status 404.", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },

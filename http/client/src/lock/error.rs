@@ -35,7 +35,7 @@ pub enum LockError {
     Conflict(LockKind),
     /// The client could not acquire its contender key. Each client that competes for a semaphore needs such a key under
     /// the semaphore's prefix.
-    #[error("cannot join the semaphore: failed to make contender entry (the key that represents this client)")]
+    #[error("failed to make contender entry: could not lock the key that registers this client with the semaphore")]
     NoContender,
     /// The semaphore already exists, and its stored holder limit differs from the limit that this client requested.
     #[error("semaphore limit conflict (lock: {theirs}, local: {ours})")]

@@ -51,8 +51,8 @@ pub enum InvalidSelection {
     TooMany(usize),
     /// The total size of the names exceeds [`Selection::MAX_BYTES`].
     #[error(
-        "the keys, prefixes and service names selected for the change stream total {0} bytes, but the limit is \
-         {limit} bytes: use prefixes or several streams",
+        "the change stream selects keys, prefixes and services whose names add up to {0} bytes, but the limit is \
+         {limit} bytes: use broader prefixes or several streams",
         limit = Selection::MAX_BYTES
     )]
     TooLarge(usize),
