@@ -151,8 +151,8 @@ fn bench(runs: u64, multiplier: u32) -> ExitCode {
         }
     }
     let seconds = processor_seconds() - begin;
-    say!("five servers and five clients under faults, raft multiplier {multiplier}, {runs} runs:");
-    say!("{:.0} simulated seconds and {:.0} events per CPU second", simulated / seconds, events as f64 / seconds);
+    say!("speed with five servers, five clients and injected faults (raft multiplier {multiplier}, {runs} runs):");
+    say!("per second of CPU time: {:.0} simulated seconds, {:.0} events", simulated / seconds, events as f64 / seconds);
     say!("the runs took {seconds:.1} s of CPU time in total");
     ExitCode::SUCCESS
 }

@@ -245,7 +245,7 @@ fn verify(path: &Path, size: u64) -> Result<(), String> {
             return archive::verify_state(file, limit);
         }
         info!(
-            "backup: the snapshot has over {} MiB of data, so only its checksums are verified, to save memory",
+            "backup: the snapshot has over {} MiB of data. To save memory, the server verifies only its checksums",
             DECODED_BYTES >> 20
         );
         archive::verify(file, limit)

@@ -292,7 +292,7 @@ pub enum Error {
     #[error("the agent is shutting down")]
     ShuttingDown,
     /// This agent is not collecting the job's output, or has stopped collecting it (404).
-    #[error("this agent is not collecting the exec job's output: the job is unknown, or its collection has ended")]
+    #[error("this agent does not know the exec job, or has stopped collecting the job's output")]
     NotCollected,
     /// A client tried to deregister the built-in `consul` service.
     #[error("Deregistering the consul service is not allowed")]

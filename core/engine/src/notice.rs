@@ -171,7 +171,7 @@ pub enum ServerEvent {
     },
     /// This agent will not bootstrap a cluster, because another server has `-bootstrap` set and will create the cluster
     /// by itself.
-    #[error("not bootstrapping a cluster: {name} has -bootstrap set and bootstraps a cluster by itself")]
+    #[error("not bootstrapping a cluster: {name} has -bootstrap set, so that server creates the cluster")]
     BootstrapsAlone {
         /// The server's name.
         name: String,
@@ -360,8 +360,8 @@ pub enum PoolEvent {
     /// According to most members, this agent's name belongs to another live agent. This agent leaves the pool, stops
     /// gossiping and exits ([`Notice::is_fatal`]).
     #[error(
-        "the node name {name} belongs to the agent at {holder}: give this agent another name. If this agent is a \
-         clone of the other one, also empty its data directory"
+        "the node name {name} belongs to the agent at {holder}: give this agent another name. If this agent is a clone \
+         of the other one, also empty this agent's data directory"
     )]
     NameLost {
         /// This agent's name.

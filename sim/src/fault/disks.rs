@@ -324,8 +324,9 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss when it restarts, unless only the most recent writes were zeroed. Those writes look as if the
-    /// power loss had interrupted them. Skipped if losing this host could cost the cluster its quorum.
+    /// detect the loss when it restarts. There is one exception: if only the most recent writes were zeroed, the server
+    /// cannot distinguish them from writes that the power loss interrupted. Skipped if losing this host could cost the
+    /// cluster its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -353,9 +354,9 @@ impl Fault for ZeroedLog {
 }
 
 fault! {
-    /// All hosts lose power, and every server loses the tail of its log. Servers with damaged logs may not vote, so no
-    /// leader can be elected. However, one server still has all committed entries, because its lost tail held only an
-    /// uncommitted write. The operator recovers the cluster from that server by writing the recovery file
+    /// All hosts lose power, and every server loses the tail of its log. Servers with damaged logs refuse to vote, so
+    /// no leader can be elected. However, one server still has all committed entries, because its lost tail held only
+    /// an uncommitted write. The operator recovers the cluster from that server by writing the recovery file
     /// `raft/peers.json`. The run fails if the recovery loses a committed entry. Skipped unless all servers agree on
     /// the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {

@@ -25,9 +25,9 @@ const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
 
 fault! {
     /// An attacker without the gossip encryption key sends forged gossip to a host, claiming that all other members
-    /// have left. In addition, a real member sends that host three kinds of invalid messages: a request to leave the
-    /// cluster (which only the host's own API may make), raft messages with terms close to `u64::MAX`, and a log entry
-    /// that is not a valid command.
+    /// have left. In addition, a real member sends that host three kinds of invalid messages: a request that the host
+    /// leave the cluster (an agent accepts this request only through its own API, never from another agent), raft
+    /// messages with terms close to `u64::MAX`, and a log entry that is not a valid command.
     Stranger("stranger", "stranger", Encryption) {
         /// Affected host.
         target: Target = Target::Leader,

@@ -168,7 +168,7 @@ fn search(mutant: &Mutant, builds: &Builds<'_>, trial: &Trial, bug: Option<usize
 /// Returns the numbers of the bugs named in `only`, or of all bugs if `only` is empty.
 fn select(all: &[Mutant], only: &[String]) -> Result<Vec<usize>, String> {
     if let Some(unknown) = only.iter().find(|name| all.iter().all(|mutant| mutant.name != **name)) {
-        return Err(format!("there is no bug `{unknown}` in sim/mutants: use a file name without `.patch`"));
+        return Err(format!("unknown bug `{unknown}`: use the name of a file in sim/mutants, without `.patch`"));
     }
     Ok((0..all.len()).filter(|bug| only.is_empty() || only.contains(&all[*bug].name)).collect())
 }

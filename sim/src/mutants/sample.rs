@@ -131,7 +131,7 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
         count(|verdict| matches!(verdict, Verdict::Survived { .. })),
         count(|verdict| matches!(verdict, Verdict::NotExecuted)),
     );
-    say!("{skipped} more mutants were skipped: those that do not compile, and those in a constant or a `const fn`");
+    say!("{skipped} more mutants were skipped because they do not compile, or are in a constant or a `const fn`");
     Ok(())
 }
 

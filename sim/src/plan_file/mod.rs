@@ -267,8 +267,8 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
     let listed = if is_complete { others.or(Some(1)) } else { others };
     if let Some((count, listed)) = datacenters.zip(listed).filter(|(count, listed)| count != listed) {
         return Err(format!(
-            "datacenters: the value {count} does not match `wan.others`: expected {listed} (one for the first \
-             datacenter, plus one for each entry in `wan.others`)"
+            "datacenters: the value is {count}, but must be {listed}, one more than the number of entries in \
+             `wan.others`"
         ));
     }
     if is_complete {

@@ -112,7 +112,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "A request for a key that the token cannot read",
-        lictor: "Returns status 403. Returns status 404 if ACLs are enabled the legacy way, with `acl_datacenter`.",
+        lictor: "Returns status 403, or 404 if the legacy setting `acl_datacenter` enables ACLs.",
         other: "0.7.2 always returns status 404.", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },

@@ -295,7 +295,7 @@ fn collected_output_is_served_over_http() {
     let none = asked("POST", b"{}");
     assert_eq!(
         (none.status, none.text()),
-        (404, "this agent is not collecting the exec job's output: the job is unknown, or its collection has ended")
+        (404, "this agent does not know the exec job, or has stopped collecting the job's output")
     );
     let inbox = asked("PUT", b"").json();
     assert!(inbox["ID"].is_string() && inbox["Peer"].is_string() && inbox["Address"].is_string(), "{inbox}");

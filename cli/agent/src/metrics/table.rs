@@ -253,8 +253,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
-            "Time that a request waited for this agent to fetch the request's ACL token from a server, or 0 if this \
-             agent already knew the token. However, a server records nothing for reads that it answers immediately."),
+            "Time to look up a request's ACL token. The time is 0 unless this agent had to fetch the token from a \
+             server. Reads that a server answers immediately from memory are not counted."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),

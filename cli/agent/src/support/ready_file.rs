@@ -89,7 +89,7 @@ impl ReadyFile {
                 "the ready file {path} belongs to the running process {pid}: stop that process, or change -ready-file"
             )),
             None if !(metadata.is_file() && metadata.len() == 0) => Err(format!(
-                "{path} exists and is not a ready file from an earlier run: set -ready-file to another path"
+                "{path} already exists, and is not a ready file that Lictor wrote: set -ready-file to another path"
             )),
             _ => fs::remove_file(&self.path).map_err(|error| self.failed(&error)),
         }

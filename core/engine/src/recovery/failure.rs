@@ -82,8 +82,8 @@ pub enum Failure<E> {
     },
     /// The log mark cannot be read. The mark is the file `agent/log`, which records where the raft log ended.
     #[error(
-        "cannot read agent/log, which records how far the raft log reached: {problem}. The raft log ends with entry \
-         {} of term {}, and later entries may be lost. Nothing was changed. {ADVICE} {}",
+        "cannot read agent/log, the file that records the last known end of the raft log: {problem}. The raft log now \
+         ends at entry {} of term {}, and later entries may have been lost. Nothing was changed. {ADVICE} {}",
         .last.index, .last.term, go_on(*.has_peers)
     )]
     LogMark {
@@ -133,6 +133,6 @@ pub enum SnapshotProblem {
     #[error(transparent)]
     Damaged(#[from] Damaged),
     /// The file is a complete snapshot, but its log position differs from the position in the file name.
-    #[error("the file name is wrong for the snapshot that the file contains: expected {0}")]
+    #[error("the file name is wrong: based on the snapshot's log position, the name should be {0}")]
     Renamed(FileName),
 }

@@ -114,7 +114,9 @@ fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
         }
     }
     if members.voter_count() == 0 {
-        return Err("the list has no voter: include at least one server without \"non_voter\": true".to_owned());
+        return Err(
+            "the list has no voter: include at least one server that does not set \"non_voter\" to true".to_owned()
+        );
     }
     Ok(members)
 }

@@ -233,7 +233,7 @@ fn keep_reason(visitor: Visitor<'_>, target: &Target, reason: &str, failure: &Fa
 async fn force_leave(visitor: Visitor<'_>, node: String) -> Result<(), Failure> {
     if !visitor.is_local() {
         return Err(conflict(format!(
-            "this member can be forced to leave only from its own datacenter: use the web UI of an agent in {}",
+            "cannot force a member of another datacenter to leave: use the web UI of an agent in {}",
             visitor.place.datacenter
         )));
     }

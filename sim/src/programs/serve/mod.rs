@@ -96,7 +96,7 @@ async fn run(args: &Args) -> Result<(), String> {
         }
     }
     if control.save(&live)? {
-        say!("saved the faults that you injected as a plan in {}", args.output.display());
+        say!("saved the faults to the plan file {}", args.output.display());
     }
     Ok(())
 }

@@ -170,9 +170,12 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<InterfaceAddress>) -> R
         }
         ("join", [attribute, separator]) => return Ok(Value::Text(joined(&found, attribute, separator)?)),
         _ => {
-            return Err(format!("unknown function or invalid arguments in the call: {name} {}", arguments.join(" "))
-                .trim_end()
-                .to_owned());
+            return Err(format!(
+                "the function is unknown, or its arguments are invalid: {name} {}",
+                arguments.join(" ")
+            )
+            .trim_end()
+            .to_owned());
         }
     }
     Ok(Value::Addresses(found))

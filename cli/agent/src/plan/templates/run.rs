@@ -147,9 +147,7 @@ impl<'a> Runner<'a> {
                 Operand::Name(name) => call(name, arguments, self.machine)?,
                 _ if arguments.is_empty() => self.value(first, dot)?,
                 _ => {
-                    return Err(
-                        "the template passes arguments to a value, but only a function can take arguments".to_owned()
-                    );
+                    return Err("the template passes arguments to a value that is not a function".to_owned());
                 }
             });
         }

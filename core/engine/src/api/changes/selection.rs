@@ -40,7 +40,7 @@ pub enum InvalidSelection {
     #[error("the change stream has no selector: specify at least one key, prefix or service to watch")]
     Empty,
     /// A key or a service name is empty.
-    #[error("the name of a key or service is empty: specify the name, or use the prefix \"\" to watch all keys")]
+    #[error("a key or service name is empty: specify a name. To watch all keys, use an empty prefix instead")]
     EmptyName,
     /// The number of selectors exceeds [`Selection::MAX_SELECTORS`].
     #[error(
@@ -51,8 +51,8 @@ pub enum InvalidSelection {
     TooMany(usize),
     /// The total size of the names exceeds [`Selection::MAX_BYTES`].
     #[error(
-        "the change stream selects keys, prefixes and services whose names add up to {0} bytes, but the limit is \
-         {limit} bytes: use broader prefixes or several streams",
+        "the change stream's keys, prefixes and service names total {0} bytes, but the limit is {limit} bytes: use \
+         broader prefixes or several streams",
         limit = Selection::MAX_BYTES
     )]
     TooLarge(usize),

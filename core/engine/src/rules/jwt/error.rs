@@ -33,8 +33,8 @@ pub enum Error {
     },
     /// No key verifies the signature. If the keys were fetched, the issuer may have rotated them after the fetch.
     #[error(
-        "no key of the auth method verifies the JWT's signature: check that the method has the current key of the \
-         JWT's issuer"
+        "no key of the auth method verifies the JWT's signature: check that the method has the issuer's current public \
+         key"
     )]
     NoMatchingKey,
     /// The JWT has no claim that limits its lifetime.

@@ -80,8 +80,8 @@ pub enum Malformed {
     Number,
     /// The job does not match the event that announced it.
     #[error(
-        "the job is not authorized to run: the command stored for it in the KV store differs from the command that was \
-         requested; check who has write access to the job's keys"
+        "the job is not authorized to run, because its definition in the KV store does not match the event that \
+         announced it: check who has write access to the job's keys"
     )]
     NotAuthorized,
 }

@@ -371,8 +371,8 @@ fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origi
         _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
         (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
         (Origin::Client, ApiScripts::NeedAgentWrite) if check.header.contains_key(UNPRIVILEGED) => Err(invalid(
-            "registering a script check requires the agent:write permission: use a token with that permission. The \
-             permission is not required if the agent's configuration explicitly sets 'enable_script_checks' to true",
+            "registering a script check requires a token with the agent:write permission, unless the agent's \
+             configuration explicitly sets 'enable_script_checks' to true",
         )),
         _ => Ok(()),
     }

@@ -120,7 +120,9 @@ pub(super) fn role(fields: &Fields<'_>) -> Result<Role, Refusal> {
 
 fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
     if !fields.objects("TemplatedPolicies", |_| ()).is_empty() {
-        return Err(bad("templated policies are not supported: use a service identity, a node identity or a policy"));
+        return Err(bad(
+            "templated policies are not supported: use the field ServiceIdentities, NodeIdentities or Policies instead",
+        ));
     }
     let links = |name| {
         let link = |link: &Fields<'_>| {

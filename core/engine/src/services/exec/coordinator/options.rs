@@ -187,7 +187,10 @@ impl Options {
             return Err("wait-healthy needs service-name, which names the service to wait for".to_owned());
         }
         if self.max_failures > 0 && !self.is_rolling() {
-            return Err("max-failures applies only to a rollout: add max-parallel or wait-healthy".to_owned());
+            return Err(
+                "max-failures applies only to a rollout: add max-parallel or wait-healthy to run the job as a rollout"
+                    .to_owned(),
+            );
         }
         match command {
             CommandSpec::Named { .. } if self.prefix != DEFAULT_PREFIX => {

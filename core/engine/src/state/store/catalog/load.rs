@@ -203,10 +203,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("a part of the catalog has an invalid modify index");
+            return Err("a catalog record has an invalid modify index");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("a part of the catalog has a higher modify index than the whole catalog");
+            return Err("a catalog record's modify index is higher than the catalog's latest index");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())

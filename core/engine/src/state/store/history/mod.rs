@@ -139,9 +139,7 @@ impl History {
     pub(super) fn load_prefix(&mut self, tracked: Tracked, visible: Index) -> Result<(), &'static str> {
         let follows = |last: &Tracked| last.prefix < tracked.prefix && overlap(&last.prefix, &tracked.prefix).is_none();
         if self.prefixes().len() >= MAX_PREFIXES || !self.prefixes().last().is_none_or(follows) {
-            return Err(
-                "the prefixes in the key history settings overlap, are not sorted, or exceed the maximum number",
-            );
+            return Err("the key history settings have too many prefixes, or the prefixes overlap or are not sorted");
         }
         if tracked.settings.validate().is_err() || !tracked.has_valid_indexes(visible) {
             return Err("the history of a key prefix has invalid settings or indexes");

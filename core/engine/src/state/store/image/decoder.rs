@@ -296,7 +296,7 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("a part of the catalog has an invalid modify index");
+                return Err("a catalog record has an invalid modify index");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {
@@ -344,7 +344,7 @@ impl Decoder {
                 history::load(&mut self.store, row)?;
             }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
-                return Err("the timer for key TTLs has an invalid modify index");
+                return Err("the key expiry clock has an invalid modify index");
             }
             Row::ExpiryClock { time, changed } => self.store.kv.expiries.clock = Clock { time, changed },
             Row::Expiry { deadline, ttl, expires_after, key } => {
@@ -415,7 +415,7 @@ impl Decoder {
             return Err("the totals in the end marker do not match the snapshot's contents");
         }
         if self.store.staging.as_ref().is_some_and(|staging| staging.pieces() == 0) {
-            return Err("the data of an unfinished restore operation is missing");
+            return Err("the snapshot records an unfinished restore, but lacks the data that was uploaded for it");
         }
         if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
             return Err("a key's history is unexpectedly empty");
