@@ -324,8 +324,8 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss when it restarts. There is one exception: if only the most recent writes were zeroed, the server
-    /// cannot distinguish them from writes that the power loss interrupted. Skipped if losing this host could cost the
+    /// detect the loss when it restarts. Detection is not required if only the most recent writes were zeroed, because
+    /// the log then looks as if the power loss had interrupted those writes. Skipped if losing this host could cost the
     /// cluster its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.

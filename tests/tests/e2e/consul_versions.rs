@@ -112,7 +112,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         subject: "A request for a key that the token cannot read",
-        lictor: "Returns status 403, or 404 if the legacy setting `acl_datacenter` enables ACLs.",
+        lictor: "Returns status 403. If you enable ACLs with the legacy setting `acl_datacenter`, the status is 404.",
         other: "0.7.2 always returns status 404.", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },
