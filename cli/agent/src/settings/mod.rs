@@ -352,11 +352,11 @@ settings! {
         acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
         /// How long an agent caches the permissions of a token.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
-        /// How long an agent caches a policy (a named set of rules). A token is cached together with its policies, so
-        /// the shorter of this value and `acl_ttl` applies to the token and its policies.
+        /// How long an agent caches a policy (a named set of rules). A token is cached together with its policies and
+        /// roles, so they all expire after the shortest of `acl_ttl`, `acl.policy_ttl` and `acl.role_ttl`.
         acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
-        /// How long an agent caches a role (a named set of policies). A token is cached together with its roles, so the
-        /// shorter of this value and `acl_ttl` applies to the token and its roles.
+        /// How long an agent caches a role (a named set of policies). A token is cached together with its policies and
+        /// roles, so they all expire after the shortest of `acl_ttl`, `acl.policy_ttl` and `acl.role_ttl`.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
         /// Makes `lictor acl set-agent-token` save tokens in the agent's data directory, so that they survive a
         /// restart. Saved tokens override the tokens in the configuration.

@@ -19,7 +19,7 @@ pub struct Event {
     pub payload: Bytes,
     /// A regular expression that selects the target nodes by name. An empty filter matches all nodes.
     pub node_filter: String,
-    /// A regular expression for service names. A node is a target only if one of its services matches. An empty filter
+    /// A regular expression for service IDs. A node is a target only if one of its services matches. An empty filter
     /// matches all nodes.
     pub service_filter: String,
     /// A regular expression for tags. A service that matches the service filter must also have a matching tag. An empty
