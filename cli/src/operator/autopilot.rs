@@ -144,7 +144,7 @@ fn set_config(args: SetConfig) -> Result<(), CommandError> {
     }
     if !client.call(|api| api.operator().set_autopilot(&settings)).map_err(|error| setting(error.to_string()))? {
         return Err(CommandError(
-            "Configuration could not be atomically updated, please try again: it has changed since it was read"
+            "Configuration could not be atomically updated, please try again: another request changed it first"
                 .to_owned(),
         ));
     }

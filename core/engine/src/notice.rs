@@ -412,8 +412,8 @@ pub enum PoolEvent {
     /// A server in the WAN pool claims a datacenter name that already belongs to a different datacenter.
     #[error(
         "not forwarding requests to server {name} at {address}: it is in a new datacenter named {datacenter}, but that \
-         name is already taken. Rename the new datacenter. If it is meant to replace the original {datacenter}, keep \
-         the name and start its servers with -datacenter-id={expected}"
+         name is already taken. If these are two separate datacenters, rename the new one. If you rebuilt \
+         {datacenter}, start the rebuilt servers with -datacenter-id={expected}"
     )]
     NameTaken {
         /// The server's name in the WAN pool.

@@ -107,7 +107,7 @@ const TABLE: &[Row] = &[
     Row {
         subject: "The checks of a session in a response",
         lictor: "Returns both `Checks` and `NodeChecks`. An empty list is `[]`.",
-        other: "1.10 omits `Checks`. An empty list is `null`.", source: Source::Documents,
+        other: "1.10 omits `Checks`, and returns `null` instead of `[]`.", source: Source::Documents,
         request: "GET /v1/session/list?token=root", answer: (200, "\"Checks\""),
     },
     Row {

@@ -319,7 +319,7 @@ fn autopilot_is_configurable_and_reports_server_health() {
     let lost = run(&agent, &["operator", "autopilot", "set-config", "-cas", "-modify-index=1", "-max-trailing-logs=8"]);
     assert_eq!(
         lost.2,
-        "Configuration could not be atomically updated, please try again: it has changed since it was read\n"
+        "Configuration could not be atomically updated, please try again: another request changed it first\n"
     );
 
     let health = agent.get("/v1/operator/autopilot/health");

@@ -40,7 +40,7 @@ pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
     PREFIXES.into_iter().try_for_each(|prefix| {
         let page = PageRequest::entries(prefix.into(), *rng.pick(&[1, 20]));
         reads::check_page(&tables.store, &tables.model, &page, true)
-            .map_err(|why| format!("while a large change ({change}) was pending: {why}"))
+            .map_err(|why| format!("a read was wrong while a large change ({change}) was being applied: {why}"))
     })
 }
 
