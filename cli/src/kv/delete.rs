@@ -33,8 +33,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     // If a script passes `app/$NAME/` and the variable is empty, the normalized prefix would delete all of `app/`.
     if args.recurse && key != given {
         return Err(CommandError::error(format!(
-            "Did not delete prefix {given}: a path segment is empty, \".\" or \"..\". If you meant \"{key}\", specify \
-             that prefix instead"
+            "Did not delete prefix {given}: it contains an empty path segment, or a \".\" or \"..\" segment. If you \
+             meant \"{key}\", specify that prefix instead"
         )));
     }
     if key.is_empty() && !args.recurse {

@@ -292,9 +292,10 @@ settings! {
         /// Watches that the agent runs. A watch invokes a handler, such as a command, whenever a key, a service or
         /// another object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Allows script checks (checks that run a command), both in configuration files and through the HTTP API. To
-        /// disable script checks, set it to false explicitly: by default, they are allowed with restrictions. See "Who
-        /// may run commands" in the guide to services and checks.
+        /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
+        /// through the HTTP API. If false, they are disabled, unless `enable_local_script_checks` is true. If you omit
+        /// both settings, they are allowed, but the HTTP API accepts them only from certain callers. See "Who may run
+        /// commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
@@ -322,9 +323,9 @@ settings! {
         /// Datacenter whose servers store the ACL tokens. Setting it also enables access control. This is the older
         /// alternative to `acl.enabled` with `primary_datacenter`.
         acl_datacenter: String;
-        /// Enables access control. While access control is off, every request is allowed, so setting
-        /// `acl_default_policy` to `deny` protects nothing by itself. To catch that mistake, a server with the policy
-        /// `deny` refuses to start if you omit both `acl.enabled` and `acl_datacenter`.
+        /// Enables access control. Without access control, every request is allowed, even if `acl_default_policy` is
+        /// `deny`. As a safeguard, a server refuses to start if `acl_default_policy` is `deny` but neither
+        /// `acl.enabled` nor `acl_datacenter` is set.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -457,7 +458,8 @@ settings! {
         lan_probe_timeout as "gossip_lan.probe_timeout": Duration = Duration::from_millis(500), in ABOVE_ZERO;
         /// Multiplier for the suspicion timeout. A member that does not answer a probe becomes suspect, and is marked
         /// as failed unless it responds within the suspicion timeout. Higher values mean fewer false alarms but slower
-        /// failure detection.
+        /// failure detection. Values below 3 cause many more false alarms, because the agent then no longer waits for
+        /// other members to confirm a suspicion.
         lan_suspicion_mult as "gossip_lan.suspicion_mult": u32 = 4, in 1..;
         /// Interval between rounds of gossip.
         lan_gossip_interval as "gossip_lan.gossip_interval": Duration = Duration::from_millis(200), in ABOVE_ZERO;

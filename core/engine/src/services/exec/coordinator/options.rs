@@ -184,7 +184,7 @@ impl Options {
             return Err("the options `service` and `service-name` cannot be combined: use one of them".to_owned());
         }
         if self.wait_healthy.is_some() && self.service_name.is_empty() {
-            return Err("wait-healthy needs service-name, which names the service to wait for".to_owned());
+            return Err("the option wait-healthy needs service-name: set it to the service to wait for".to_owned());
         }
         if self.max_failures > 0 && !self.is_rolling() {
             return Err(

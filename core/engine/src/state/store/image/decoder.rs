@@ -344,7 +344,7 @@ impl Decoder {
                 history::load(&mut self.store, row)?;
             }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
-                return Err("the key expiry clock has an invalid modify index");
+                return Err("the record that tracks time for key TTLs has an invalid modify index");
             }
             Row::ExpiryClock { time, changed } => self.store.kv.expiries.clock = Clock { time, changed },
             Row::Expiry { deadline, ttl, expires_after, key } => {
