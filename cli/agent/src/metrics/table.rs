@@ -254,7 +254,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
             "Time to look up a request's ACL token. The time is 0 unless this agent had to fetch the token from a \
-             server. Reads that a server answers immediately from memory are not counted."),
+             server. If this agent is a server, the metric omits reads that it answers immediately from memory."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),

@@ -294,8 +294,8 @@ settings! {
         watches: Vec<watch::Definition>, on reload;
         /// Controls script checks (checks that run a command). If true, they are allowed in configuration files and
         /// through the HTTP API. If false, they are disabled, unless `enable_local_script_checks` is true. If you omit
-        /// both settings, they are allowed, but the HTTP API accepts them only from certain callers. See "Who may run
-        /// commands" in the guide to services and checks.
+        /// both settings, script checks are allowed, but the HTTP API accepts them only from certain callers. See "Who
+        /// may run commands" in the guide to services and checks.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
