@@ -88,9 +88,9 @@ impl ReadyFile {
             Some(pid) if is_locked(&self.path) => Err(format!(
                 "the ready file {path} belongs to the running process {pid}: stop that process, or change -ready-file"
             )),
-            None if !(metadata.is_file() && metadata.len() == 0) => Err(format!(
-                "{path} already exists, and is not a ready file that Lictor wrote: set -ready-file to another path"
-            )),
+            None if !(metadata.is_file() && metadata.len() == 0) => {
+                Err(format!("{path} exists and is not a ready file that Lictor wrote: set -ready-file to another path"))
+            }
             _ => fs::remove_file(&self.path).map_err(|error| self.failed(&error)),
         }
     }
