@@ -309,6 +309,40 @@ fn state_machines_do_not_use_calls_raft_or_each_other() {
     }
 }
 
+/// `cargo package` copies only a crate's own folder, but follows the symbolic links in that folder.
+#[test]
+fn published_crates_include_only_their_own_files() {
+    let mut checked = 0;
+    for file in rust_files(&root()) {
+        let package = file.ancestors().find(|folder| folder.join("Cargo.toml").exists()).expect("a package");
+        let manifest = fs::read_to_string(package.join("Cargo.toml")).expect("a manifest");
+        if manifest.lines().any(|line| line == "publish = false") {
+            continue;
+        }
+        let text = fs::read_to_string(&file).expect("a source file");
+        let tokens: Vec<&str> = tokens::tokenize(&text).iter().map(|token| token.text).collect();
+        for at in 0..tokens.len() {
+            let (["include" | "include_str" | "include_bytes", "!", "(", rest @ ..]
+            | ["#", "[", "path", "=", rest @ ..]) = &tokens[at..]
+            else {
+                continue;
+            };
+            let (path, depth) = match rest {
+                ["concat", "!", "(", "env", "!", "(", _, ")", ",", path, ..] => (*path, 0),
+                _ => (rest[0], file.strip_prefix(package).expect("a file of the package").iter().count() - 1),
+            };
+            let stays_inside = path.trim_matches('"').split('/').try_fold(depth, |depth, part| match part {
+                ".." => depth.checked_sub(1),
+                "" | "." => Some(depth),
+                _ => Some(depth + 1),
+            });
+            assert!(stays_inside.is_some(), "{} includes {path} from outside its crate: use a link", file.display());
+            checked += 1;
+        }
+    }
+    assert!(checked > 10, "the check sees no includes");
+}
+
 #[test]
 fn source_files_stay_within_the_line_limit() {
     for crate_folder in ["core", "sim", "runtime", "http", "cli", "tests"] {

@@ -19,19 +19,19 @@ type Samples = LazyLock<Vec<(&'static str, Vec<u8>)>>;
 
 static FRAMES: Samples = LazyLock::new(|| {
     parse(&[
-        include_str!("../../../../core/engine/samples/frames-7.txt"),
-        include_str!("../../../../core/engine/samples/frames-8.txt"),
-        include_str!("../../../../core/engine/samples/frames-9.txt"),
-        include_str!("../../../../core/engine/samples/frames-10.txt"),
+        include_str!("../../../samples/frames-7.txt"),
+        include_str!("../../../samples/frames-8.txt"),
+        include_str!("../../../samples/frames-9.txt"),
+        include_str!("../../../samples/frames-10.txt"),
     ])
 });
 
 static COMMANDS: Samples = LazyLock::new(|| {
     parse(&[
-        include_str!("../../../../core/engine/samples/commands-2.txt"),
-        include_str!("../../../../core/engine/samples/commands-8.txt"),
-        include_str!("../../../../core/engine/samples/commands-9.txt"),
-        include_str!("../../../../core/engine/samples/commands-10.txt"),
+        include_str!("../../../samples/commands-2.txt"),
+        include_str!("../../../samples/commands-8.txt"),
+        include_str!("../../../samples/commands-9.txt"),
+        include_str!("../../../samples/commands-10.txt"),
     ])
 });
 
