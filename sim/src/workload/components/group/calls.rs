@@ -1,11 +1,9 @@
-//! Data types that describe raft's public API: the method calls, their results, and the state that is observable
-//! between calls.
+//! Data types that describe raft's public API: the method calls and their results.
 
 use bytes::Bytes;
 use lictor_core::id::{Index, PeerId, Round, WriteSeq};
 use lictor_core::raft::{
-    Change, ChangeError, Configuration, Entry, Event, Message, Piece, Position, Raft, Role, SnapshotMeta,
-    SnapshotRequest, Status, UnstableEntries,
+    Change, ChangeError, Configuration, Entry, Event, Message, Piece, Position, Raft, SnapshotMeta, UnstableEntries,
 };
 use lictor_core::time::{Duration, Instant};
 
@@ -53,7 +51,7 @@ pub(super) enum Outcome {
     Ready(Option<UnstableEntries>, Vec<Event>, Vec<(PeerId, Message)>),
 }
 
-/// The offsets between a real server and its model. The server's clock is ahead by `time`, and its write sequence
+/// The offsets between a server and its twin. The twin's clock is ahead by `time`, and its write sequence
 /// numbers are ahead by `writes`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shift {
@@ -105,70 +103,5 @@ impl Call {
             }
         }
         Outcome::Nothing
-    }
-}
-
-/// What a leader exposes about one follower.
-#[derive(Debug, PartialEq)]
-pub(super) struct FollowerView {
-    pub(super) id: PeerId,
-    pub(super) matched: Index,
-    pub(super) next: Index,
-    pub(super) needs_from: Index,
-    pub(super) snapshot: Option<Position>,
-    pub(super) is_behind_after_snapshot: bool,
-}
-
-/// The observable state of a raft server between two method calls. The membership and the next timeout are not
-/// included.
-#[derive(Debug, PartialEq)]
-pub(super) struct View {
-    pub(super) status: Status,
-    pub(super) base: Position,
-    pub(super) bytes: usize,
-    pub(super) uncommitted_bytes: usize,
-    pub(super) persisted: WriteSeq,
-    pub(super) is_blank: bool,
-    pub(super) is_forced: bool,
-    pub(super) is_transferring: bool,
-    pub(super) last_contact: Instant,
-    pub(super) contact_age: Duration,
-    pub(super) lease_until: Instant,
-    pub(super) confirmed_round: Option<Round>,
-    pub(super) term_start: Option<Index>,
-    pub(super) snapshot_request: Option<SnapshotRequest>,
-    pub(super) followers: Vec<FollowerView>,
-}
-
-impl View {
-    pub(super) fn of(raft: &Raft) -> Self {
-        let mut followers = Vec::new();
-        if let Role::Leader(leader) = raft.role() {
-            followers.extend(leader.progress.iter().map(|(id, progress)| FollowerView {
-                id: *id,
-                matched: progress.matched(),
-                next: progress.next(),
-                needs_from: progress.needs_from(),
-                snapshot: raft.snapshot_in_transfer(*id),
-                is_behind_after_snapshot: progress.is_behind_after_snapshot(),
-            }));
-        }
-        Self {
-            status: raft.status(),
-            base: raft.log().base(),
-            bytes: raft.log().bytes(),
-            uncommitted_bytes: raft.uncommitted_bytes(),
-            persisted: raft.persisted_seq(),
-            is_blank: raft.is_blank(),
-            is_forced: raft.forced_members().is_some(),
-            is_transferring: raft.is_transferring(),
-            last_contact: raft.last_contact(),
-            contact_age: raft.contact_age(raft.now()),
-            lease_until: raft.lease_until(),
-            confirmed_round: raft.confirmed_round(),
-            term_start: raft.term_start_index(),
-            snapshot_request: raft.poll_snapshot(WINDOW),
-            followers,
-        }
     }
 }

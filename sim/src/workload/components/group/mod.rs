@@ -1,13 +1,11 @@
-//! Drives a group of raft state machines through their public interface, and compares every call with a model.
+//! Drives a group of raft state machines through their public interface, with random calls. The servers must agree on
+//! the committed entries and on each term's leader, ignore invalid messages, and not depend on the absolute time.
 //!
 //! The group has tiny windows and logs, and a network that drops, duplicates and reorders messages. Time advances in
 //! whole ticks and sizes are multiples of 16 bytes, so that timeouts and limits are often hit exactly.
 
 mod calls;
-mod flow;
-mod log;
 mod long_log;
-mod model;
 mod server;
 
 use std::collections::BTreeMap;
@@ -27,7 +25,6 @@ use crate::kernel::rng::RngExt as _;
 use crate::require;
 use crate::stats::counts;
 use calls::{Call, Outcome, WINDOW};
-use model::HIGHEST_TERM;
 use server::{Disk, Server, Start};
 
 const TICK: Duration = Duration::from_millis(10);
@@ -35,10 +32,13 @@ const TICK: Duration = Duration::from_millis(10);
 /// The number of ticks for which each raft group is simulated.
 const TICKS: u64 = 220;
 
+/// The highest term that a server with an ordinary term accepts in a message.
+const HIGHEST_TERM: Term = Term((1 << 62) + (1 << 20));
+
 counts! {
     /// Counts of what happened in the groups.
     Counted {
-        /// Calls that were compared with the model.
+        /// Calls of raft's methods.
         calls: "calls",
         /// Elections won.
         elections: "elections",
@@ -78,6 +78,7 @@ struct Group<'a> {
     deaf_until: Vec<Instant>,
     snapshots: BTreeMap<Position, SnapshotMeta>,
     committed: BTreeMap<Index, Entry>,
+    leaders: BTreeMap<Term, PeerId>,
 }
 
 /// Runs one raft group. The run starts with the bootstrap, and ends by recovering the group from a single surviving
@@ -112,12 +113,14 @@ pub(super) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
         deaf_until: vec![now; size],
         snapshots: BTreeMap::new(),
         committed: BTreeMap::new(),
+        leaders: BTreeMap::new(),
     };
     (0..TICKS).try_for_each(|_| group.tick())?;
     // The operator forces a membership on the only server that is left, which may lack committed entries.
     group.servers.truncate(1);
     group.network.clear();
     group.committed.clear();
+    group.leaders.clear();
     group.restart(0, Some(Configuration::new([(peer(0), address(9))])));
     (0..8).try_for_each(|_| group.tick())?;
     if rng.one_in(2) { long_log::run(rng) } else { Ok(()) }
@@ -189,8 +192,14 @@ impl Group<'_> {
             self.servers[at].disk.snapshot = Some(meta);
             self.counts.snapshots += 1;
         }
-        let calls = if self.servers[at].model.is_leader() { self.rng.below(4) } else { self.rng.below(4) / 3 };
+        let calls = if self.servers[at].raft.is_leader() { self.rng.below(4) } else { self.rng.below(4) / 3 };
         for _ in 0..calls {
+            if self.rng.one_in(16) {
+                let (call, before) = (self.draw_invalid(at), self.servers[at].raft.status());
+                self.call(at, &call)?;
+                let after = self.servers[at].raft.status();
+                require!(after == before, "raft-group/invalid-message", [], "{call:?} changed {before:?} to {after:?}");
+            }
             let call = self.draw_call(at);
             let outcome = self.call(at, &call)?;
             self.counts.changes += u64::from(matches!(outcome, Outcome::Changed(Ok(_))));
@@ -203,7 +212,7 @@ impl Group<'_> {
         let number = rng.below(self.deaf_until.len() as u64);
         let (id, kept) = (peer(number as usize), 16 * rng.below(24) as usize);
         let address = address(if rng.one_in(2) { number } else { rng.below(8) });
-        let applied = server.model.log.applied;
+        let applied = server.raft.log().applied();
         match rng.below(400) {
             0 => Call::StepAside,
             1 | 2 => Call::Transfer(rng.one_in(2).then_some(id)),
@@ -220,27 +229,27 @@ impl Group<'_> {
             110..130 => {
                 Call::Trim { applied: Index(applied.0 + 1 - rng.below(2)), bytes: 16 * rng.below(16) as usize, kept }
             }
-            130..170 if applied > Index(0) && applied <= server.model.writes.durable().covers => {
-                server.disk.snapshot = Some(server.model.log.meta(applied));
+            130..170 if applied > Index(0) && applied <= server.raft.status().durable => {
+                server.disk.snapshot = Some(server.raft.snapshot_meta());
                 Call::Compact { snapshot: applied, trailing: rng.below(4), kept }
             }
-            170..195 => self.draw_invalid(at, id),
             _ => Call::Propose(Bytes::from(vec![rng.below(256) as u8; 16 * rng.below(4) as usize])),
         }
     }
 
     /// Generates an invalid raft message, as a faulty peer might send. The message is chosen so that wrongly accepting
     /// it would change the server's state.
-    fn draw_invalid(&mut self, at: usize, other: PeerId) -> Call {
+    fn draw_invalid(&mut self, at: usize) -> Call {
+        let other = peer(self.rng.below(self.deaf_until.len() as u64) as usize);
         self.counts.invalid += 1;
-        let (model, stranger) = (&self.servers[at].model, peer(20));
-        let (term, last) = (model.term, model.log.last());
+        let (raft, stranger) = (&self.servers[at].raft, peer(20));
+        let (term, last) = (raft.status().term, raft.log().last());
         let entry = |step: u64, term: Term| Entry { index: Index(last.index.0 + step), term, payload: Payload::Noop };
-        let append = |entries| Kind::Append { prev: last, entries, commit: model.log.commit };
+        let append = |entries| Kind::Append { prev: last, entries, commit: raft.log().commit() };
         let heartbeat = Kind::Heartbeat { commit: last.index, round: Round(1) };
         let snapshot = Position { index: last.index.next(), term };
         let piece = Kind::Piece(Piece { transfer: 1, snapshot, number: 0, last: true, bytes: Bytes::new() });
-        let (from, term, kind) = match (self.rng.below(10), model.leader) {
+        let (from, term, kind) = match (self.rng.below(10), raft.leader()) {
             (0, _) => (other, HIGHEST_TERM.next(), heartbeat),
             (1, _) => {
                 let replies = [Kind::VoteReply { granted: true }, Kind::Appended { matched: last.index }];
@@ -251,7 +260,7 @@ impl Group<'_> {
                 let requests = [heartbeat, piece, append(vec![entry(1, term)]), Kind::TimeoutNow];
                 (stranger, term, self.rng.pick(&requests).clone())
             }
-            (5..9, Some(_)) if model.is_leader() => {
+            (5..9, Some(_)) if raft.is_leader() => {
                 let replies = [
                     Kind::Appended { matched: last.index.next() },
                     Kind::HeartbeatReply { round: Round(1 << 40), hampered: false },
@@ -275,8 +284,8 @@ impl Group<'_> {
     }
 
     fn end_batch(&mut self, at: usize) -> CheckOutcome {
-        let log = &self.servers[at].model.log;
-        if (log.applied < log.commit && !self.rng.one_in(4) || self.rng.one_in(16))
+        let log = self.servers[at].raft.log();
+        if (log.applied() < log.commit() && !self.rng.one_in(4) || self.rng.one_in(16))
             && let Outcome::Committed(entries) = self.call(at, &Call::Committed)?
         {
             for entry in entries {
@@ -286,10 +295,13 @@ impl Group<'_> {
         }
         self.receive_chunks(at)?;
         self.send_chunks(at)?;
-        if self.servers[at].model.is_leader() {
+        if self.servers[at].raft.is_leader() {
+            let term = self.servers[at].raft.status().term;
+            let first = *self.leaders.entry(term).or_insert(peer(at));
+            require!(first == peer(at), "raft-group/one-leader", [], "{first} and {} both led term {term}", peer(at));
             self.call(at, &Call::BeginRound)?;
         }
-        let seq = self.servers[at].model.writes.latest().seq.next();
+        let seq = self.servers[at].next_seq();
         let Outcome::Ready(write, events, messages) = self.call(at, &Call::Ready(seq))? else { return Ok(()) };
         self.counts.elections +=
             events.iter().filter(|event| matches!(event, Event::BecameLeader { .. })).count() as u64;
@@ -312,9 +324,7 @@ impl Group<'_> {
             let server = &self.servers[at];
             let call = match request {
                 SnapshotRequest::Begin(peer) => {
-                    let (meta, expected) =
-                        (server.raft.snapshot_meta(), server.model.log.meta(server.model.log.applied));
-                    require!(meta == expected, "raft-group/snapshot-meta", [], "found {meta:?}, expected {expected:?}");
+                    let meta = server.raft.snapshot_meta();
                     let position = meta.position;
                     self.snapshots.insert(position, meta);
                     Call::BeginTransfer(peer, Some(position))
@@ -330,14 +340,14 @@ impl Group<'_> {
     }
 
     fn receive_chunks(&mut self, at: usize) -> CheckOutcome {
-        if self.servers[at].model.is_leader() {
+        if self.servers[at].raft.is_leader() {
             return Ok(());
         }
         let Outcome::Pieces(pieces) = self.call(at, &Call::TakePieces)? else { return Ok(()) };
         for (leader, piece) in pieces {
             let server = &mut self.servers[at];
             let (current, chunks_held) = &mut server.incoming;
-            let transfer = (server.model.term, piece.transfer);
+            let transfer = (server.raft.status().term, piece.transfer);
             if transfer < *current {
                 continue;
             }

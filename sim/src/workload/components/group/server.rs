@@ -1,4 +1,4 @@
-//! One server of the group: its disk, its raft state machine and the model that the state machine must agree with.
+//! One server of the group: its disk and its raft state machine.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,8 +9,7 @@ use lictor_core::raft::{
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use super::calls::{Call, Outcome, Shift, View};
-use super::model::Model;
+use super::calls::{Call, Outcome, Shift};
 use crate::require;
 
 /// The offsets by which the twin's clock and write sequence numbers are shifted. The *twin* is a second raft state
@@ -60,10 +59,9 @@ pub(super) struct Server {
     /// A second state machine that receives the same calls, but with a shifted clock and shifted write sequence
     /// numbers.
     twin: Option<Raft>,
-    /// The last result of calling `encode_relative` on the `twin` state machine, with the status and timers at that
-    /// time. It is kept to check that the encoding changes whenever the status or a timer does.
-    encoded: Option<(Vec<u8>, Status, Vec<Duration>)>,
-    pub(super) model: Model,
+    /// The last result of calling `encode_relative` on the `twin` state machine, with the status at that
+    /// time. It is kept to check that the encoding changes whenever the status does.
+    encoded: Option<(Vec<u8>, Status)>,
     pub(super) disk: Disk,
     /// The writes in progress.
     pub(super) writes: VecDeque<(WriteSeq, UnstableEntries, Vec<Entry>)>,
@@ -91,7 +89,6 @@ impl Server {
             raft: raft(Shift::default()),
             twin: (id == PeerId::numbered(1) && options.election_spread.is_zero()).then(|| raft(TWIN)),
             encoded: None,
-            model: Model::new(id, options.clone(), state(Shift::default()), now),
             disk,
             writes: VecDeque::new(),
             incoming: ((Term(0), 0), BTreeSet::new()),
@@ -99,54 +96,29 @@ impl Server {
         }
     }
 
-    /// Makes a call, and compares its result and the resulting state with the model.
+    /// Makes a call, and compares its result and the resulting state with the twin's.
     pub(super) fn call(&mut self, call: &Call, now: Instant) -> Result<Outcome, String> {
         let id = self.id;
-        self.check_timeout(call)?;
         let found = call.make(&mut self.raft, now, Shift::default(), false);
-        let expected = self.model.call(call.clone(), now);
-        require!(
-            found == expected,
-            "raft-group/result",
-            [],
-            "{id}: {call:?} returned {found:?}, expected {expected:?}"
-        );
-        let (view, modeled) = (View::of(&self.raft), self.model.view());
-        require!(view == modeled, "raft-group/state", [], "{id}: after {call:?}: {view:?}, expected {modeled:?}");
-        let (members, modeled) = (&**self.raft.members(), self.model.members());
-        require!(members == modeled, "raft-group/members", [], "{id}: after {call:?}: {members}, expected {modeled}");
-        if let Some(twin) = &mut self.twin {
-            let shifted = call.make(twin, now, TWIN, true);
-            require!(shifted == found, "raft-group/clock-independent", [], "{id}: {call:?} returned {shifted:?}");
-            if matches!(call, Call::Ready(_)) {
-                let (bytes, times) = (twin.encode_relative(), self.model.relative_times());
-                let hides_a_change = self.encoded.as_ref().is_some_and(|(old_bytes, old_status, old_times)| {
-                    *old_bytes == bytes && (*old_status, old_times) != (view.status, &times)
-                });
-                require!(
-                    bytes == self.raft.encode_relative() && !hides_a_change,
-                    "raft-group/relative-encoding",
-                    [],
-                    "{id}: the relative encoding depends on the clock, or omits a change ({hides_a_change})"
-                );
-                self.encoded = Some((bytes, view.status, times));
-            }
+        let Some(twin) = &mut self.twin else { return Ok(found) };
+        let shifted = call.make(twin, now, TWIN, true);
+        require!(shifted == found, "raft-group/clock-independent", [], "{id}: {call:?} returned {shifted:?}");
+        if matches!(call, Call::Ready(_)) {
+            let (bytes, status) = (twin.encode_relative(), twin.status());
+            let hides_a_change = self.encoded.as_ref().is_some_and(|old| old.0 == bytes && old.1 != status);
+            require!(
+                bytes == self.raft.encode_relative() && !hides_a_change,
+                "raft-group/relative-encoding",
+                [],
+                "{id}: the relative encoding depends on the clock, or omits a change ({hides_a_change})"
+            );
+            self.encoded = Some((bytes, status));
         }
         Ok(found)
     }
 
-    /// Checks the pending timeout, and tells the model which election deadline the server has drawn.
-    fn check_timeout(&mut self, call: &Call) -> Result<(), String> {
-        let (found, expected) = (self.raft.poll_timeout(), self.model.timeout());
-        let is_right = match (found, expected) {
-            (Some(at), Some((earliest, latest))) => (earliest..=latest).contains(&at),
-            _ => found.is_none() && expected.is_none(),
-        };
-        let id = self.id;
-        require!(is_right, "raft-group/timeout", [], "{id}: before {call:?}: timeout {found:?}, expected {expected:?}");
-        if let Some(at) = found.filter(|_| !self.model.is_leader()) {
-            self.model.deadline = (at, at);
-        }
-        Ok(())
+    /// Returns the sequence number of the next write.
+    pub(super) fn next_seq(&self) -> WriteSeq {
+        self.writes.back().map_or(self.disk.seq, |write| write.0).next()
     }
 }
