@@ -11,7 +11,7 @@ use lictor_core::api::{Error, Reply};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{BackgroundTask, Input, Output};
+use lictor_core::io::{BackgroundTask, Incoming, Input, Outgoing, Output};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -199,6 +199,11 @@ impl Driver {
                 self.agent.handle_input(now, input);
                 drop(share);
             }
+            Event::Packet(packet, share) => {
+                self.observer.activity.observe_received(now, packet.envelope());
+                self.agent.handle(now, Incoming::Packet(packet));
+                drop(share);
+            }
             Event::Wake => {}
             Event::Input(input) => {
                 self.log_inputs +=
@@ -229,12 +234,21 @@ impl Driver {
     /// Performs all outputs of the agent. In-memory storage responds immediately, which may produce further outputs.
     fn drain_outputs(&mut self) {
         loop {
-            while let Some(output) = self.agent.poll_output() {
-                let is_next_batch = matches!(output, Output::Publish(_)) && !self.old_views.is_empty();
+            while let Some(outgoing) = self.agent.poll() {
+                let is_next_batch =
+                    matches!(outgoing, Outgoing::Output(Output::Publish(_))) && !self.old_views.is_empty();
                 if is_next_batch || self.replies.len() >= BATCH {
                     self.finish_batch();
                 }
-                self.carry_out(output);
+                match outgoing {
+                    Outgoing::Output(output) => self.carry_out(output),
+                    Outgoing::Packet(to, packet) => {
+                        self.observer.activity.observe_sent(|| self.shared.clock.now(), packet.envelope());
+                        self.io.peers.send(to, *packet);
+                    }
+                    Outgoing::Identity(event) => tracing::warn!("cluster: {event}"),
+                    _ => {}
+                }
             }
             self.finish_batch();
             let answers = self.disk.take_answers();

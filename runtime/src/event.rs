@@ -5,7 +5,7 @@ use std::panic::RefUnwindSafe;
 
 use lictor_core::api::{Call, Reply};
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::Input;
+use lictor_core::io::{Incoming, Input, Packet};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::statistics::Statistics;
@@ -24,6 +24,8 @@ pub(crate) enum Event {
     /// A message from a peer. The permit counts the message towards the memory limit for unprocessed messages, and is
     /// released once the agent has processed the message.
     Message(Input, OwnedSemaphorePermit),
+    /// A packet from a peer, with a permit like that of a message.
+    Packet(Box<Packet>, OwnedSemaphorePermit),
     /// Any other input.
     Input(Input),
     /// A request for statistics, with the channel for the response.
@@ -35,6 +37,17 @@ pub(crate) enum Event {
     Shutdown,
     /// A request to stop immediately, as if the process had been killed.
     Abort,
+}
+
+impl Event {
+    /// Creates the event for something that has arrived from a peer.
+    pub(crate) fn received(incoming: Incoming, share: OwnedSemaphorePermit) -> Self {
+        match incoming {
+            Incoming::Input(input) => Self::Message(input, share),
+            Incoming::Packet(packet) => Self::Packet(packet, share),
+            other => unreachable!("a peer cannot send {other:?}"),
+        }
+    }
 }
 
 /// Lets another thread run the agent for one event, so that the agent's thread need not be woken. `inline.rs`

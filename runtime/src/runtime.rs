@@ -133,7 +133,7 @@ impl Runtime {
                 let (recovered, files, id) = directory.restore(quota, config.server)?;
                 config.id = id;
                 let refuse = |why| StartError::Refused { path: path.clone().unwrap_or_default(), why };
-                recovered.check(&config).map_err(refuse)?;
+                recovered.check_config(&config).map_err(refuse)?;
                 let (link, disk) = DiskThreads::start(files, events.clone(), Some(shared_driver.clone()))
                     .map_err(StartError::Thread)?;
                 (recovered, link, Some(disk))
@@ -144,7 +144,7 @@ impl Runtime {
         config.local.time_of_day = clock::time_of_day();
         config.gossip.encryption.entropy = random_bytes();
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
-        let agent = Agent::new(config, seed, recovered, clock.now());
+        let agent = Agent::start(config, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
         let tasks = tasks.guarded(guard);

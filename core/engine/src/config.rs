@@ -38,7 +38,7 @@ pub const DATACENTER_ID_TAG: &str = "dc_id";
 /// The LAN gossip tag that holds the proposed datacenter ID until all servers agree on it.
 pub const PROPOSED_DATACENTER_ID_TAG: &str = "dc_id_proposed";
 
-/// The WAN gossip tag that marks servers without a disk (`-dev`). When such servers stop, their datacenter ceases to
+/// The gossip tag that marks servers without a disk (`-dev`). When such servers stop, their datacenter ceases to
 /// exist.
 pub const IN_MEMORY_TAG: &str = "in_memory";
 
@@ -61,8 +61,8 @@ pub struct Config {
     pub name: String,
     /// The datacenter.
     pub datacenter: String,
-    /// An explicit datacenter ID. Set it if this datacenter replaces an earlier one with the same name. If it is
-    /// `None`, the servers use the ID that they have agreed on.
+    /// An explicit datacenter ID. Set it on servers that replace an earlier datacenter, or on a client agent that moves
+    /// to another cluster. If it is `None`, the agent uses the ID that it has stored.
     pub datacenter_id: Option<Uuid>,
     /// The address at which peers reach this agent (Consul's server port, 8300).
     pub address: SocketAddr,

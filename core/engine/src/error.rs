@@ -324,7 +324,7 @@ pub enum Error {
         /// The rule that would allow the request.
         rule: String,
     },
-    /// The leader cannot commit entries. Reads still work.
+    /// The leader cannot commit entries. Reads still work, unless the leader has been in this state since its election.
     #[error("{cause}{}", if *is_in_log { "; the write may still be committed later" } else { "" })]
     CannotCommit {
         /// The cause.

@@ -9,6 +9,8 @@
 //! - A [`View`] must be published before any later reply or message is sent. This order ensures that a client can read
 //!   its acknowledged write. It also ensures that no read uses a lease that the leader has given up.
 //!
+//! [`Input`] and [`Output`] cannot gain variants, so they travel inside [`Incoming`] and [`Outgoing`], which can.
+//!
 //! Each input is passed with the current time. Read the clock *after* the input has arrived, because the safety of
 //! lease-based reads depends on that order.
 //!
@@ -25,6 +27,7 @@ pub use crate::disk::file::{FileName, FileOp, Job, JobOutcome, Write};
 use crate::gossip::{Encryption, Received, Transmit};
 use crate::id::{CallId, CheckRunId, JobId, RunId, WriteSeq};
 pub use crate::notice::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
+pub use crate::peers::packet::Packet;
 use crate::peers::rpc::{Envelope, SentCall};
 use crate::peers::wire::Malformed;
 pub use crate::services::check_run::{CheckResult, CheckRun};
@@ -33,6 +36,40 @@ pub use crate::state::background::{BackgroundTask, ReadOutcome};
 use crate::state::store::Store;
 use crate::state::view::View;
 use crate::time::Duration;
+
+/// The argument of [`Agent::handle`](crate::agent::Agent::handle).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Incoming {
+    /// An event of any protocol version.
+    Input(Input),
+    /// A packet from a peer.
+    Packet(Box<Packet>),
+}
+
+impl From<Input> for Incoming {
+    fn from(input: Input) -> Self {
+        Self::Input(input)
+    }
+}
+
+impl From<Packet> for Incoming {
+    fn from(packet: Packet) -> Self {
+        if packet.header.is_some() { Self::Packet(Box::new(packet)) } else { Input::Message(packet.envelope).into() }
+    }
+}
+
+/// The result of [`Agent::poll`](crate::agent::Agent::poll). A driver may ignore the variants that it does not know.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Outgoing {
+    /// An action of any protocol version.
+    Output(Output),
+    /// Sends a packet to the peer at this address, like [`Output::Message`].
+    Packet(SocketAddr, Box<Packet>),
+    /// Warns the operator. No action is required.
+    Identity(crate::identity::Event),
+}
 
 /// An event for an agent to handle.
 #[derive(Clone, Debug)]

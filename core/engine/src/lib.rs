@@ -19,6 +19,7 @@
 //! | [`notice`] | notices for operators, tests and checkers |
 //! | [`recovery`] | recovery from the data directory at startup |
 //! | [`backup`] | scheduled snapshots for backups |
+//! | [`identity`] | the IDs of a cluster, refusals of other clusters, and readiness |
 //! | [`protocol`] | versions of messages and log entries |
 //!
 //! | the API | |
@@ -83,6 +84,7 @@ pub mod config;
 pub mod discovery;
 mod disk;
 pub mod error;
+pub mod identity;
 pub mod io;
 pub mod log_text;
 pub mod notice;

@@ -280,7 +280,7 @@ pub enum ServerEvent {
     )]
     InitialTokenCreated,
     /// This server is the leader but cannot commit entries.
-    #[error("writes are failing, but reads still work: {cause}")]
+    #[error("writes are failing: {cause}")]
     CannotCommit {
         /// The cause.
         cause: CommitFailure,

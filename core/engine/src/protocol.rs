@@ -20,6 +20,7 @@
 //!   - Keys can expire.
 //!   - Key history can be enabled for a prefix. Log commands then include a timestamp and an author.
 //!   - An agent reads replies on the connections that it has opened.
+//! - Version 11 adds [packets](crate::io::Packet), which carry the [identity](crate::identity) of the sender's cluster.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -53,8 +54,10 @@ impl Protocol {
     pub const V9: Self = Self(9);
     /// Adds incremental replication of tokens, policies and roles.
     pub const V10: Self = Self(10);
+    /// Adds the identity of clusters, and probation for servers that have lost their state.
+    pub const V11: Self = Self(11);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V10;
+    pub const NEWEST: Self = Self::V11;
 
     /// Returns the file format version to write while this protocol version is active.
     ///
@@ -68,7 +71,7 @@ impl Protocol {
     /// Returns the protocol version that corresponds to a file format version, or `None` if the format version is unknown.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
-        let known = [Self::V7, Self::V8, Self::V9, Self::V10];
+        let known = [Self::V7, Self::V8, Self::V9, Self::V10, Self::V11];
         known.into_iter().find(|protocol| protocol.of_files(base) == version)
     }
 }

@@ -152,7 +152,7 @@ impl Gossip {
     pub(super) fn broadcast(&mut self, message: &Message) {
         let bytes = packet::encode(message);
         let depth = self.options.queue_depth;
-        if bytes.len() + self.sealer.overhead() > self.options.datagram_bytes {
+        if bytes.len() + self.sealer.overhead() + self.boundary.overhead() > self.options.datagram_bytes {
             // The message would never fit in a datagram.
             self.counters.overflowed += 1;
             return;
@@ -224,13 +224,15 @@ impl Gossip {
 
     fn send_packed(&mut self, to: SocketAddr, messages: &[Message], limit: Option<u32>) {
         let mut packer = self.sealer.packer(self.options.datagram_bytes, false);
+        self.boundary.label(&mut packer, to);
+        let room = packer.room();
         for message in messages {
             packer.push(&packet::encode(message));
         }
         for queue in [&mut self.broadcasts.members, &mut self.broadcasts.intents, &mut self.broadcasts.events] {
             queue.fill(&mut packer, limit);
         }
-        if !packer.is_empty() {
+        if packer.room() < room {
             let bytes = self.sealer.finish(packer);
             self.put_out(Transmit::Datagram { to, bytes });
         }
@@ -239,6 +241,14 @@ impl Gossip {
     /// Sends messages over a stream.
     pub(super) fn send_stream(&mut self, to: SocketAddr, messages: &[Message]) {
         let mut packer = self.sealer.packer(packet::MAX_STREAM_BYTES, false);
+        if !matches!(messages, [Message::PushPull(_)]) {
+            self.boundary.label(&mut packer, to);
+        }
+        self.finish_stream(to, packer, messages);
+    }
+
+    /// Adds messages to a packet, and sends the packet over a stream.
+    pub(super) fn finish_stream(&mut self, to: SocketAddr, mut packer: Packer, messages: &[Message]) {
         if messages.iter().all(|message| packer.push(&packet::encode(message))) {
             let bytes = self.sealer.finish(packer);
             self.put_out(Transmit::Stream { to, bytes });

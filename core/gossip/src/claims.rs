@@ -46,6 +46,9 @@ impl Gossip {
         if *name == self.name {
             return self.handle_claim_about_self(claim);
         }
+        if claim.profile.as_ref().is_some_and(|profile| self.boundary.excludes(profile)) {
+            return;
+        }
         if self.refuses_id(name, claim) {
             return;
         }
@@ -195,6 +198,7 @@ impl Gossip {
     /// previous status.
     fn report_change(&mut self, name: &Name, before: Option<Status>, profile_changed: bool) {
         let Some(member) = self.members.get_mut(name) else { return };
+        self.boundary.note(member);
         let after = member.status();
         if let Some(before) = before
             && before.is_live() != after.is_live()
@@ -388,6 +392,7 @@ impl Gossip {
         for name in due {
             self.remove_member(&name);
         }
+        self.boundary.prune(self.members.values());
         let recent = |at: &Instant, keep: Duration| now.since(*at) < keep;
         self.early_intents.retain(|_, (_, at)| recent(at, self.options.intent_timeout));
         self.conflicts.retain(|_, (_, at)| recent(at, CONFLICT_REPORT_INTERVAL));

@@ -38,6 +38,7 @@ use bytes::Bytes;
 use super::Gossip;
 use super::key_request::KeyringState;
 use super::keyring::{Keyring, NONCE_BYTES, TAG_BYTES};
+use super::label::Label;
 use super::message::Message;
 use super::packet::{self, Form, Malformed, Packer};
 use lictor_base::rng::Rng;
@@ -56,9 +57,17 @@ pub struct Encryption {
 /// A decoded packet.
 #[derive(Debug)]
 pub(super) struct Opened {
+    pub(super) label: Label,
     pub(super) messages: Vec<Message>,
     /// Whether the packet was encrypted, which proves that the sender has one of the keyring's keys.
     pub(super) is_encrypted: bool,
+}
+
+impl Opened {
+    fn decode(body: &[u8], is_encrypted: bool) -> Result<Self, Malformed> {
+        let (label, rest) = Label::split(body).ok_or(Malformed::Body)?;
+        Ok(Self { label, messages: packet::messages(rest)?, is_encrypted })
+    }
 }
 
 /// The codec for one pool's packets. It encodes, decodes, encrypts and decrypts them.
@@ -110,7 +119,7 @@ impl Sealer {
     pub(super) fn open(&self, bytes: &[u8]) -> Result<Opened, Malformed> {
         match (packet::form(self.pool, bytes)?, &self.encryption) {
             (Form::Plain, Some(encryption)) if encryption.verify_incoming => Err(Malformed::Unencrypted),
-            (Form::Plain, _) => Ok(Opened { messages: packet::open(self.pool, bytes)?, is_encrypted: false }),
+            (Form::Plain, _) => Opened::decode(packet::plain_body(self.pool, bytes)?, false),
             (Form::Encrypted, None) => Err(Malformed::Encrypted),
             (Form::Encrypted, Some(encryption)) => {
                 let (nonce, text, tag) = split(bytes).ok_or(Malformed::Magic)?;
@@ -119,7 +128,7 @@ impl Sealer {
                 if !encryption.keyring.decrypt(nonce, &self.context, &mut text, tag) {
                     return Err(Malformed::Undecryptable);
                 }
-                Ok(Opened { messages: packet::messages(&text)?, is_encrypted: true })
+                Opened::decode(&text, true)
             }
         }
     }

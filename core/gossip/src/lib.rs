@@ -121,6 +121,7 @@
 //! | [`broadcast`], [`sync`] | dissemination and push/pull |
 //! | [`leave`], [`user_event`] | intents and user events |
 //! | [`conflict`], [`ids`] | duplicate names and IDs |
+//! | [`boundary`] | pools that have the same name |
 //! | [`coordinate`], [`vivaldi`] | network coordinates |
 //!
 //! # Not included
@@ -128,6 +129,7 @@
 //! The probe timeout does not adapt to measured round-trip times, an option that the SWIM paper mentions.
 
 pub mod awareness;
+pub mod boundary;
 pub mod bounds;
 pub mod broadcast;
 pub mod claims;
@@ -139,6 +141,7 @@ pub mod ids;
 pub mod key_query;
 mod key_request;
 pub mod keyring;
+mod label;
 pub mod leave;
 pub mod member;
 pub mod message;
@@ -156,6 +159,7 @@ use std::sync::Arc;
 
 #[doc(inline)]
 pub use awareness::Awareness;
+use boundary::Boundary;
 #[doc(inline)]
 pub use broadcast::{Broadcasts, Queue};
 use conflict::Vote;
@@ -249,6 +253,7 @@ enum Phase {
 pub struct Gossip {
     options: Options,
     sealer: Sealer,
+    boundary: Boundary,
     rng: Rng,
     now: Instant,
     /// The local member's name.
@@ -334,6 +339,7 @@ impl Gossip {
         timers.set(Due::Reap, now + options.reap_interval);
         Ok(Self {
             sealer: Sealer::new(options.pool_tag(), &options.pool),
+            boundary: Boundary::default(),
             // Start at a random number, so that a reply to the previous run is not mistaken for a reply to this one.
             seq: rng.below(1 << 32),
             rng,
@@ -443,7 +449,11 @@ impl Gossip {
             return None;
         }
         match self.sealer.open(bytes) {
-            Ok(Opened { mut messages, is_encrypted }) => {
+            Ok(Opened { label, mut messages, is_encrypted }) => {
+                if self.refuses(&label, &messages) {
+                    self.counters.foreign += 1;
+                    return None;
+                }
                 if !is_encrypted {
                     // Drop key messages from unencrypted packets, because anyone could have sent them.
                     let received = messages.len();

@@ -52,6 +52,7 @@
 //! | 13 | Known | seq number, 0 or 1; if 1, an address |
 //! | 14 | KeyRequest | seq number, reply-to address, operation (0 list, 1 install, 2 use, 3 remove), the key's length and bytes (none for list), 0 or 1; if 1, a revision number |
 //! | 15 | KeyReply | seq number, from text, revision number, an error's text (empty if there is none), a list of keys, each its length and bytes |
+//! | 16 | a [label](crate::boundary), only before all messages | 1 to 8 checksums of four bytes |
 //!
 //! A record consists of a name (text), an incarnation (number), a state (0 alive, 1 suspect, 2 dead, 3 left), an
 //! address, tags, an age in milliseconds (number), and a flag (0 or 1). If the flag is 1, an intent follows.
@@ -67,6 +68,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::keyring::{Key, MAX_KEYS, NONCE_BYTES, TAG_BYTES};
+use super::label::Label;
 use super::member::{Intent, IntentKind, MAX_NAME_BYTES, MAX_TAG_BYTES, Name, Profile, State, Tags, tag_bytes};
 use super::message::{KeyOperation, Message, PushPull, Record};
 use super::user_event::{PER_TIME, TimedEvent, UserEvent, WINDOW};
@@ -187,6 +189,11 @@ pub(super) fn form(pool: u32, bytes: &[u8]) -> Result<Form, Malformed> {
 /// # Errors
 /// Fails if the packet is encrypted or if any part of it is invalid.
 pub fn open(pool: u32, bytes: &[u8]) -> Result<Vec<Message>, Malformed> {
+    messages(Label::split(plain_body(pool, bytes)?).ok_or(Malformed::Body)?.1)
+}
+
+/// Validates the header of a plaintext packet, and returns the rest.
+pub(super) fn plain_body(pool: u32, bytes: &[u8]) -> Result<&[u8], Malformed> {
     if form(pool, bytes)? == Form::Encrypted {
         return Err(Malformed::Encrypted);
     }
@@ -194,7 +201,7 @@ pub fn open(pool: u32, bytes: &[u8]) -> Result<Vec<Message>, Malformed> {
     if header[PREFIX_BYTES..] != crc32c::crc32c(body).to_le_bytes() {
         return Err(Malformed::Checksum);
     }
-    messages(body)
+    Ok(body)
 }
 
 /// Decodes all messages in `body`.

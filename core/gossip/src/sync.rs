@@ -29,7 +29,7 @@ const MAX_EXCHANGES: usize = 8;
 /// A push/pull request that is waiting for its reply.
 #[derive(Clone, Debug)]
 pub(super) struct Exchange {
-    to: SocketAddr,
+    pub(super) to: SocketAddr,
     is_join: bool,
     /// The local incarnation when the request was sent.
     incarnation: Incarnation,
@@ -145,15 +145,23 @@ impl Gossip {
         }
     }
 
-    fn full_state(&self, seq: u64, is_reply: bool) -> Message {
-        let record = |member: &Member| Record {
+    pub(super) fn record(&self, member: &Member) -> Record {
+        Record {
             name: member.name.clone(),
             incarnation: member.incarnation,
             state: member.state,
             profile: member.profile(),
             age: member.age(self.now),
             intent: member.intent(),
-        };
+        }
+    }
+
+    fn full_state(&self, seq: u64, is_reply: bool) -> Message {
+        let members = self.members.values().map(|member| self.record(member)).collect();
+        self.push_pull(seq, is_reply, members, self.events.recent(EVENT_BYTES))
+    }
+
+    pub(super) fn push_pull(&self, seq: u64, is_reply: bool, members: Vec<Record>, events: Vec<TimedEvent>) -> Message {
         Message::PushPull(Box::new(PushPull {
             seq,
             is_reply,
@@ -161,8 +169,8 @@ impl Gossip {
             reply_to: self.address(),
             clock: self.clock.latest(),
             event_clock: self.events.latest(),
-            members: self.members.values().map(record).collect(),
-            events: self.events.recent(EVENT_BYTES),
+            members,
+            events,
         }))
     }
 
@@ -233,6 +241,9 @@ impl Gossip {
     }
 
     fn merge_record(&mut self, state: &PushPull, record: &Record) {
+        if record.name != self.name && self.boundary.excludes(&record.profile) {
+            return;
+        }
         let mut claim = record.claim();
         match self.members.get(&record.name) {
             None if !record.state.is_live() && self.is_removed(&record.name, record.incarnation) => return,

@@ -66,11 +66,37 @@ impl Raft {
     /// # Errors
     /// Fails without any effect if the change is invalid or cannot be made yet.
     pub fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
+        self.append_configuration(changed(self.membership.latest(), change))
+    }
+
+    /// Sets the address of a member, or adds `id` as a non-voter. Unlike [`Change::Add`] and [`Change::Move`], this
+    /// accepts an address that is still listed for another member. Otherwise, servers that have exchanged their addresses
+    /// would wait for each other.
+    ///
+    /// # Errors
+    /// Fails like [`Self::change_members`].
+    pub fn place(&mut self, id: PeerId, address: SocketAddr) -> Result<Position, ChangeError> {
+        let mut after = Configuration::clone(self.membership.latest());
+        after.servers.entry(id).or_insert(Server { address, voter: false }).address = address;
+        self.append_configuration(validated(self.membership.latest(), after))
+    }
+
+    /// Turns a voter into a non-voter.
+    ///
+    /// # Errors
+    /// Fails like [`Self::change_members`].
+    pub fn demote(&mut self, id: PeerId) -> Result<Position, ChangeError> {
+        let mut after = Configuration::clone(self.membership.latest());
+        after.servers.get_mut(&id).ok_or(ChangeError::Unknown)?.voter = false;
+        self.append_configuration(validated(self.membership.latest(), after))
+    }
+
+    fn append_configuration(&mut self, changed: Result<Configuration, ChangeError>) -> Result<Position, ChangeError> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
         if leader.transfer.is_some() {
             return Err(ChangeError::NotLeader);
         }
-        let configuration = changed(self.membership.latest(), change)?;
+        let configuration = changed?;
         let commit = self.log.commit();
         if self.membership.latest_index() > commit || leader.term_start > commit {
             return Err(ChangeError::TooSoon);
@@ -150,6 +176,11 @@ fn changed(members: &Configuration, change: Change) -> Result<Configuration, Cha
         }
         Change::Move { id, address } => after.servers.get_mut(&id).ok_or(ChangeError::Unknown)?.address = address,
     }
+    validated(members, after)
+}
+
+/// Returns `after`, unless it has no voter or equals `members`.
+fn validated(members: &Configuration, after: Configuration) -> Result<Configuration, ChangeError> {
     if after.voter_count() == 0 {
         return Err(ChangeError::LastVoter);
     }

@@ -7,6 +7,8 @@
 //! - A server **ignores vote requests** for one election timeout after it last heard from a leader (leader stickiness,
 //!   thesis 4.2.3). The leader's lease depends on this *vote block*, so it also applies after a restart and to a leader
 //!   that has stepped down.
+//! - The election timer starts when a server's vote is durable, and **backs off** after each undecided election, so
+//!   that slow disks only delay the result. The vote block, and with it the lease, never grows.
 //! - A leader **steps down** if it receives no replies from a majority for one election timeout (check-quorum, thesis
 //!   6.2).
 
@@ -22,6 +24,9 @@ use lictor_base::bounds;
 use lictor_base::id::{PeerId, Term};
 use lictor_base::time::Instant;
 
+/// The number of times that the election timeout can double.
+const MAX_BACKOFF_STEPS: u32 = 4;
+
 impl Raft {
     /// Compares a message's term with the current term, and adopts it if it is higher. Returns whether the message
     /// should be processed.
@@ -30,6 +35,7 @@ impl Raft {
             return false;
         }
         match &message.kind {
+            MessageKind::PreVote { .. } | MessageKind::Vote { .. } if self.is_on_probation() => return false,
             // A pre-vote request carries a future term, and so does a reply that grants the pre-vote. That term must
             // not be adopted.
             MessageKind::PreVote { .. } | MessageKind::PreVoteReply { granted: true } => return true,
@@ -106,6 +112,7 @@ impl Raft {
     fn set_leader(&mut self, leader: Option<PeerId>) {
         if self.leader != leader {
             self.leader = leader;
+            self.undecided_elections = 0;
             self.events.push(Event::LeaderChanged { leader, term: self.term });
         }
     }
@@ -114,6 +121,19 @@ impl Raft {
     pub(super) fn arm_election(&mut self) {
         let timeout = self.config.election_timeout;
         self.election_deadline = self.now + self.rng.duration(timeout, timeout + self.config.election_spread);
+    }
+
+    /// Returns whether this server's vote in the current term is still being written.
+    pub(super) fn is_vote_pending(&self) -> bool {
+        self.vote.is_some_and(|vote| !self.stable.is_vote_durable(self.term, vote))
+    }
+
+    /// Restarts the election timer after this server's vote has become durable.
+    pub(super) fn await_election_result(&mut self) {
+        self.arm_election();
+        let factor = 1 << self.undecided_elections.min(MAX_BACKOFF_STEPS);
+        self.election_deadline = self.now + self.election_deadline.since(self.now) * factor;
+        self.undecided_elections = self.undecided_elections.saturating_add(1);
     }
 
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<PeerId>) {
@@ -170,7 +190,7 @@ impl Raft {
     pub(super) fn campaign(&mut self) {
         self.arm_election();
         self.set_leader(None);
-        if !self.may_lead() {
+        if !self.may_lead() || self.is_vote_pending() {
             return;
         }
         let own = Some(self.id).filter(|id| self.membership.latest().is_voter(*id));
@@ -224,7 +244,8 @@ impl Raft {
             return;
         }
         let may_grant = !self.is_vote_blocked() && last.is_up_to_date_with(self.log.last());
-        let granted = may_grant && !self.chooses_rarely(8);
+        // A new term would void the election for which this server is still writing its vote.
+        let granted = may_grant && !self.is_vote_pending() && !self.chooses_rarely(8);
         let reply_term = if granted { term } else { self.term };
         self.outbox.push_back((from, Message { term: reply_term, kind: MessageKind::PreVoteReply { granted } }));
     }
@@ -294,6 +315,7 @@ impl Raft {
             rounds: ReadIndexRounds::default(),
             next_heartbeat: self.now,
             term_start: last.next(),
+            reads_from: last.next(),
             uncommitted_bytes,
             snapshot_transfers: 0,
             transfer: None,
@@ -315,6 +337,7 @@ impl Raft {
     pub(super) fn check_quorum(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let heard = self.membership.latest().voters().map(|id| match leader.progress.get(&id) {
+            Some(progress) if progress.is_on_probation() => Instant::ZERO,
             Some(progress) => progress.heard,
             None if id == self.id => self.now,
             None => Instant::ZERO,

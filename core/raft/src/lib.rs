@@ -115,7 +115,8 @@
 //! - Make a snapshot durable before you call [`install`](Raft::install) or [`compact`](Raft::compact) for it.
 //! - After a restart, [`InitialState`] must contain everything that was reported as durable. It may contain more.
 //!
-//! Stop the process if the disk fails. A server that continues after losing acknowledged state breaks Raft's safety.
+//! Stop the process if the disk fails. A server that continues after losing acknowledged state breaks Raft's safety,
+//! unless it is on [`probation`].
 //!
 //! # Reading order
 //!
@@ -130,6 +131,7 @@
 //! | [`bootstrap`], [`membership`], [`change`] | the initial membership, and membership changes |
 //! | [`snapshot`] | log compaction, and snapshots for lagging followers |
 //! | [`transfer`] | leadership transfer |
+//! | [`probation`] | servers that have lost their state |
 //!
 //! # Not included
 //!
@@ -144,6 +146,7 @@ pub mod log;
 pub mod membership;
 pub mod message;
 mod options;
+pub mod probation;
 pub mod progress;
 pub mod quorum;
 pub mod read;
@@ -173,6 +176,9 @@ pub use membership::Membership;
 pub use message::{Message, MessageKind, Piece};
 #[doc(inline)]
 pub use options::Options;
+#[doc(inline)]
+pub use probation::Annotation;
+use probation::Probation;
 #[doc(inline)]
 pub use progress::Progress;
 use read::ReadIndexRounds;
@@ -217,6 +223,8 @@ pub struct Leader {
     /// The index of the no-op entry that starts this term. Until that entry is committed, the leader does not know the
     /// true commit index (thesis 6.4).
     term_start: Index,
+    /// The index that must be applied before this leader serves reads. See [`Raft::allow_reads_without_commit`].
+    reads_from: Index,
     /// The total size of the uncommitted entries in the log, in bytes.
     uncommitted_bytes: usize,
     /// The number of snapshot transfers started in this term.
@@ -251,6 +259,13 @@ pub struct Raft {
     leader: Option<PeerId>,
     /// Whether the application has reported that this server is unfit to lead.
     unfit_to_lead: bool,
+    probation: Option<Probation>,
+    /// The highest commit index that a leader has reported.
+    leader_commit: Index,
+    /// The value of `leader_commit` when this server had committed nothing yet.
+    first_commit: Index,
+    /// The number of elections in which this server has voted since it last knew a leader.
+    undecided_elections: u32,
     /// The election deadline. This server starts an election at this time, unless it hears from a leader first. A
     /// leader does not use this field.
     election_deadline: Instant,
@@ -350,6 +365,10 @@ impl Raft {
             role: Role::Follower,
             leader: None,
             unfit_to_lead: false,
+            probation: None,
+            leader_commit: Index(0),
+            first_commit: Index(0),
+            undecided_elections: 0,
             election_deadline: now,
             last_contact: now,
             outbox: VecDeque::new(),
@@ -367,6 +386,17 @@ impl Raft {
 
     /// Handles a message from a peer.
     pub fn handle_message(&mut self, now: Instant, from: PeerId, message: Message) {
+        self.handle_annotated(now, from, message, None);
+    }
+
+    /// Handles a message from a peer, together with its [annotation](Self::annotate) if the peer sent one.
+    pub fn handle_annotated(
+        &mut self,
+        now: Instant,
+        from: PeerId,
+        mut message: Message,
+        annotation: Option<Annotation>,
+    ) {
         self.now = now;
         // A server never sends messages to itself, so a message with our own ID is bogus.
         if from == self.id || !self.accept_term(from, &message) {
@@ -381,6 +411,12 @@ impl Raft {
                 | MessageKind::HeartbeatReply { .. }
                 | MessageKind::PieceReply { .. }
         );
+        if is_answer && !self.review_follower(from, &message.kind, annotation) {
+            return;
+        }
+        if self.leader.is_none_or(|leader| leader == from) {
+            self.review_own_log(&mut message.kind, annotation);
+        }
         if is_answer
             && let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress.get_mut(&from)
@@ -439,7 +475,11 @@ impl Raft {
     /// Handles a completed write. The write `seq` and all earlier writes must be durable.
     pub fn handle_persisted(&mut self, now: Instant, seq: WriteSeq) {
         self.now = now;
+        let was_voting = self.is_vote_pending();
         self.stable.persisted(seq, &mut self.outbox);
+        if was_voting && !self.is_vote_pending() && self.leader.is_none() {
+            self.await_election_result();
+        }
         match self.role {
             Role::Candidate { .. } => self.count_own_vote(),
             Role::Leader(_) => self.maybe_commit(),
@@ -474,6 +514,18 @@ impl Raft {
         }
         self.stable.close_batch(&mut self.outbox);
         Ready { write, events: std::mem::take(&mut self.events) }
+    }
+
+    /// Returns whether the commit index has advanced since the last write.
+    #[must_use]
+    pub fn has_unsaved_commit(&self) -> bool {
+        self.stable.saved_commit() < self.log.commit()
+    }
+
+    /// Makes this batch write the commit index, which is otherwise saved only together with other changes. Safety does
+    /// not depend on this write, but a server that restarts without a quorum applies its log only up to the saved index.
+    pub const fn save_commit(&mut self) {
+        self.stable.request_write();
     }
 
     /// Returns the next message to send, together with its recipient.
@@ -589,7 +641,7 @@ impl Raft {
     }
 
     fn may_lead(&self) -> bool {
-        self.membership.may_lead(self.id, self.log.commit())
+        self.probation.is_none() && self.membership.may_lead(self.id, self.log.commit())
     }
 
     /// Returns `true` with a probability of 1 in `n` if `rare_choices` is enabled. Callers use this to exercise rare

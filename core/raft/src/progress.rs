@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::log::Position;
 use super::options::Options;
+use super::probation::Standing;
 use super::relative::Present;
 use lictor_base::id::{Index, Round};
 use lictor_base::time::{Duration, Instant};
@@ -56,6 +57,7 @@ pub struct Progress {
     counted_chunks: u32,
     /// Whether the follower has installed a snapshot but has not yet caught up.
     has_installed: bool,
+    pub(super) standing: Standing,
 }
 
 #[derive(Clone, Debug)]
@@ -124,6 +126,7 @@ impl Progress {
             snapshot_bytes: 0,
             counted_chunks: 0,
             has_installed: false,
+            standing: Standing::default(),
         }
     }
 
@@ -340,6 +343,7 @@ impl Progress {
         let advanced = matched > self.matched;
         if advanced {
             self.matched = matched;
+            self.standing.acknowledged = self.standing.acknowledged.max(matched);
             (self.stalled_since, self.trailing_round) = (now, None);
         }
         self.next = self.next.max(self.matched.next());
@@ -380,8 +384,7 @@ impl Progress {
             Mode::Replicate { .. } => false,
             Mode::Snapshot(_) => true,
         };
-        // If a follower rejects an entry that it had acknowledged, it has lost that entry. An immediate retry would be
-        // rejected again.
+        // The rejection of an acknowledged entry is normally just late. A real loss is detected in `probation.rs`.
         if stale || prev <= self.matched {
             return false;
         }

@@ -109,6 +109,7 @@ impl Raft {
     fn confirm_rounds(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let answered = self.membership.latest().voters().map(|id| match leader.progress.get(&id) {
+            Some(progress) if progress.is_on_probation() => Round(0),
             Some(progress) => progress.round,
             None if id == self.id => leader.rounds.current,
             None => Round(0),
@@ -147,17 +148,29 @@ impl Raft {
     #[must_use]
     pub fn confirmed_round(&self) -> Option<Round> {
         match &self.role {
-            Role::Leader(leader) if self.log.applied() >= leader.term_start => Some(leader.rounds.confirmed),
+            Role::Leader(leader) if self.log.applied() >= leader.reads_from => Some(leader.rounds.confirmed),
             _ => None,
         }
     }
 
+    /// Lets this leader serve reads although it cannot commit the first entry of its term, for example because its
+    /// followers' disks are full. This has an effect only if all earlier entries are known to be committed. The log of a
+    /// leader contains every committed entry, so the leader then knows the true commit index.
+    pub fn allow_reads_without_commit(&mut self) {
+        if let Role::Leader(leader) = &mut self.role
+            && self.log.commit() == leader.term_start.prev()
+        {
+            leader.reads_from = self.log.commit();
+        }
+    }
+
     /// Returns the index of this leader's first entry in its term, or `None` if this server is not the leader. Once
-    /// that entry is applied, the state includes every write that earlier leaders acknowledged to clients.
+    /// that entry is applied, the state includes every write that earlier leaders acknowledged to clients. After
+    /// [`Self::allow_reads_without_commit`] has had an effect, returns the preceding index.
     #[must_use]
     pub fn term_start_index(&self) -> Option<Index> {
         match &self.role {
-            Role::Leader(leader) => Some(leader.term_start),
+            Role::Leader(leader) => Some(leader.reads_from),
             _ => None,
         }
     }
@@ -169,7 +182,7 @@ impl Raft {
     pub fn lease_until(&self) -> Instant {
         let Role::Leader(leader) = &self.role else { return Instant::ZERO };
         // A leader must apply an entry from its own term before it serves reads. See `confirmed_round`.
-        if self.log.applied() < leader.term_start {
+        if self.log.applied() < leader.reads_from {
             return Instant::ZERO;
         }
         if self.is_sole_voter() {

@@ -59,7 +59,7 @@ impl Raft {
             .then(|| (present.until(self.election_deadline), present.until(self.votes_blocked_until)));
         let role = (pre_votes, votes, leading, deadlines);
         codec::encode(&(
-            (id, term, vote, leader, unfit_to_lead),
+            (id, term, vote, leader, unfit_to_lead, self.undecided_elections),
             log,
             membership,
             stable.relative(),

@@ -110,9 +110,10 @@ impl Raft {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.progress.get_mut(&id) {
-            let heard = progress.heard;
+            let Progress { heard, standing, .. } = *progress;
             *progress = Progress::new(last, self.now);
             progress.heard = heard;
+            progress.standing = standing;
         }
     }
 
@@ -159,6 +160,7 @@ impl Raft {
     pub(super) fn maybe_commit(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let matched = self.membership.latest().voters().map(|id| match leader.progress.get(&id) {
+            Some(progress) if progress.is_on_probation() => Index(0),
             Some(progress) => progress.matched(),
             None if id == self.id => self.stable.durable(),
             None => Index(0),

@@ -62,6 +62,8 @@ pub(super) struct Stable {
     waiting: VecDeque<(WriteSeq, PeerId, Message)>,
     /// The messages that must wait for the current batch's write. They move to `waiting` when the batch ends.
     deferred: Vec<(PeerId, Message)>,
+    /// Whether the current batch must write even if only the commit index has changed.
+    is_write_requested: bool,
 }
 
 impl Stable {
@@ -79,6 +81,7 @@ impl Stable {
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
             deferred: Vec::new(),
+            is_write_requested: false,
         }
     }
 
@@ -119,6 +122,15 @@ impl Stable {
         self.durable_hard_state.term == term && self.durable_hard_state.vote == Some(vote)
     }
 
+    /// Returns the commit index in the last write.
+    pub(super) const fn saved_commit(&self) -> Index {
+        self.hard_state.commit
+    }
+
+    pub(super) const fn request_write(&mut self) {
+        self.is_write_requested = true;
+    }
+
     /// Queues `message` to be sent once all changes in this batch are durable.
     pub(super) fn send_when_durable(&mut self, to: PeerId, message: Message) {
         self.deferred.push((to, message));
@@ -150,6 +162,7 @@ impl Stable {
     #[must_use]
     pub(super) fn unstable(&self, hard_state: HardState, log: &Log) -> Option<UnstableEntries> {
         let due = self.written < log.last().index
+            || self.is_write_requested
             || self.unstable_base.is_some()
             || (self.hard_state.term, self.hard_state.vote) != (hard_state.term, hard_state.vote);
         due.then(|| UnstableEntries { hard_state, base: self.unstable_base, first: self.written.next() })
@@ -161,6 +174,7 @@ impl Stable {
         self.last_seq = seq;
         self.written = log.last().index;
         self.unstable_base = None;
+        self.is_write_requested = false;
         self.hard_state = hard_state;
         self.pending.push_back(Pending { seq, covers: self.written, hard_state });
     }

@@ -90,7 +90,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return None };
         let alive = |id: &PeerId| {
             let recently = |heard: Instant| self.now.since(heard) < self.config.election_timeout;
-            leader.progress.get(id).is_some_and(|progress| recently(progress.heard))
+            leader.progress.get(id).is_some_and(|progress| recently(progress.heard) && !progress.is_on_probation())
         };
         let candidates = members.voters().filter(|id| to.is_none_or(|to| to == *id)).filter(alive);
         let to = candidates.max_by_key(|id| (leader.progress[id].able, leader.progress[id].matched()))?;
@@ -130,7 +130,7 @@ impl Raft {
 
     /// Starts an election immediately, because the leader has asked this server to take over.
     pub(super) fn handle_timeout_now(&mut self, from: PeerId) {
-        let may_lead = self.membership.latest().is_voter(self.id);
+        let may_lead = self.membership.latest().is_voter(self.id) && !self.is_on_probation();
         if may_lead && self.leader == Some(from) && matches!(self.role, Role::Follower) {
             self.begin_term(true);
         }

@@ -16,7 +16,7 @@ use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::protocol::Protocol;
 use lictor_core::rpc::{Body, Envelope};
-use lictor_core::wire::{Frame, Malformed};
+use lictor_core::wire::{Content, Malformed};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -306,11 +306,12 @@ impl Connection {
             };
             let input = match frame {
                 // The WAN port carries only gossip.
-                Frame::Envelope(_) if self.receiver.pool == Pool::Wan => {
+                Content::Packet(_) if self.receiver.pool == Pool::Wan => {
                     return End::Read(Malformed::Misdirected.into());
                 }
-                Frame::Envelope(envelope) => {
-                    if let Some(why) = self.receiver.protection.refusal(sender, &envelope) {
+                Content::Packet(packet) => {
+                    let envelope = packet.envelope();
+                    if let Some(why) = self.receiver.protection.refusal(sender, envelope) {
                         return End::Refused(why);
                     }
                     if let Some(port) = &self.receiver.server_port {
@@ -322,7 +323,7 @@ impl Connection {
                         }
                         let is_claimed = claim.as_ref().is_some_and(|claim: &Claim| claim.address == envelope.address);
                         if !is_claimed && is_request(&envelope.body) && !self.is_on_trial() {
-                            let takes_replies = self.takes_replies(port, &envelope);
+                            let takes_replies = self.takes_replies(port, envelope);
                             let claimant = Claimant {
                                 queue: replies.clone(),
                                 sender: sender.clone(),
@@ -332,12 +333,13 @@ impl Connection {
                             claim = Some(port.return_paths.claim(envelope.address, claimant));
                         }
                     }
-                    Input::Message(envelope)
+                    packet.into()
                 }
                 // Gossip has its own encryption, so the TLS requirements do not apply to it.
-                Frame::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }),
+                Content::Gossip(bytes) => self.receiver.pool.input(Received::Stream { from: self.from, bytes }).into(),
+                _ => return End::Read(Malformed::Body.into()),
             };
-            if self.is_on_trial() || self.receiver.events.send(Event::Message(input, share)).is_err() {
+            if self.is_on_trial() || self.receiver.events.send(Event::received(input, share)).is_err() {
                 return End::Unwanted;
             }
         }

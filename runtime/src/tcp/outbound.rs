@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use lictor_core::gossip::{Encryption, Key};
-use lictor_core::io::Input;
+use lictor_core::io::{Input, Packet};
 use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope, ExecMessage};
-use lictor_core::wire::{self, Frame, Malformed};
+use lictor_core::wire::{self, Content, Malformed};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -140,35 +140,36 @@ impl Peers {
     }
 
     /// Queues a message to be sent at the next [`flush`](Self::flush), or drops it if the queue is full. Never blocks.
-    pub(crate) fn send(&mut self, address: SocketAddr, envelope: Envelope) {
-        self.send_with_proof(address, Proof::Server, envelope);
+    pub(crate) fn send(&mut self, address: SocketAddr, packet: impl Into<Packet>) {
+        self.send_with_proof(address, Proof::Server, packet.into());
     }
 
     /// Like [`send`](Self::send), but for a server in a remote datacenter.
     pub(crate) fn send_remote(&mut self, address: SocketAddr, datacenter: &str, envelope: Envelope) {
-        self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), envelope);
+        self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), envelope.into());
     }
 
     /// Queues a message for `address`. If the message is only for servers, the peer's certificate must first prove the
     /// identity `of_servers`. This check applies only if `verify_server_hostname` is enabled.
-    fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, envelope: Envelope) {
+    fn send_with_proof(&mut self, address: SocketAddr, of_servers: Proof, packet: Packet) {
+        let envelope = packet.envelope();
         let must_be_server =
             self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);
         let to =
             Destination { address, proof: if must_be_server { of_servers } else { Proof::Agent }, is_for_long: false };
         if envelope.body.is_long() {
             let to = self.destination_for_long(to);
-            return self.send_long(to, envelope);
+            return self.send_long(to, packet);
         }
         let (bulk, call) = (is_bulk(&envelope.body), envelope.body.unrepeatable_call());
-        let Some(mut frame) = encode(address, &envelope) else { return };
-        if let Some(queue) = self.open_queue(&to, &envelope) {
+        let Some(mut frame) = encode(address, &packet) else { return };
+        if let Some(queue) = self.open_queue(&to, envelope) {
             match queue.push_with_call(frame, bulk, call) {
                 Ok(is_first) => return self.unflushed.extend(is_first.then_some(queue)),
                 Err(Closed(unsent)) => frame = unsent,
             }
         }
-        if let Some(queue) = self.open_lane(to, &envelope) {
+        if let Some(queue) = self.open_lane(to, envelope) {
             // The push cannot fail, because a new lane stays open for at least the idle time.
             let _ = queue.push_with_call(frame, bulk, call);
             self.unflushed.push(queue);
@@ -191,14 +192,15 @@ impl Peers {
 
     /// Encodes a large message on a blocking thread and then queues it. Only one large message per destination is
     /// encoded at a time. Later messages may overtake the large message.
-    fn send_long(&mut self, to: Destination, envelope: Envelope) {
+    fn send_long(&mut self, to: Destination, packet: Packet) {
+        let envelope = packet.envelope();
         let address = to.address;
-        let open = self.open_queue(&to, &envelope).filter(|queue| queue.announce());
-        let new = || self.open_lane(to, &envelope).filter(|queue| queue.announce());
+        let open = self.open_queue(&to, envelope).filter(|queue| queue.announce());
+        let new = || self.open_lane(to, envelope).filter(|queue| queue.announce());
         let Some(queue) = open.or_else(new) else { return };
         self.runtime.spawn(async move {
             let turn = queue.long.lock().await;
-            let encoding = tokio::task::spawn_blocking(move || encode(address, &envelope));
+            let encoding = tokio::task::spawn_blocking(move || encode(address, &packet));
             if let Ok(Some(frame)) = encoding.await {
                 // The announcement keeps a lane's queue open. The push fails only if the queue belongs to a return path
                 // that has ended.
@@ -273,8 +275,8 @@ impl Drop for Peers {
 }
 
 /// Encodes a message, or returns `None` if it exceeds the maximum size that peers accept.
-fn encode(address: SocketAddr, envelope: &Envelope) -> Option<Bytes> {
-    let frame = wire::encode_frame(envelope);
+fn encode(address: SocketAddr, packet: &Packet) -> Option<Bytes> {
+    let frame = wire::encode_packet(packet);
     let fits = frame.len() <= wire::HEADER_BYTES + wire::MAX_BODY_BYTES;
     if !fits {
         tracing::warn!("dropped a message of {} bytes to {address}: it exceeds the maximum message size", frame.len());
@@ -501,12 +503,14 @@ async fn receive_replies(
     let error = loop {
         match reader.next(&mut stream).await {
             // The peer tests whether the connection is alive.
-            Ok((Frame::Gossip(_), _)) => {}
-            Ok((Frame::Envelope(envelope), _)) if !is_reply(&envelope.body) => break Malformed::Misdirected.into(),
-            Ok((Frame::Envelope(envelope), share)) => match link.protection.refusal(peer, &envelope) {
-                Some(why) => return Failure::Refused(format!("this agent refused the peer's reply: {why}")),
-                None => report(Event::Message(Input::Message(envelope), share)),
-            },
+            Ok((Content::Gossip(_), _)) => {}
+            Ok((Content::Packet(packet), share)) if is_reply(&packet.envelope().body) => {
+                match link.protection.refusal(peer, packet.envelope()) {
+                    Some(why) => return Failure::Refused(format!("this agent refused the peer's reply: {why}")),
+                    None => report(Event::received(packet.into(), share)),
+                }
+            }
+            Ok(_) => break Malformed::Misdirected.into(),
             Err(error) => break error,
         }
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
+use lictor_core::wire::{self, Content, HEADER_BYTES, Malformed};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -97,7 +97,7 @@ impl<'a> FrameReader<'a> {
     pub(super) async fn next(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
-    ) -> Result<(Frame, OwnedSemaphorePermit), ReadError> {
+    ) -> Result<(Content, OwnedSemaphorePermit), ReadError> {
         loop {
             if let Some((frame, length)) = next_frame(&mut self.buffer).await? {
                 self.first_by = None;
@@ -152,7 +152,7 @@ impl<'a> FrameReader<'a> {
 
 /// Removes the next complete frame from the buffer. The header is validated as soon as it arrives, so an invalid frame
 /// closes the connection immediately and reserves no memory.
-async fn next_frame(buffer: &mut BytesMut) -> Result<Option<(Frame, usize)>, Malformed> {
+async fn next_frame(buffer: &mut BytesMut) -> Result<Option<(Content, usize)>, Malformed> {
     let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
     };
@@ -162,10 +162,10 @@ async fn next_frame(buffer: &mut BytesMut) -> Result<Option<(Frame, usize)>, Mal
     }
     if length >= LONG_FRAME_BYTES {
         let (header, bytes) = (*header, buffer.split_to(length));
-        let decoding = tokio::task::spawn_blocking(move || wire::decode_body(&header, &bytes[HEADER_BYTES..]));
+        let decoding = tokio::task::spawn_blocking(move || wire::decode_content(&header, &bytes[HEADER_BYTES..]));
         return Ok(Some((decoding.await.map_err(|_| Malformed::Body)??, length)));
     }
-    let frame = wire::decode_body(header, &buffer[HEADER_BYTES..length])?;
+    let frame = wire::decode_content(header, &buffer[HEADER_BYTES..length])?;
     buffer.advance(length);
     Ok(Some((frame, length)))
 }

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lictor_core::id::CallId;
-use lictor_core::io::{Input, Notice, Output, PoolEvent, ServerEvent, SnapshotEvent};
+use lictor_core::io::{self, Incoming, Input, Notice, Outgoing, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, MessageKind};
 use lictor_core::rpc::{Body, Envelope, SentCall};
 use lictor_core::time::Instant;
-use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
+use lictor_core::wire::{self, Content, HEADER_BYTES, Malformed};
 
 use super::aims::Moment;
 use super::fault::IMPOSTOR;
@@ -33,8 +33,8 @@ const MAX_IDLE_STEPS: u32 = 100_000;
 impl World {
     /// Adds an input to an agent's inbox. The agent processes the input after a short delay, or when its paused host
     /// resumes.
-    pub(crate) fn feed(&mut self, host: usize, input: Input) {
-        self.hosts[host].inbox.push(input);
+    pub(crate) fn feed(&mut self, host: usize, input: impl Into<Incoming>) {
+        self.hosts[host].inbox.push(input.into());
         self.schedule_run(host);
     }
 
@@ -44,7 +44,8 @@ impl World {
     /// Such a query waits in the agent's read queue. Normally only expensive reads are queued, but a plan can lower the
     /// threshold with `offload_rows`.
     pub(crate) fn has_queued_reads(&self, host: usize) -> bool {
-        let has_task = || self.hosts[host].inbox.iter().any(|input| matches!(input, Input::ReadDone(_)));
+        let has_task =
+            || self.hosts[host].inbox.iter().any(|input| matches!(input, Incoming::Input(Input::ReadDone(_))));
         let has_more = || self.agent(host).is_some_and(|agent| agent.poll_timeout() == Some(Instant::ZERO));
         self.plan.limits.as_ref().is_some_and(|limits| limits.offload_rows.is_some()) && (has_task() || has_more())
     }
@@ -130,8 +131,8 @@ impl World {
         let rest = !target.inbox.is_empty();
         for input in &inputs {
             match input {
-                Input::Call { id, .. } => self.call_enters(*id)?,
-                Input::CheckDone { id, finding } => {
+                Incoming::Input(Input::Call { id, .. }) => self.call_enters(*id)?,
+                Incoming::Input(Input::CheckDone { id, finding }) => {
                     let event = CheckRunEvent::Finished(*id, finding);
                     self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
                 }
@@ -154,17 +155,31 @@ impl World {
             agent.handle_input(local, Input::Timeout);
         }
         // Any input also makes the agent handle its due timeouts.
-        inputs.drain(..).for_each(|input| agent.handle_input(local, input));
+        inputs.drain(..).for_each(|input| agent.handle(local, input));
         if !rest {
             // Reuse the allocation for the next step.
             target.inbox = inputs;
         }
         // The first output closes the batch. The checkers run before any output takes effect.
-        let mut output = agent.poll_output();
+        let mut output = agent.poll();
         self.observe(host)?;
         while let Some(next) = output {
-            self.carry_out(host, next)?;
-            output = self.hosts[host].agent.as_mut().and_then(lictor_core::agent::Agent::poll_output);
+            match next {
+                Outgoing::Output(output) => self.carry_out(host, output)?,
+                Outgoing::Packet(to, packet) => {
+                    if self.directed.is_some() {
+                        self.intercept(host, Output::Message { to, envelope: packet.envelope().clone() })?;
+                    }
+                    if !self.aims.is_empty()
+                        && let Some(moment) = Moment::of(&Output::Message { to, envelope: packet.envelope().clone() })
+                    {
+                        self.strike_at(host, moment);
+                    }
+                    self.send(host, to, &packet)?;
+                }
+                _ => {}
+            }
+            output = self.hosts[host].agent.as_mut().and_then(lictor_core::agent::Agent::poll);
             // Performing the outputs of one batch may have started another batch.
             if output.is_some() {
                 self.observe(host)?;
@@ -228,7 +243,7 @@ impl World {
             }
             Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, &envelope),
             Output::Wan(transmit) => self.send_wan(host, transmit),
-            Output::Message { to, envelope } => self.send(host, to, &envelope)?,
+            Output::Message { to, envelope } => self.send(host, to, &envelope.into())?,
             Output::Persist(write) => self.write(host, write),
             Output::Job(job) => self.file_task(host, job)?,
             Output::Reserve { file, size } => self.reserve(host, file, size),
@@ -278,7 +293,8 @@ impl World {
         self.each_workload(|workload, world| workload.handle_check_run(world, host, event))
     }
 
-    fn send(&mut self, from: usize, to: SocketAddr, envelope: &Envelope) -> CheckOutcome {
+    fn send(&mut self, from: usize, to: SocketAddr, packet: &io::Packet) -> CheckOutcome {
+        let envelope = packet.envelope();
         let server = self.hosts[from].server;
         assert_eq!(envelope.from, self.hosts[from].config.id, "an agent should send messages under its own ID");
         let there = host_at(to).filter(|host| self.hosts.get(*host).is_some_and(|host| host.address() == to));
@@ -289,7 +305,7 @@ impl World {
                 self.log_message(from, there.ok_or(to), &envelope.body, [Some(self.now), None]);
                 self.blame_message();
             })?;
-        let frame = wire::encode_frame(envelope);
+        let frame = wire::encode_packet(packet);
         let Some(to) = there else {
             // No host has this address any more.
             self.log_message(from, Err(to), &envelope.body, [None; 2]);
@@ -371,8 +387,9 @@ impl World {
         self.trace.word(u64::from(checksum(frame)));
         self.hosts[to].traffic.count(frame);
         let input = match decode(frame, self.hosts[to].config.protocol) {
-            Ok(Frame::Envelope(envelope)) => Input::Message(envelope),
-            Ok(Frame::Gossip(bytes)) => Input::Stream { from: self.hosts[from].address(), bytes },
+            Ok(Content::Packet(packet)) => return self.feed(to, packet),
+            Ok(Content::Gossip(bytes)) => Input::Stream { from: self.hosts[from].address(), bytes },
+            Ok(other) => unreachable!("the kernel should know every type of frame: {other:?}"),
             Err(reason) => {
                 // In a directed test, the network never corrupts frames.
                 let is_explained = self.directed.is_none() || matches!(reason, Malformed::Version(_));
@@ -474,14 +491,14 @@ fn checksum(frame: &[u8]) -> u32 {
 /// Decodes a frame, and returns its message if it contains one.
 pub(super) fn decode_message(frame: &Bytes) -> Option<Envelope> {
     match decode(frame, Protocol::NEWEST) {
-        Ok(Frame::Envelope(envelope)) => Some(envelope),
+        Ok(Content::Packet(packet)) => Some(packet.envelope().clone()),
         _ => None,
     }
 }
 
 /// Decodes a frame as an agent would when reading from a stream. `knows` is the newest protocol version that the agent
 /// supports.
-fn decode(frame: &Bytes, knows: Protocol) -> Result<Frame, Malformed> {
+fn decode(frame: &Bytes, knows: Protocol) -> Result<Content, Malformed> {
     let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().ok_or(Malformed::Magic)?;
     let version = u16::from_le_bytes([header[4], header[5]]);
     if version > knows.0 {
@@ -490,5 +507,5 @@ fn decode(frame: &Bytes, knows: Protocol) -> Result<Frame, Malformed> {
     if wire::body_length(header)? != body.len() {
         return Err(Malformed::Body);
     }
-    wire::decode_body(header, body)
+    wire::decode_content(header, body)
 }

@@ -10,7 +10,7 @@ use lictor_core::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
 use lictor_core::config::{self, Config};
 use lictor_core::gossip::Key;
 use lictor_core::id::{CallId, PeerId, WriteSeq};
-use lictor_core::io::{FileName, FileOp, Input, Write};
+use lictor_core::io::{FileName, FileOp, Incoming, Write};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::{self, Files, LogMark, Recovered};
@@ -57,7 +57,7 @@ pub(crate) struct Host {
     /// dropped.
     pub(crate) generation: u64,
     /// Inputs for the next step of the agent.
-    pub(crate) inbox: Vec<Input>,
+    pub(crate) inbox: Vec<Incoming>,
     /// Calls that arrived while the host was paused.
     pub(crate) waiting: Vec<CallId>,
     /// Whether a step of the agent is scheduled.
@@ -358,7 +358,7 @@ impl Host {
         self.warnings.clone_from(&recovered.warnings);
         self.config.local.time_of_day = Some(Duration::from_secs(self.wall_s) + now.since(Instant::ZERO));
         self.log_marks.start(recovered.log.end.extent().seq);
-        let agent = Agent::new(self.config.clone(), self.rng.u64(), recovered, self.clock.local(now));
+        let agent = Agent::start(self.config.clone(), self.rng.u64(), recovered, self.clock.local(now));
         self.view = Some(agent.view().clone());
         self.agent = Some(agent);
         self.generation += 1;

@@ -5,6 +5,7 @@ use super::calls::tokens::Question;
 use crate::api::{Call, Reply};
 use crate::gossip::{Member, TimedEvent};
 use crate::id::{PeerId, Ticket};
+use crate::identity::LogId;
 use crate::raft::Configuration;
 use crate::services::exec::PendingRequest;
 use crate::time::Instant;
@@ -28,7 +29,7 @@ pub(super) enum Action {
     /// Delivers a user event. The event's Lamport time has already been written to disk.
     Deliver(TimedEvent),
     /// Bootstraps raft with these members, all of which have promised to take part.
-    Bootstrap(Configuration),
+    Bootstrap(Configuration, Option<LogId>),
     /// Transfers leadership to the most up-to-date voter, unless a transfer is already in progress.
     TransferLeadership,
     /// Acknowledges to the leader that all snapshot chunks before `next` are durable.

@@ -11,6 +11,7 @@ use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
 use crate::peers::rpc::{Body, ForwardOutcome};
+use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
 use crate::state::store::kv::Sweeping;
@@ -44,6 +45,8 @@ impl Agent {
         self.reconcile();
         self.poll_snapshots();
         self.observe_store();
+        self.poll_log_identity();
+        self.observe_state();
 
         // 4. Each blocked query is evaluated once, no matter how many entries woke it. All reads share one read-index
         //    round.
@@ -55,6 +58,9 @@ impl Agent {
         self.perform_actions();
 
         // 5. Nothing may be proposed after this point.
+        if self.storage.is_commit_due(self.cx.now, self.raft.has_unsaved_commit()) {
+            self.raft.save_commit();
+        }
         let ready = self.raft.poll_ready(self.storage.last_seq().next());
         ready.events.into_iter().for_each(|event| self.report_raft_event(event));
 
@@ -82,7 +88,8 @@ impl Agent {
         self.handle_leadership_lost();
         if known.is_us {
             let unapplied = self.raft.log().from(self.raft.applied().index.next());
-            self.leadership.become_leader(&self.cx, needed(unapplied));
+            let needed_by_id = self.own_log.identity().map_or_else(Protocol::default, |_| Protocol::V11);
+            self.leadership.become_leader(&self.cx, needed(unapplied).max(needed_by_id));
         } else {
             self.leadership.become_follower();
         }
@@ -90,6 +97,16 @@ impl Agent {
         if known.leader.is_some() {
             self.handle_new_leader();
         }
+    }
+
+    /// Resumes the reads that waited for this server to get the cluster's state, and tracks whether the server is still
+    /// replacing another one.
+    fn observe_state(&mut self) {
+        if !self.view.has_state() && self.raft.has_state() {
+            self.advance_held();
+        }
+        self.is_replacing =
+            self.raft.is_on_probation() || self.is_replacing && self.view.readiness(self.cx.now).is_err();
     }
 
     /// Applies the committed entries, and answers the calls that proposed them.
@@ -181,7 +198,7 @@ impl Agent {
     /// Publishes a new read-only view of the agent's state if the current view is outdated. Also replaces the view
     /// after the store has cleaned up old rows, because the current view keeps those rows in memory.
     fn publish(&mut self) {
-        self.membership.refresh_view(&self.cx);
+        self.membership.refresh_view(&mut self.cx);
         self.cx.protocols = Arc::clone(&self.membership.view().protocols);
         let mut view = self.take_view();
         if self.cx.chooses_rarely(&mut self.rng, 16) {

@@ -15,10 +15,13 @@ use crate::config::Config;
 use crate::disk::file::{FileName, FileOp, Job};
 use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
 use crate::id::PeerId;
-use crate::io::{Notice, Output, PoolEvent};
+use crate::identity;
+use crate::io::{Notice, Outgoing, Output, PoolEvent};
+use crate::peers::packet::{Header, Packet};
 use crate::peers::rpc::{Body, Envelope};
 use crate::peers::wire;
 use crate::protocol::Protocol;
+use crate::raft::Annotation;
 use crate::recovery::LOG_MARK;
 use crate::rng::Rng;
 use crate::services::registrations::StateFileChange;
@@ -46,10 +49,15 @@ pub(super) struct Context {
     pub(super) file_tasks: FileTasks,
     /// The checksum of the datacenter's name. Every message carries this checksum.
     cluster: u32,
-    outputs: VecDeque<Output>,
+    /// The identity of this agent's cluster, as its packets carry it. `Membership` maintains this field.
+    pub(super) header: Header,
+    outputs: VecDeque<Outgoing>,
     actions: VecDeque<Action>,
     /// The newest protocol version that each live member can read. The map covers both the LAN and the WAN pool.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
+    /// The last leader that this agent has heard from, with its newest protocol version. After a restart, the agent may know
+    /// its leader before gossip does.
+    pub(super) leader_protocol: Option<(PeerId, Protocol)>,
 }
 
 impl Context {
@@ -60,9 +68,11 @@ impl Context {
             config,
             file_tasks: FileTasks::default(),
             cluster,
+            header: Header::default(),
             outputs: VecDeque::new(),
             actions: VecDeque::new(),
             protocols: Arc::default(),
+            leader_protocol: None,
         }
     }
 
@@ -95,7 +105,17 @@ impl Context {
 
     /// Returns the newest protocol version that both this agent and `peer` are known to support.
     pub(super) fn reads(&self, peer: PeerId) -> Protocol {
-        self.protocols.get(&peer).copied().unwrap_or_default().min(self.config.protocol)
+        self.protocol_of(peer).unwrap_or_default().min(self.config.protocol)
+    }
+
+    /// Returns the newest protocol version that `peer` supports, if that is known.
+    pub(super) fn protocol_of(&self, peer: PeerId) -> Option<Protocol> {
+        self.protocols.get(&peer).copied().or_else(|| Some(self.leader_protocol.filter(|(id, _)| *id == peer)?.1))
+    }
+
+    /// Returns whether this agent's protocol includes the identity of clusters.
+    pub(super) fn checks_identity(&self) -> bool {
+        self.config.protocol >= Protocol::V11
     }
 
     /// Queues an action for the agent.
@@ -110,7 +130,12 @@ impl Context {
 
     /// Queues an output for the driver.
     pub(super) fn output(&mut self, output: Output) {
-        self.outputs.push_back(output);
+        self.outputs.push_back(Outgoing::Output(output));
+    }
+
+    /// Queues a warning for the operator.
+    pub(super) fn warn(&mut self, event: identity::Event) {
+        self.outputs.push_back(Outgoing::Identity(event));
     }
 
     /// Queues a notice for the driver.
@@ -119,7 +144,7 @@ impl Context {
     }
 
     /// Returns the next output for the driver.
-    pub(super) fn poll_output(&mut self) -> Option<Output> {
+    pub(super) fn poll_output(&mut self) -> Option<Outgoing> {
         self.outputs.pop_front()
     }
 
@@ -134,9 +159,31 @@ impl Context {
 
     /// Sends a reply to an agent that can read protocol version `reads`.
     pub(super) fn reply_to(&mut self, to: PeerId, address: SocketAddr, reads: Protocol, body: Body) {
+        self.transmit(to, address, reads, body, None);
+    }
+
+    /// Sends a message, as a packet if the receiver checks the sender's identity. A log has an ID only if all of its servers
+    /// support packets. Replies need no check, because they name the request.
+    pub(super) fn transmit(
+        &mut self,
+        to: PeerId,
+        address: SocketAddr,
+        reads: Protocol,
+        body: Body,
+        annotation: Option<Annotation>,
+    ) {
+        let is_checked = match body {
+            Body::Forward(_) | Body::LeaderQuery => self.header.cluster.log.is_some() && reads >= Protocol::V11,
+            _ => self.header.log.is_some() && body.concerns_log(),
+        };
         let Config { id: from, address: own, protocol: knows, .. } = *self.config;
         let envelope = Envelope { from, to, address: own, cluster: self.cluster, body, knows, reads };
-        self.output(Output::Message { to: address, envelope });
+        if is_checked {
+            let header = Some(Box::new(Header { annotation, ..self.header.clone() }));
+            self.outputs.push_back(Outgoing::Packet(address, Box::new(Packet { envelope, header })));
+        } else {
+            self.output(Output::Message { to: address, envelope });
+        }
     }
 
     /// Sends a message to a server in another datacenter. The envelope carries this server's WAN address for the reply.

@@ -53,6 +53,10 @@ pub(crate) enum WhenDurable {
     LogMark,
     /// Advertise this datacenter's ID to other agents.
     DatacenterId,
+    /// Release the log writes that wait for the log's identity.
+    LogId,
+    /// Record that a client agent's cluster has been saved.
+    Cluster,
     /// Record that the names and IDs of remote datacenters have been saved.
     DatacenterNames,
     /// Reply to the keyring requests that were waiting for this write. The write saves all changes up to `revision`.

@@ -9,6 +9,7 @@ use super::storage::Receipt;
 use super::{Agent, access};
 use crate::api::{Error, Response};
 use crate::disk::file::JobOutcome;
+use crate::error::CommitFailure;
 use crate::id::{JobId, PeerId};
 use crate::io::{Notice, ServerEvent};
 use crate::raft::ChangeError;
@@ -31,9 +32,10 @@ impl Agent {
                 Action::MemberReaped(member) => self.leadership.note_member(&self.cx, &member, true),
                 Action::RemoteServersLost(gone) => self.reroute(|attempt| gone.contains(&attempt.to)),
                 Action::Deliver(event) => self.deliver_event(event),
-                Action::Bootstrap(configuration) => {
+                Action::Bootstrap(configuration, log) => {
                     let members = configuration.servers.len();
                     if self.raft.bootstrap(self.cx.now, configuration) {
+                        self.found(log);
                         self.cx.notify(Notice::Servers(ServerEvent::Bootstrapped { members }));
                         self.raft.handle_timeout(self.cx.now);
                     }
@@ -111,10 +113,14 @@ impl Agent {
         {
             self.cx.notify(Notice::Servers(ServerEvent::HandsOver { to }));
         }
+        if let Some(CommitFailure::NoSpace(_)) = self.leadership.commit_failure() {
+            self.raft.allow_reads_without_commit();
+        }
         if self.leadership.should_step_aside(&self.cx.config, &RaftView::of(&self.raft)) {
             lictor_base::reached!(
                 "a new leader gives up leadership because its followers have no disk space for its log"
             );
+            self.leadership.note_stepped_aside();
             return self.raft.step_aside();
         }
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
@@ -132,11 +138,12 @@ impl Agent {
 
     /// Proposes the changes that reconcile the raft configuration and the catalog with the gossip pool.
     pub(super) fn reconcile(&mut self) {
+        self.demote_untrusted();
         let raft = RaftView::of(&self.raft);
         for proposal in self.leadership.reconcile(&mut self.cx, &raft, &self.membership.gossip, &self.store) {
             let result = match &proposal {
                 Proposal::Command(command) => self.propose_command(command).ok_or(ChangeError::TooSoon),
-                Proposal::Change { change, .. } => self.change_members(*change),
+                Proposal::Change { change, .. } => self.correct_members(*change),
             };
             self.leadership.handle_proposed(self.cx.now, proposal, result);
         }
@@ -225,6 +232,8 @@ impl Agent {
             WhenDurable::Left => self.membership.handle_leaving_persisted(&mut self.cx),
             WhenDurable::Promise(number) => self.membership.handle_promise_persisted(&mut self.cx, number, outcome),
             WhenDurable::DatacenterId => self.membership.handle_datacenter_id_written(&self.cx, outcome),
+            WhenDurable::LogId => self.own_log.file.handle_written(self.cx.now, outcome),
+            WhenDurable::Cluster => self.membership.handle_cluster_written(self.cx.now, outcome),
             WhenDurable::DatacenterNames => self.membership.handle_datacenter_names_written(outcome),
             WhenDurable::CheckStates => self.services.registrations.handle_states_persisted(),
             WhenDurable::LogMark => self.storage.handle_log_marked(&self.cx, outcome),

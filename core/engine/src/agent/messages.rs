@@ -8,6 +8,7 @@ use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::id::PeerId;
 use crate::io::Notice;
+use crate::peers::packet::Header;
 use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
@@ -16,10 +17,14 @@ use crate::state::store::Command;
 
 impl Agent {
     /// Validates a message, records its sender, and dispatches it.
-    pub(super) fn handle_message(&mut self, envelope: Envelope) {
+    pub(super) fn handle_message(&mut self, envelope: Envelope, header: Option<&Header>) {
         let Some(origin) = self.cx.origin_of(&envelope) else {
             return self.drop_message(Some(envelope.address), Malformed::Misdirected);
         };
+        if origin == Origin::Here && !self.admits(&envelope, header) {
+            self.dropped_messages += 1;
+            return;
+        }
         if let Err(reason) = self.check(&envelope.body) {
             return self.drop_message(Some(envelope.address), reason);
         }
@@ -54,7 +59,10 @@ impl Agent {
                 if let MessageKind::PreVote { .. } | MessageKind::Vote { .. } = message.kind {
                     self.peers.note_candidate(from, address);
                 }
-                self.raft.handle_message(self.cx.now, from, message);
+                self.raft.handle_annotated(self.cx.now, from, message, header.and_then(|header| header.annotation));
+                if self.raft.leader() == Some(from) {
+                    self.cx.leader_protocol = Some((from, knows));
+                }
             }
             Body::Forward(forward) => {
                 let remote = origin == Origin::Remote;
@@ -77,6 +85,9 @@ impl Agent {
             }
             Body::LeaderQuery => self.cx.send_to(from, address, Body::LeaderReply(self.known_leader())),
             Body::LeaderReply(leader) if !self.cx.config.server => {
+                if leader.is_some_and(|leader| leader.id == from) {
+                    self.cx.leader_protocol = Some((from, knows));
+                }
                 self.learn_leader(from, leader);
             }
             Body::LeaderReply(_) => {}
@@ -188,7 +199,7 @@ impl Agent {
                     && self.cx.now < self.led_since + self.cx.config.raft.election_timeout => {}
             // A rejected change is proposed again when the server's next message arrives.
             Some(leader) if leader == self.cx.config.id => {
-                let _ = self.change_members(Change::Move { id: from, address });
+                let _ = self.correct_members(Change::Move { id: from, address });
             }
             Some(leader) if leader != from => {
                 self.send(leader, Body::Moved { id: from, address });

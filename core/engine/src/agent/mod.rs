@@ -17,10 +17,12 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `mod.rs` | [`Agent::handle_input`], [`Agent::poll_output`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
+//! | `compat.rs` | the methods for drivers that predate packets |
+//! | `mod.rs` | [`Agent::handle`], [`Agent::poll`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
 //! | `batch.rs` | the steps that close a batch |
 //! | `messages.rs` | messages from other agents |
 //! | `machines.rs` | polls the state machines and performs their actions |
+//! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
 //! | `serving/` | serves calls; `calls/` has the table of open calls and the logic that does not need the agent |
 //! | `replication.rs` | connects raft to the disk and to other servers |
 //!
@@ -28,9 +30,11 @@
 
 mod access;
 mod action;
+mod admission;
 mod batch;
 mod cache;
 mod calls;
+mod compat;
 mod context;
 mod file_tasks;
 mod journal;
@@ -39,12 +43,14 @@ mod login;
 mod machines;
 mod membership;
 mod messages;
+mod own_log;
 mod peers;
 mod raft_view;
 mod replication;
 mod services;
 mod serving;
 mod storage;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -60,6 +66,7 @@ use journal::Journal;
 use leadership::Leadership;
 use login::Logins;
 use membership::Membership;
+use own_log::OwnLog;
 use peers::Peers;
 use raft_view::RaftView;
 use services::Services;
@@ -70,7 +77,8 @@ use crate::api::Error;
 use crate::config::Config;
 use crate::gossip::Gossip;
 use crate::id::{CallId, PeerId, WriteSeq};
-use crate::io::{Input, Output};
+use crate::io::{Incoming, Input, Outgoing};
+use crate::peers::packet::Header;
 use crate::peers::rpc::Body;
 use crate::raft::{InitialState, Raft, Status};
 use crate::recovery::Recovered;
@@ -109,6 +117,9 @@ pub struct Agent {
     /// Recent activity, for the web UI. Empty on a client agent.
     journal: Journal,
     peers: Peers,
+    own_log: OwnLog,
+    /// Whether this server has been on probation, and has not been ready since.
+    is_replacing: bool,
     /// The time of the last leader change.
     led_since: Instant,
     /// The time at which this follower last lost its connection to the leader.
@@ -136,7 +147,7 @@ impl Agent {
     /// Panics if the agent's gossip identity is invalid ([`Config::check`]), or if its keyring was not read by
     /// [`recover`](crate::recovery::recover).
     #[must_use]
-    pub fn new(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
+    pub fn start(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
         if recovered.must_rejoin {
             // The server has lost its log, so it must get the log from its cluster instead of bootstrapping a new one.
             config.bootstrap = None;
@@ -151,6 +162,7 @@ impl Agent {
         config.protocol = config.protocol.max(recovered.protocol());
         config.local.time_of_day_at = now;
         let mut rng = Rng::seeded_with_entropy(seed, config.gossip.encryption.entropy);
+        let was_empty = recovered.is_empty();
         let storage = Storage::new(&config, &recovered);
         let (snapshot, store) = match recovered.snapshot {
             Some(snapshot) => (Some(snapshot.meta), snapshot.store),
@@ -176,6 +188,7 @@ impl Agent {
             snapshot: storage.snapshots.newest(),
             registered: services.registrations.counts(),
             sync_failure: None,
+            is_replacing: false,
         };
         let mut agent = Self {
             view: Arc::new(View::new(&config, &raft, false, Arc::new(store.clone()), membership.view(), statistics)),
@@ -196,6 +209,8 @@ impl Agent {
             access: Access::default(),
             logins: Logins::default(),
             peers: Peers::default(),
+            own_log: OwnLog::default(),
+            is_replacing: false,
             led_since: Instant::ZERO,
             leader_disconnected: None,
             next_announcement: now,
@@ -210,17 +225,23 @@ impl Agent {
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
-        if agent.view.config().acl != agent.cx.config.acl {
-            // Other threads serve reads from this view even before the first batch, so the view must already use the
-            // stored tokens.
-            agent.view = Arc::new(agent.take_view());
-        }
+        agent.restore_log_identity(&recovered.files, was_empty);
+        // Other threads serve reads from this view even before the first batch, so the view must already reflect the stored
+        // tokens and a probation.
+        agent.view = Arc::new(agent.take_view());
         agent
     }
 
-    /// Handles an input. Any resulting outputs are returned by [`poll_output`](Self::poll_output). If `now` is earlier
+    /// Handles an input. Any resulting outputs are returned by [`poll`](Self::poll). If `now` is earlier
     /// than in a previous call, the previous time is used, so the agent's time never goes backwards.
-    pub fn handle_input(&mut self, now: Instant, input: Input) {
+    pub fn handle(&mut self, now: Instant, incoming: Incoming) {
+        match incoming {
+            Incoming::Input(input) => self.dispatch(now, input, None),
+            Incoming::Packet(packet) => self.dispatch(now, Input::Message(packet.envelope), packet.header.as_deref()),
+        }
+    }
+
+    fn dispatch(&mut self, now: Instant, input: Input, header: Option<&Header>) {
         let now = self.cx.now.max(now);
         self.cx.now = now;
         self.open_batch = true;
@@ -233,7 +254,7 @@ impl Agent {
         match input {
             Input::Call { id, call } => self.admit(Caller::Client(id), call, None),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
-            Input::Message(envelope) => self.handle_message(envelope),
+            Input::Message(envelope) => self.handle_message(envelope, header),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),
             Input::Stream { from, bytes } => self.membership.gossip.handle_stream(now, from, &bytes),
             Input::Unreachable { to, reason } => self.membership.gossip.handle_unreachable(now, to, &reason),
@@ -291,7 +312,7 @@ impl Agent {
     /// Inputs are processed in batches, and the first call after an input finishes the current batch. This can create
     /// work for another batch. That work waits until the driver has polled all pending outputs, so the agent's state
     /// always matches the outputs being polled.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub fn poll(&mut self) -> Option<Outgoing> {
         while !self.cx.has_outputs() && self.open_batch {
             if std::mem::take(&mut self.timers_deferred) {
                 self.handle_timeouts(self.cx.now);
@@ -319,6 +340,7 @@ impl Agent {
         next = Instant::earlier(next, self.services.poll_timeout());
         next = Instant::earlier(next, self.cache.poll_timeout());
         next = Instant::earlier(next, self.next_sweep);
+        next = Instant::earlier(next, self.own_log.file.poll_timeout());
         next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::of(&self.raft)));
         Instant::earlier(next, self.announces().then_some(self.next_announcement))
     }

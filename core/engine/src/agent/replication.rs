@@ -9,6 +9,7 @@ use crate::api::operator::Health;
 use crate::error::CommitFailure;
 use crate::gossip::Status;
 use crate::id::PeerId;
+use crate::identity;
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, LeaderInfo};
 use crate::peers::server_info::ServerInfo;
@@ -48,6 +49,27 @@ impl Agent {
     pub(super) fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
         self.claim_room(CHANGE_BYTES).map_err(|_| ChangeError::TooSoon)?;
         self.raft.change_members(change)
+    }
+
+    /// Proposes a membership change that follows from where a server actually runs. An outdated entry with the same address
+    /// does not prevent such a change.
+    pub(super) fn correct_members(&mut self, change: Change) -> Result<Position, ChangeError> {
+        match (self.change_members(change), change) {
+            (Err(ChangeError::AddressTaken), Change::Add { id, address } | Change::Move { id, address }) => {
+                self.raft.place(id, address)
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Proposes the demotion of a voter that has lost its state, if there is one.
+    pub(super) fn demote_untrusted(&mut self) {
+        if let Some(id) = self.raft.voter_on_probation()
+            && self.claim_room(CHANGE_BYTES).is_ok()
+            && self.raft.demote(id).is_ok()
+        {
+            self.cx.warn(identity::Event::Demoted(self.membership.view().name_of(id)));
+        }
     }
 
     /// Writes raft's unstable entries and sends its messages. Raft holds back the messages that must wait for the disk.
@@ -120,13 +142,15 @@ impl Agent {
     pub(super) fn send(&mut self, to: PeerId, body: Body) -> Option<SocketAddr> {
         let listed = self.raft.address(to);
         let heard = self.peers.address(to, listed);
+        let annotation = if let Body::Raft(message) = &body { Some(self.raft.annotate(to, message)) } else { None };
+        let reads = self.cx.reads(to);
         if let (Some(heard), Some(listed)) = (heard, listed)
             && heard != listed
         {
             // The observed address may come from a delayed message or from a clone, so send to both addresses. If a
             // different agent is at the listed address, it drops the message because the receiver ID does not match.
-            self.cx.send_to(to, listed, body.clone());
-            self.cx.send_to(to, heard, body);
+            self.cx.transmit(to, listed, reads, body.clone(), annotation);
+            self.cx.transmit(to, heard, reads, body, annotation);
             return None;
         }
         let local = heard.or(listed).or_else(|| self.membership.router.address(to));
@@ -138,7 +162,7 @@ impl Agent {
             return Some(address);
         }
         let address = local.or_else(|| self.peers.candidate_address(to))?;
-        self.cx.send_to(to, address, body);
+        self.cx.transmit(to, address, reads, body, annotation);
         Some(address)
     }
 

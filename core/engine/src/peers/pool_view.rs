@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::api::agent::Member;
 use crate::coordinate::Coordinate;
 use crate::id::PeerId;
+use crate::identity::Identity;
 use crate::protocol::Protocol;
 
 /// A group of statistics, keyed by name.
@@ -24,7 +25,7 @@ pub(crate) struct PoolView {
     pub(crate) failed: BTreeSet<PeerId>,
     /// The newest protocol version that each member supports. Covers the live members of the LAN and WAN pools.
     pub(crate) protocols: Arc<BTreeMap<PeerId, Protocol>>,
-    /// The number of servers that are alive.
+    /// The number of live servers of this agent's cluster.
     pub(crate) live_servers: usize,
     /// Statistics of the LAN pool.
     pub(crate) lan: Section,
@@ -33,6 +34,7 @@ pub(crate) struct PoolView {
     /// The names of the known datacenters. The local datacenter comes first, followed by the others in order of
     /// distance.
     pub(crate) datacenters: Vec<String>,
+    pub(crate) identity: Identity,
 }
 
 impl PoolView {

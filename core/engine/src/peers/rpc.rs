@@ -121,6 +121,11 @@ impl Body {
         }
     }
 
+    /// Returns whether this message is meaningful only between servers that replicate the same log.
+    pub(crate) const fn concerns_log(&self) -> bool {
+        matches!(self, Self::Raft(_) | Self::Announce | Self::Moved { .. } | Self::NoSpace)
+    }
+
     /// Returns whether this message is the reply to a call. A reply is allowed to omit fields that the receiver does
     /// not support.
     #[must_use]

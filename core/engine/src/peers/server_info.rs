@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use uuid::Uuid;
 
-use crate::gossip::{Gossip, Member, Name, Status};
+use crate::gossip::{Gossip, Member, Name, Status, Tags};
 use crate::id::PeerId;
 use crate::protocol::{PROTOCOL_TAG, Protocol};
 
@@ -42,7 +42,11 @@ pub fn is_server(member: &Member) -> bool {
 /// Returns the newest protocol version that a member supports.
 #[must_use]
 pub fn protocol_of(member: &Member) -> Protocol {
-    member.tags.get(PROTOCOL_TAG).and_then(|version| version.parse().ok()).map_or_else(Protocol::default, Protocol)
+    protocol_in(&member.tags)
+}
+
+pub(crate) fn protocol_in(tags: &Tags) -> Protocol {
+    tags.get(PROTOCOL_TAG).and_then(|version| version.parse().ok()).map_or_else(Protocol::default, Protocol)
 }
 
 impl ServerInfo {

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 0–3 | the letters `LCTR` |
 //! | 4–5 | the [protocol](crate::protocol) version of the body, little endian |
-//! | 6 | the type of the body: 0 for an [`Envelope`], 1 for a gossip packet |
+//! | 6 | the type of the body: 0 for an [`Envelope`], 1 for a gossip packet, 2 for a [`Packet`] |
 //! | 7 | the newest version that the sender supports, or 0 for the base version |
 //! | 8–11 | the length of the body, little endian |
 //! | 12–15 | the CRC-32C of the body, little endian |
@@ -17,6 +17,7 @@ pub use lictor_base::codec::{decode, decode_prefix, encode, encode_into, size};
 
 use crate::id::Term;
 use crate::peers::layout::{self, Layout as _, Writer, Written};
+use crate::peers::packet::Packet;
 use crate::peers::rpc::Envelope;
 use crate::protocol::Protocol;
 
@@ -38,8 +39,20 @@ pub enum Frame {
     Gossip(Bytes),
 }
 
+/// The content of a frame of any protocol version.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a frame is destructured as soon as it is decoded")]
+#[non_exhaustive]
+pub enum Content {
+    /// A message between agents.
+    Packet(Packet),
+    /// A gossip packet, which has its own encoding.
+    Gossip(Bytes),
+}
+
 const ENVELOPE: u8 = 0;
 const GOSSIP: u8 = 1;
+const PACKET: u8 = 2;
 
 /// The reason why a frame is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,6 +119,20 @@ pub fn encode_frame(envelope: &Envelope) -> Bytes {
     }
 }
 
+/// Encodes a packet as a frame.
+#[must_use]
+pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
+    let Some(header) = header else { return encode_frame(envelope) };
+    let mut bytes = Vec::with_capacity(256);
+    bytes.resize(HEADER_BYTES, 0);
+    encode_into(header, &mut bytes);
+    let mut out = Writer::new(bytes, Protocol::V11);
+    envelope.write(&mut out);
+    let Written { bytes, lacks, .. } = out.finish();
+    assert_eq!(lacks, None, "protocol 11 can represent every message");
+    seal(bytes, PACKET, Protocol::V11, envelope.knows)
+}
+
 /// Encodes a gossip packet as a frame.
 #[must_use]
 pub fn gossip_frame(packet: &[u8]) -> Bytes {
@@ -151,21 +178,37 @@ fn version_of(header: &[u8; HEADER_BYTES]) -> Protocol {
     Protocol(u16::from_le_bytes([header[4], header[5]]))
 }
 
+/// Decodes the body of a frame for an agent that was created with [`Agent::new`](crate::agent::Agent::new).
+///
+/// # Errors
+/// Fails like [`decode_content`], and also if the frame needs a [`Packet`].
+pub fn decode_body(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Frame, Malformed> {
+    match decode_content(header, body)? {
+        Content::Packet(Packet { envelope, header: None }) => Ok(Frame::Envelope(envelope)),
+        Content::Packet(_) => Err(Malformed::Version(version_of(header).0)),
+        Content::Gossip(bytes) => Ok(Frame::Gossip(bytes)),
+    }
+}
+
 /// Decodes the body of a frame.
 ///
 /// # Errors
 /// Fails if the checksum does not match, or the body is not exactly one message.
-pub fn decode_body(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Frame, Malformed> {
+pub fn decode_content(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Content, Malformed> {
     let expected = u32::from_le_bytes([header[12], header[13], header[14], header[15]]);
     if crc32c::crc32c(body) != expected {
         return Err(Malformed::Checksum);
     }
-    match header[6] {
-        ENVELOPE => {
-            let envelope: Envelope = layout::read(body, version_of(header)).map_err(|_| Malformed::Body)?;
-            Ok(Frame::Envelope(Envelope { knows: Protocol(header[7].into()).max(Protocol::default()), ..envelope }))
+    let version = version_of(header);
+    let (of_packet, used) = match header[6] {
+        ENVELOPE => (None, 0),
+        GOSSIP => return Ok(Content::Gossip(Bytes::copy_from_slice(body))),
+        PACKET if version >= Protocol::V11 => {
+            decode_prefix(body).map(|(header, used)| (Some(header), used)).map_err(|_| Malformed::Body)?
         }
-        GOSSIP => Ok(Frame::Gossip(Bytes::copy_from_slice(body))),
-        _ => Err(Malformed::Body),
-    }
+        _ => return Err(Malformed::Body),
+    };
+    let envelope: Envelope = layout::read(&body[used..], version).map_err(|_| Malformed::Body)?;
+    let knows = Protocol(header[7].into()).max(Protocol::default());
+    Ok(Content::Packet(Packet { envelope: Envelope { knows, ..envelope }, header: of_packet }))
 }

@@ -53,6 +53,7 @@ use crate::disk::file::{FileName, FileOp};
 use crate::disk::state_file::{self, FOLDER};
 use crate::disk::wal;
 use crate::id::{PeerId, WriteSeq};
+use crate::identity::{LOG_ID_FILE, LogIdFile};
 use crate::peers::keyring;
 use crate::protocol::Protocol;
 use crate::raft::{Configuration, Entry, Payload, Position};
@@ -128,7 +129,16 @@ impl Recovered {
         let in_force = self.snapshot.as_ref().map_or_else(Protocol::default, |snapshot| snapshot.store.protocol());
         // After a crash, the log may contain an upgrade command but not the segment header that records the new version.
         let upgraded = self.log.entries.iter().filter_map(upgrade_in).max().unwrap_or_default();
-        in_force.max(self.log.protocol()).max(needed(&self.log.entries)).max(upgraded)
+        // A founder has a log ID before its log says that protocol 11 is active.
+        let file = self.files.get(&format!("{FOLDER}{LOG_ID_FILE}")).filter(|_| !self.is_empty());
+        let has_id = file.is_some_and(|bytes| state_file::open(bytes).is_ok_and(|file: LogIdFile| file.log.is_some()));
+        let identified = if has_id { Protocol::V11 } else { Protocol::default() };
+        in_force.max(self.log.protocol()).max(needed(&self.log.entries)).max(upgraded).max(identified)
+    }
+
+    /// Returns whether raft has stored nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.log.hard_state.term.0 == 0 && self.log.entries.is_empty() && self.snapshot.is_none()
     }
 
     /// Checks that a server can take part in its cluster, given `config` and the recovered state.
@@ -136,7 +146,7 @@ impl Recovered {
     /// # Errors
     /// Fails if `max_protocol` is below the active protocol version, or if [`PEERS`] does not list the server. The
     /// error gives the reason and the remedy.
-    pub fn check(&self, config: &Config) -> Result<(), String> {
+    pub fn check_config(&self, config: &Config) -> Result<(), String> {
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
             return Err(format!(

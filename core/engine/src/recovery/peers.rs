@@ -123,7 +123,11 @@ fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
 
 fn by_address(text: &str, known: &Configuration) -> Result<(PeerId, Server), String> {
     let address = address(text)?;
-    let server = known.servers.iter().find(|(_, server)| server.address == address);
+    let mut matching = known.servers.iter().filter(|(_, server)| server.address == address);
+    let server = matching.next();
+    if matching.next().is_some() {
+        return Err(format!("several servers are known at {address}; use the format with IDs"));
+    }
     let (id, _) = server.ok_or_else(|| {
         let others: Vec<_> = known.servers.values().map(|server| server.address.to_string()).collect();
         let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };

@@ -3,6 +3,7 @@
 
 pub(crate) mod queries;
 pub(crate) mod read;
+mod readiness;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -46,12 +47,16 @@ pub struct View {
     /// [`Raft::lease_until`].
     lease_until: Instant,
     last_contact: Instant,
+    /// See [`Raft::has_state`].
+    has_state: bool,
+    /// See [`Raft::lag`].
+    lag: u64,
     /// The latest read-only copy of the gossip pool's state.
     pool_view: Arc<PoolView>,
     statistics: AgentStatistics,
 }
 
-/// Values that are used only for the agent's statistics.
+/// Values that are used only for the agent's statistics and readiness.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgentStatistics {
     /// The number of invalid messages that were dropped.
@@ -62,6 +67,8 @@ pub(crate) struct AgentStatistics {
     pub(crate) registered: Counts,
     /// The reason why the servers refuse to sync the agent's services and checks to the catalog.
     pub(crate) sync_failure: Option<Arc<str>>,
+    /// Whether this server may have a predecessor in the raft configuration.
+    pub(crate) is_replacing: bool,
 }
 
 impl View {
@@ -94,6 +101,8 @@ impl View {
             is_leader: raft.is_leader(),
             lease_until: if is_ready { raft.lease_until() } else { Instant::ZERO },
             last_contact: raft.last_contact(),
+            has_state: raft.has_state(),
+            lag: raft.lag(),
             pool_view: Arc::clone(pool_view),
             statistics,
         }
@@ -117,6 +126,7 @@ impl View {
             && (self.leader, self.is_leader) == (other.leader, other.is_leader)
             && (self.lease_until, self.status.term) == (other.lease_until, other.status.term)
             && (self.is_leader || self.last_contact == other.last_contact)
+            && self.has_state == other.has_state
             && Arc::ptr_eq(&self.members, &other.members)
             && Arc::ptr_eq(&self.pool_view, &other.pool_view)
             && (self.statistics.dropped, self.statistics.registered)
@@ -191,6 +201,9 @@ impl View {
 
     fn read(&self, now: Instant, call: &Call) -> Option<Reply> {
         let read = call.request.read_options()?;
+        if !self.has_state && needs_state(&self.config, &call.request) {
+            return None;
+        }
         if !is_certain(read.consistency, now, self.lease_until) {
             return None;
         }
@@ -375,6 +388,7 @@ impl View {
             ("exec".to_owned(), section(&[("collects", "true".to_owned())])),
             ("serf_lan".to_owned(), self.pool_view.lan.clone()),
         ]);
+        stats.extend(self.cluster_stats().map(|section| ("cluster".to_owned(), section)));
         if let Some(cause) = &self.statistics.sync_failure {
             stats.insert("catalog".to_owned(), section(&[("sync_failure", cause.to_string())]));
         }
@@ -433,6 +447,16 @@ const PROTOCOL_VERSION: &str = "3";
 
 /// The snapshot format version shown in the statistics.
 const SNAPSHOT_VERSION: &str = "1";
+
+/// Returns whether only a server that has the cluster's state may answer a request. An empty server's own raft
+/// configuration is exempt, because operators need it to see why there is no leader.
+pub(crate) fn needs_state(config: &Config, request: &Request) -> bool {
+    match request {
+        Request::Operator(operator::Request::RaftConfiguration { .. }) => config.acl.is_on(),
+        Request::Acl(_) => true,
+        _ => request.read_options().is_some() || authorize::needs_token(config, request),
+    }
+}
 
 /// Returns whether a server may answer a read immediately in this consistency mode, without first confirming its
 /// leadership with a quorum.

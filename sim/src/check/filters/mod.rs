@@ -227,7 +227,7 @@ impl Filters {
 /// Returns whether the data that `call` reads from `store` is unchanged since `index`. The call's filter is ignored.
 fn is_current(store: &Store, call: &OpenCall, index: Index) -> bool {
     let changed = StoreQuery::of(call.call.request.unwrapped()).and_then(|query| store.changed(query));
-    store.protocol() == Protocol::NEWEST && store.visible_index() >= index && changed.is_some_and(|at| at <= index)
+    store.protocol() >= Protocol::V10 && store.visible_index() >= index && changed.is_some_and(|at| at <= index)
 }
 
 impl Checker for Filters {

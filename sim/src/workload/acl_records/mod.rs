@@ -355,7 +355,7 @@ impl Workload for Administrators {
             return self.send_bootstraps(world, reset_index);
         }
         // With an older active protocol version, the leader would drop the fields that the version lacks.
-        if root.is_some() && world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
+        if root.is_some() && world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::V10) {
             (0..*self.rng.pick(&[1, 1, 3])).for_each(|_| self.send_request(world));
         }
         Ok(())

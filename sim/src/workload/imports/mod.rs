@@ -314,7 +314,7 @@ impl Workload for Imports {
             return Ok(());
         }
         // Wait for the newest protocol version, because an image must not be newer than the active version.
-        if self.task.is_none() && world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
+        if self.task.is_none() && world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::V10) {
             self.task = self.draw(&mut world.record.shared.lock::<Model>())?;
         }
         let host = self.rng.below(world.host_count() as u64) as usize;

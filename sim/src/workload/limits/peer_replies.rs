@@ -99,8 +99,7 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
     same!("metrics/open-calls", lab.agents[1].open_calls(), (1, 0), "the calls for a remote query");
     lab.feed(0, Input::Hangup { id });
     same!("forward/cancel", lab.agents[1].open_calls(), (0, 0), "the remote calls after a disconnection");
-    for event in [ServerEvent::NewLeader { name: "n1".to_owned() }, ServerEvent::InForce { version: Protocol::NEWEST }]
-    {
+    for event in [ServerEvent::NewLeader { name: "n1".to_owned() }, ServerEvent::InForce { version: Protocol::V10 }] {
         let notice = (0, Notice::Servers(event));
         same!("status/notices", lab.notices.iter().filter(|other| **other == notice).count(), 1, "{notice:?}");
     }

@@ -201,7 +201,7 @@ fn pad(page: &mut Page, size: usize) {
 
 /// Answers with errors, and with valid, partial, inconsistent and oversized pages.
 pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
-    let mut replica = Replica::start(rng, Protocol::NEWEST)?;
+    let mut replica = Replica::start(rng, Protocol::V10)?;
     replica.expect_request(STEP, false, Index(0))?;
     for number in 0..16 {
         let choice = rng.below(10);
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn wrong_digest_at_the_default_cursor_is_reported() -> CheckOutcome {
-        let mut replica = Replica::start(&mut Rng::seeded(1), Protocol::NEWEST)?;
+        let mut replica = Replica::start(&mut Rng::seeded(1), Protocol::V10)?;
         replica.expect_request(STEP, false, Index(0))?;
         let mut page = replica.fetch_page()?;
         assert_eq!(page.value.from, Cursor::default());

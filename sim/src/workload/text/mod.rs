@@ -237,7 +237,7 @@ impl Workload for Text {
         }
         // Some generated rules are valid only in the newest protocol version, which is activated once every server has
         // started.
-        if !world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
+        if !world.agents().any(|(_, agent)| agent.store().protocol() >= Protocol::V10) {
             self.pause(world, timer as usize);
             return Ok(());
         }

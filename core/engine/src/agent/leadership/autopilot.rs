@@ -108,7 +108,7 @@ impl Autopilot {
 
     /// Returns the membership change that is due, if any.
     fn due(&self, cx: &AutopilotContext<'_>) -> Option<Change> {
-        let AutopilotContext { now, config, raft, settings, pool_view, .. } = *cx;
+        let AutopilotContext { now, config, raft, settings, .. } = *cx;
         let members = raft.members;
         let mut conditions: BTreeMap<PeerId, Condition> =
             members.servers.keys().map(|id| (*id, self.condition(*id, cx))).collect();
@@ -117,7 +117,7 @@ impl Autopilot {
         // removed before its replacement is promoted.
         let awake = now.since(self.awake_since);
         for (id, condition) in &mut conditions {
-            let known = if pool_view.failed.contains(id) {
+            let known = if has_failed(*id, cx) {
                 settings.server_stabilization_time.min(config.limits.dead_after)
             } else {
                 config.limits.dead_after
@@ -172,7 +172,7 @@ impl Autopilot {
 
     /// Returns the condition of a server. This is the only place that decides whether a server is healthy.
     fn condition(&self, id: PeerId, cx: &AutopilotContext<'_>) -> Condition {
-        let AutopilotContext { now, config, raft, settings, pool_view, commits } = *cx;
+        let AutopilotContext { now, config, raft, settings, commits, .. } = *cx;
         let first = |problems: &[(bool, Problem)]| problems.iter().find(|(has, _)| *has).map(|(_, problem)| *problem);
         if id == config.id {
             let problem = first(&[
@@ -193,7 +193,10 @@ impl Autopilot {
         let problem = first(&[
             (contact > timeout, Problem::Silent),
             (commits.has_no_space(id), Problem::DiskFull),
-            (progress.is_some_and(|progress| progress.snapshot().is_some()), Problem::Lagging),
+            (
+                progress.is_some_and(|progress| progress.snapshot().is_some() || progress.is_on_probation()),
+                Problem::Lagging,
+            ),
             // A server that has never responded may not exist.
             (progress.is_none_or(|progress| progress.round == Round(0)), Problem::Silent),
             (progress.is_none_or(|progress| !progress.able), Problem::DiskSlow),
@@ -207,9 +210,17 @@ impl Autopilot {
             problem,
             silent: last == Index(0) || contact > timeout,
             // Gossip detects failures sooner, but a server that still responds to raft is alive.
-            dead: contact >= config.limits.dead_after || (pool_view.failed.contains(&id) && contact > timeout),
+            dead: contact >= config.limits.dead_after || (has_failed(id, cx) && contact > timeout),
         }
     }
+}
+
+/// Returns whether gossip reports a server as failed. A server also disappears from the pool if a replacement takes over
+/// its name, so its absence counts while a non-voter is in the pool.
+fn has_failed(id: PeerId, AutopilotContext { raft, pool_view, .. }: &AutopilotContext<'_>) -> bool {
+    let is_replacement = |other: &PeerId| raft.members.is_member(*other) && !raft.members.is_voter(*other);
+    pool_view.failed.contains(&id)
+        || raft.members.is_voter(id) && !pool_view.names.contains_key(&id) && pool_view.names.keys().any(is_replacement)
 }
 
 /// Returns the operator event that announces an upcoming autopilot change.
@@ -256,7 +267,9 @@ fn due(
         return Some(Change::Remove(dead));
     }
     let unsettled = is_even && expected == 0 && voters.iter().any(|id| conditions[id].silent || conditions[id].dead);
-    waiting.filter(|_| !unsettled).map(Change::Promote)
+    // A promotion to an even number raises the quorum, so a voter that may be the predecessor must recover or go first.
+    let may_have_predecessor = !is_even && voters.iter().any(|id| conditions[id].silent && !is_dead(id));
+    waiting.filter(|_| !unsettled && !may_have_predecessor).map(Change::Promote)
 }
 
 #[cfg(test)]

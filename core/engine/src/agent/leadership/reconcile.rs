@@ -18,6 +18,7 @@ use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHEC
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
+use crate::identity::Cluster;
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
 use crate::raft::Change;
@@ -277,6 +278,7 @@ impl Reconcile {
         match status {
             Status::Left => remove(id),
             Status::Alive if id == config.id => None,
+            Status::Alive if !Cluster::of_local(gossip).accepts_server(Cluster::of(&member.tags)) => None,
             Status::Alive if protocol < cx.needed && !members.is_member(id) => {
                 Some(Correction::TooOld { name: name.to_owned(), knows: protocol })
             }

@@ -32,9 +32,11 @@ use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Status};
 use crate::id::{Index, PeerId};
+use crate::identity::LogId;
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, BootstrapMessage};
 use crate::peers::server_info::ServerInfo;
+use crate::protocol::Protocol;
 use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -123,6 +125,11 @@ impl Bootstrapper {
         Self { promise, ..Self::default() }
     }
 
+    /// Returns the ID of the log that this server has promised to found. The number of a proposal is that ID.
+    pub(super) fn promised_log(&self) -> Option<LogId> {
+        self.promise.as_ref().map(|promise| LogId(promise.number))
+    }
+
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
         self.next
     }
@@ -156,8 +163,8 @@ impl Bootstrapper {
     fn stop(&mut self, cx: &mut BootstrapContext<'_>) {
         self.next = None;
         self.proposal = None;
-        // The promise must be kept until the log has an entry.
-        if self.promise.is_some() && cx.raft.last_index > Index(0) {
+        // The promise must be kept until the log has a durable entry.
+        if self.promise.is_some() && cx.raft.durable > Index(0) {
             self.promise = None;
             cx.agent.delete_state(FILE);
         }
@@ -262,7 +269,9 @@ impl Bootstrapper {
     fn maybe_bootstrap(&mut self, cx: &mut BootstrapContext<'_>) {
         let all = |proposal: &mut Proposal| proposal.promised.len() == proposal.configuration.servers.len();
         let Some(proposal) = self.proposal.take_if(all) else { return };
-        cx.agent.act(Action::Bootstrap(proposal.configuration));
+        let is_too_old = |server: ServerInfo| proposal.promised.contains(&server.id) && server.protocol < Protocol::V11;
+        let log = (!cx.servers().any(is_too_old)).then_some(LogId(proposal.number));
+        cx.agent.act(Action::Bootstrap(proposal.configuration, log));
         self.next = None;
     }
 

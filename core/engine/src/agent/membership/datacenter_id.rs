@@ -1,6 +1,9 @@
 //! The protocol that servers use to agree on this datacenter's ID. The ID lets other datacenters tell this datacenter
 //! apart from another one with the same name.
 //!
+//! The founder of a cluster draws the ID, and empty servers adopt it together with the log ID. A cluster that was
+//! founded without a log ID takes these steps instead:
+//!
 //! 1. The leader generates an ID if it can see all servers and none of them has an ID.
 //! 2. The other servers adopt the ID from the leader's gossip tag.
 //! 3. Once all servers in the raft configuration advertise the same ID, the leader marks the ID as *agreed*, and the
@@ -25,11 +28,12 @@ use super::{Membership, notify};
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::raft_view::RaftView;
-use crate::config::{DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
+use crate::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Status, Tags};
 use crate::id::PeerId;
+use crate::identity::{Cluster, LOG_ID_TAG};
 use crate::io::PoolEvent;
 use crate::peers::server_info::ServerInfo;
 use crate::raft::Configuration;
@@ -103,6 +107,8 @@ impl Others {
 pub(super) struct OwnDatacenter {
     /// The datacenter ID that this server has saved to disk and advertises in its gossip tags.
     durable: Option<DatacenterId>,
+    /// The ID that came with a new log. It replaces any other ID, and is cleared once it is durable.
+    given: Option<Uuid>,
     /// The ID that is being written.
     writing: Option<DatacenterId>,
     /// The time at which to retry a write that failed because the disk was full.
@@ -128,6 +134,11 @@ impl OwnDatacenter {
     /// Returns this datacenter's ID, or `None` if no ID has been agreed on and persisted yet.
     pub(super) fn agreed(&self) -> Option<Uuid> {
         self.durable.filter(|own| own.is_agreed).map(|own| own.id)
+    }
+
+    /// Returns this datacenter's final ID, which may not be durable yet.
+    pub(super) fn current(&self, config: &Config) -> Option<Uuid> {
+        config.datacenter_id.or(self.given).or_else(|| self.agreed())
     }
 
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
@@ -161,7 +172,7 @@ impl OwnDatacenter {
 
     /// Returns the datacenter ID that this server should adopt or keep.
     fn next(&self, cx: &Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) -> Option<DatacenterId> {
-        if let Some(id) = cx.config.datacenter_id {
+        if let Some(id) = cx.config.datacenter_id.or(self.given) {
             return Some(DatacenterId { id, is_agreed: true });
         }
         let (us, members) = (cx.config.id, raft.members);
@@ -196,6 +207,7 @@ impl OwnDatacenter {
         let Some(written) = self.writing.take() else { return };
         if outcome == JobOutcome::Done {
             self.durable = Some(written);
+            self.given.take_if(|id| written.is_agreed && *id == written.id);
             self.is_due = true;
         } else {
             self.retry_at = Some(now + RETRY_AFTER);
@@ -207,6 +219,21 @@ impl Membership {
     /// Returns the ID of this datacenter, once its servers have agreed on one.
     pub(in crate::agent) fn agreed_datacenter_id(&self) -> Option<Uuid> {
         self.own_datacenter.agreed()
+    }
+
+    /// Chooses the ID of a datacenter that this server founds. That is `fresh`, unless one of the founders has an ID.
+    pub(in crate::agent) fn found_datacenter(&mut self, cx: &Context, fresh: Uuid) {
+        let founders = self.parsed_tags.server_members(&self.gossip).into_iter();
+        let shown =
+            founders.filter(|server| server.status().is_live()).find_map(|server| Cluster::of(&server.tags).datacenter);
+        self.adopt_datacenter(self.own_datacenter.current(&cx.config).or(shown).unwrap_or(fresh));
+    }
+
+    /// Adopts the datacenter ID of the cluster whose log this empty server is about to store.
+    pub(in crate::agent) fn adopt_datacenter(&mut self, id: Uuid) {
+        self.own_datacenter.given = Some(id).filter(|id| self.own_datacenter.agreed() != Some(*id));
+        self.own_datacenter.is_due = true;
+        self.affiliation.is_due = true;
     }
 
     /// Advertises the status of this server's scheduled snapshots in its gossip tags.
@@ -226,6 +253,7 @@ impl Membership {
             let tag = if own.is_agreed { DATACENTER_ID_TAG } else { PROPOSED_DATACENTER_ID_TAG };
             identity.tags.insert(tag.to_owned(), own.id.to_string());
         }
+        identity.tags.extend(self.affiliation.tags.clone());
         for (name, id) in self.wan.iter().flat_map(|wan| wan.names.taken()) {
             let tag = taken_name_tag(name);
             identity.tags.insert(tag.clone(), id.to_string());
@@ -242,6 +270,9 @@ impl Membership {
             && let Some(id) = self.own_datacenter.agreed()
         {
             identity.tags.insert(DATACENTER_ID_TAG.to_owned(), id.to_string());
+            identity
+                .tags
+                .extend(self.affiliation.tags.clone().into_iter().filter(|(tag, _)| tag.starts_with(LOG_ID_TAG)));
             let _ = wan.gossip.set_tags(cx.now, identity.tags);
         }
         // Gossip's timers have already run for this input, but the new tags may have scheduled more.

@@ -13,12 +13,14 @@
 //! | `bootstrap.rs` | how servers form a new cluster |
 //! | `router.rs` | server selection for client agents |
 //! | `wan.rs` | the WAN pool, and the routes to remote servers |
+//! | `affiliation.rs` | the cluster that this agent belongs to, and refusals of other clusters |
 //! | `datacenter_id.rs` | how servers agree on their datacenter's ID |
 //! | `datacenter_names.rs` | the binding of datacenter names to IDs |
 //! | `events.rs` | notices about a pool |
 //! | `view.rs` | the read-only view of the pool, for statistics and autopilot |
 //! | `parsed_tags.rs` | the cache of the members' parsed tags |
 
+mod affiliation;
 mod bootstrap;
 mod datacenter_id;
 mod datacenter_names;
@@ -42,6 +44,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use affiliation::Affiliation;
 use bootstrap::{BootstrapContext, Bootstrapper};
 use datacenter_id::OwnDatacenter;
 use join::{JoinContext, Joins, Pool};
@@ -64,6 +67,7 @@ use crate::config::Config;
 use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{self, Event as GossipEvent, Gossip, JoinError, Received, Status, Transmit};
 use crate::id::{LamportTime, PeerId, Ticket};
+use crate::identity::LogId;
 use crate::io::{Notice, Output, PoolEvent};
 use crate::peers::pool_view::PoolView;
 use crate::peers::rpc::BootstrapMessage;
@@ -120,6 +124,7 @@ pub(super) struct Membership {
     wan: Option<Wan>,
     /// The ID of this datacenter. Unused on a client agent.
     own_datacenter: OwnDatacenter,
+    affiliation: Affiliation,
     timers: Deadlines<Due>,
     joins: Joins,
     rejoining: Rejoining,
@@ -188,6 +193,7 @@ impl Membership {
             parsed_tags,
             wan,
             own_datacenter: OwnDatacenter::default(),
+            affiliation: Affiliation::default(),
             is_view_outdated: false,
             next_refresh: now,
             sent_coordinate: None,
@@ -200,6 +206,7 @@ impl Membership {
         let gossip = Instant::earlier(self.gossip.poll_timeout(), self.timers.next());
         let gossip = Instant::earlier(gossip, self.keyring.poll_timeout());
         let gossip = Instant::earlier(gossip, self.own_datacenter.poll_timeout());
+        let gossip = Instant::earlier(gossip, self.affiliation.file.poll_timeout());
         let joins = Instant::earlier(self.joins.poll_timeout(), self.wan.as_ref().and_then(Wan::poll_timeout));
         let servers = Instant::earlier(self.router.poll_timeout(), self.bootstrapper.poll_timeout());
         Instant::earlier(gossip, Instant::earlier(joins, servers))
@@ -271,7 +278,9 @@ impl Membership {
         self.handle_timeouts(cx, raft);
         self.advance_leaving(cx, raft);
         loop {
+            self.poll_refusals(cx);
             self.poll_lan(cx, raft);
+            self.poll_affiliation(cx);
             self.poll_wan(cx, raft);
             if let Some(wan) = &self.wan {
                 self.key_operations.add_datacenters(cx, |config| wan.datacenters(config));
@@ -330,6 +339,9 @@ impl Membership {
             if let Some(notice) = events::reported(&event, &cx.config.name) {
                 notify(cx, notice);
             }
+            if let GossipEvent::Joined(member) | GossipEvent::Updated(member) = &event {
+                self.affiliation.handle_joined(member);
+            }
             match event {
                 GossipEvent::Joined(member)
                 | GossipEvent::Updated(member)
@@ -360,6 +372,7 @@ impl Membership {
         (self.is_view_outdated, self.is_changed) = (true, true);
         self.persist_members_soon(now);
         self.own_datacenter.handle_changed_member();
+        self.affiliation.is_due = true;
         if let Some(wan) = &mut self.wan {
             wan.check_soon(now);
         }
@@ -467,6 +480,7 @@ impl Membership {
     /// Handles the outcome of persisting this datacenter's ID.
     pub(super) fn handle_datacenter_id_written(&mut self, cx: &Context, outcome: JobOutcome) {
         self.own_datacenter.handle_written(cx.now, outcome);
+        self.affiliation.is_due = true;
         self.update_tags(cx);
     }
 
@@ -593,19 +607,26 @@ impl Membership {
         self.bootstrapper.handle_message(&mut cx, from, address, message);
     }
 
+    /// Returns the log ID of the cluster that this server has promised to found.
+    pub(super) fn promised_log(&self) -> Option<LogId> {
+        self.bootstrapper.promised_log()
+    }
+
     /// Handles the outcome of persisting a bootstrap promise.
     pub(super) fn handle_promise_persisted(&mut self, cx: &mut Context, number: u64, outcome: JobOutcome) {
         self.bootstrapper.handle_persisted(cx, &self.gossip, number, outcome);
     }
 
     /// Refreshes the view of the pool if the members have changed or the refresh interval has passed.
-    pub(super) fn refresh_view(&mut self, cx: &Context) {
+    pub(super) fn refresh_view(&mut self, cx: &mut Context) {
         if !self.is_view_outdated && self.next_refresh > cx.now {
             return;
         }
+        let identity = self.take_identity(cx);
         self.is_view_outdated = false;
         self.next_refresh = cx.now + REFRESH_INTERVAL;
-        let view = view::take(&cx.config, &self.gossip, self.wan.as_ref(), &mut self.parsed_tags);
+        let view =
+            PoolView { identity, ..view::take(&cx.config, &self.gossip, self.wan.as_ref(), &mut self.parsed_tags) };
         if view != *self.view {
             self.view = Arc::new(view);
         }

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use crate::gossip::{Gossip, ID_TAG, Member, Name, Tags};
 use crate::id::PeerId;
+use crate::identity::Cluster;
 use crate::peers::server_info::{ServerInfo, is_server, protocol_of};
 use crate::protocol::Protocol;
 
@@ -48,11 +49,18 @@ impl Entry {
 }
 
 impl ParsedTags {
-    /// Returns the same servers as [`ServerInfo::all`].
-    pub(super) fn servers(&mut self, gossip: &Gossip, datacenter: &str) -> Vec<ServerInfo> {
+    /// Returns the members that are servers.
+    pub(super) fn server_members<'a>(&mut self, gossip: &'a Gossip) -> Vec<&'a Member> {
         self.update(gossip);
-        let servers = gossip.members().zip(&self.entries).filter(|(_, entry)| entry.is_server);
-        servers.filter_map(|(member, _)| ServerInfo::of(member, datacenter)).collect()
+        gossip.members().zip(&self.entries).filter(|(_, entry)| entry.is_server).map(|(member, _)| member).collect()
+    }
+
+    /// Returns the servers of [`ServerInfo::all`] that may hold the data of this agent's cluster.
+    pub(super) fn servers(&mut self, gossip: &Gossip, datacenter: &str) -> Vec<ServerInfo> {
+        let own = Cluster::of_local(gossip);
+        let servers =
+            self.server_members(gossip).into_iter().filter(|member| own.accepts_server(Cluster::of(&member.tags)));
+        servers.filter_map(|member| ServerInfo::of(member, datacenter)).collect()
     }
 
     /// Maps each live member of the LAN and WAN pools to its newest supported protocol version. The map is cached, and

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `agent/members` | the members to rejoin, and whether this agent has left |
 //! | `agent/clocks` | the Lamport clocks, which prevent an event from being delivered twice |
+//! | `agent/cluster` | on client agents, the IDs of their cluster (see `affiliation.rs`) |
 //! | `agent/wan` | on servers, the addresses of remote servers (see `wan.rs`) |
 //! | `agent/datacenter` | on servers, the ID of their datacenter (see `datacenter_id.rs`) |
 //! | `agent/datacenters` | on servers, the bindings of other datacenters' names (see `datacenter_names.rs`) |
@@ -119,8 +120,9 @@ impl Membership {
             self.own_datacenter.restore(cx, files);
             self.update_tags(cx);
         }
-        let members: Option<MembersFile> = cx.read_state(files, MEMBERS);
-        let clocks: Option<ClocksFile> = cx.read_state(files, CLOCKS);
+        let has_moved = self.restore_affiliation(cx, files);
+        let members: Option<MembersFile> = cx.read_state(files, MEMBERS).filter(|_| !has_moved);
+        let clocks: Option<ClocksFile> = cx.read_state(files, CLOCKS).filter(|_| !has_moved);
         if let Some(ClocksFile { intents, events }) = clocks {
             // Restore the clocks even if the agent had left, because other members may still be gossiping about events
             // that this agent has already delivered.

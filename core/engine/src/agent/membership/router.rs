@@ -378,6 +378,15 @@ impl ServerRouter {
             .is_some_and(|reported| self.learn_leader(from, reported) || self.find_relay(now, from, reported, timeout))
     }
 
+    /// Forgets all leaders and their terms, which mean nothing to the servers of another log.
+    pub(crate) const fn forget_leader(&mut self) {
+        self.leader = None;
+        self.former = None;
+        self.suspect = None;
+        self.relay = None;
+        self.confirmed = None;
+    }
+
     /// Records that a server is not, or is no longer, the leader of this term.
     pub(crate) fn handle_not_leader(&mut self, from: PeerId, term: Term) {
         if let Some(former) = self.leader.take_if(|leader| (leader.id, leader.term) == (from, term)) {

@@ -7,6 +7,7 @@ use super::wan::Wan;
 use crate::api::agent;
 use crate::config::Config;
 use crate::gossip::{self, Gossip};
+use crate::identity::Identity;
 use crate::peers::pool_view::{PoolView, Section};
 use crate::peers::server_info::ServerInfo;
 
@@ -55,6 +56,7 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
         lan: statistics.section(),
         wan: config.server.then(|| wan.map_or(alone, |wan| Statistics::of(&wan.gossip)).section()),
         datacenters: wan.map_or_else(|| vec![config.datacenter.clone()], |wan| wan.datacenters(config)),
+        identity: Identity::default(),
     }
 }
 

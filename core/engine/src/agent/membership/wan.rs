@@ -32,6 +32,7 @@ use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Event as GossipEvent, Gossip, KeyOutcome, Member, Name, Received, Status};
 use crate::id::{PeerId, Ticket};
+use crate::identity::{Cluster, prevailing_log};
 use crate::io::{Output, PoolEvent};
 use crate::peers::server_info::ServerInfo;
 use crate::rng::Rng;
@@ -297,6 +298,14 @@ impl Wan {
             if let Some(server) = ServerInfo::of(member, datacenter) {
                 live.entry(datacenter.to_owned()).or_default().push(server);
             }
+        }
+        for (datacenter, servers) in &mut live {
+            let log_of = |server: &ServerInfo| Cluster::of(&self.gossip.member(server.name.as_str())?.tags).log;
+            let in_use = self.routes.get(datacenter).and_then(ServerRouter::first);
+            let current = servers.iter().find(|server| Some(server.id) == in_use).and_then(log_of);
+            let all = self.pool().filter(|member| self.names.datacenter_of(member) == Some(datacenter));
+            let log = prevailing_log(all, current);
+            servers.retain(|server| log_of(server).is_none_or(|own| Some(own) == log));
         }
         let members = self.gossip.live();
         let mut gone = Vec::new();

@@ -167,6 +167,9 @@ impl Agent {
         }
 
         // 3. Is the store recent enough?
+        if !self.raft.has_state() && view::needs_state(config, &call.request) {
+            return self.route_without_state(open);
+        }
         let kind = call.request.kind();
         let is_write = matches!(kind, Kind::Write | Kind::Operate);
         let (needed, deadline) = match kind {
@@ -223,6 +226,9 @@ impl Agent {
     /// Decides how to route a call that needs the leader. Used whenever this server is not certain of being the leader
     /// itself.
     fn route_to_leader(&self, open: &OpenCall) -> Step {
+        if let Some(cause) = self.leadership.failure_since_election() {
+            return Step::Fail(Error::CannotCommit { cause: cause.clone(), is_in_log: false });
+        }
         let options = &self.cx.config.raft;
         match self.raft.leader_address() {
             _ if self.serves_as_leader() => Step::AwaitQuorum,
@@ -238,6 +244,13 @@ impl Agent {
             // Retry on a timer, because a leader can be lost and found again within one batch without any event.
             None => Step::AwaitLeader(options.election_timeout),
         }
+    }
+
+    /// Returns the next step of a read on a server that does not have the cluster's state.
+    fn route_without_state(&self, open: &OpenCall) -> Step {
+        // Released servers of other datacenters would retry a refused call at the same server.
+        let can_relay = open.caller.is_remote() && self.raft.leader_address().is_some();
+        if open.caller.is_agent() && !can_relay { Step::Refuse } else { self.route_to_leader(open) }
     }
 
     /// Returns whether this follower may have lost its leader. This is the case if two heartbeats are overdue, or if no

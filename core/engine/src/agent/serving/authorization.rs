@@ -81,6 +81,11 @@ impl Agent {
     /// Returns a token's permissions. Returns `None` if the agent must first query a server that stores the tokens.
     pub(super) fn authority_of(&self, token: &str) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
+        if config.acl.is_on() && config.server && authorize::keeps_tokens(config) && !self.raft.has_state() {
+            // The token may exist although this server does not have it.
+            let authority = authorize::authority(config, &self.store, self.cx.now, Some(token));
+            return Some(authority.map_err(|error| if error == Error::UnknownToken { Error::NoLeader } else { error }));
+        }
         if !config.acl.is_on()
             || config.server && authorize::keeps_tokens(config)
             || self.store.is_stored_locally(token)

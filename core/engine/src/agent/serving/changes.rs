@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 
+use uuid::Uuid;
+
 use super::authorization::caller_token;
 use crate::agent::Agent;
 use crate::agent::calls::Stage;
 use crate::api::changes::{self, Batch, Selection};
 use crate::api::{Consistency, Error, Read, ReadMeta, ReadOptions, Request, Response, kv};
 use crate::id::{Index, Ticket};
+use crate::identity::LogOrigin;
 use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
@@ -123,6 +126,7 @@ impl Agent {
         has_turn: bool,
     ) -> Option<Batch> {
         let batch_bytes = if self.cx.chooses_rarely(&mut self.rng, 2) { SMALL_BATCH_BYTES } else { BATCH_BYTES };
+        let history_id = self.history_id();
         let (config, store, call) = (&self.cx.config, &self.store, &self.calls.get(ticket)?.call);
         let Request::Changes(request) = &call.request else { return None };
         let selection = &*request.selection;
@@ -139,7 +143,7 @@ impl Agent {
             // position in this datacenter.
             Index(u64::MAX)
         };
-        let scope = scope(&config.datacenter, self.membership.agreed_datacenter_id(), request, authority);
+        let scope = scope(&config.datacenter, history_id, request, authority);
         let source = Source { store, journal, selection, authority, scope, rules_changed, batch_bytes };
         // A batch is small, but a search may skip any number of unreadable or unchanged keys.
         let prefixes = selection.ranges.iter().filter(|range| range.is_prefix).map(|range| &range.start[..]);
@@ -151,6 +155,15 @@ impl Agent {
             self.offload(ticket, authority, task);
         }
         batch
+    }
+
+    /// Returns the ID by which cursors recognize this cluster's history. A log that is older than its ID keeps using the
+    /// datacenter ID, so that an upgrade resets no stream.
+    fn history_id(&self) -> Option<Uuid> {
+        match self.own_log.final_identity() {
+            Some(log) if log.origin != LogOrigin::Agreed => Some(Uuid::from_u64_pair(0, log.id.0)),
+            _ => self.membership.agreed_datacenter_id(),
+        }
     }
 
     /// Adds a change to the journal. If no stream has used the journal for a while, drops the journal instead.

@@ -62,6 +62,11 @@ impl Agent {
         }
         let (to, needed) = (attempt.to, layout::needed(&call));
         let supported = self.cx.reads(to);
+        if needed > supported && self.cx.protocol_of(to).is_none() {
+            // The server may well support the call. Its next message or gossip will tell.
+            self.send(to, Body::LeaderQuery);
+            return self.hold(ticket);
+        }
         if needed > supported {
             // A client agent forwards every call to a local server, so only a server can meet an old remote one.
             let error = match self.remote_datacenter(&call).filter(|_| self.cx.config.server) {

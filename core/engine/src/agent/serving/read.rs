@@ -240,6 +240,7 @@ impl Agent {
             snapshot: self.storage.snapshots.newest(),
             registered,
             sync_failure: self.services.registrations.sync_failure(),
+            is_replacing: self.is_replacing,
         };
         // Reuse the published store if possible. Most batches apply nothing, and cloning the store touches every table.
         let is_current = self.view.store().index() == self.store.index() && !self.has_swept;

@@ -115,7 +115,14 @@ impl Agent {
     /// Retries a call on another server after a "not the leader" reply. The server that sent the reply has not executed
     /// the call.
     fn handle_refusal(&mut self, ticket: Ticket, Attempt { to, term, .. }: Attempt, leader: Option<LeaderInfo>) {
-        if self.cx.config.server {
+        if self.cx.config.server && term.is_none() {
+            let datacenter = self.calls.get(ticket).and_then(|open| open.call.datacenter.as_deref());
+            if let Some(router) = self.membership.router_for(&self.cx.config, datacenter) {
+                router.deprioritize(to);
+            }
+            self.renew_leader_deadline(ticket);
+            self.hold(ticket);
+        } else if self.cx.config.server {
             self.renew_leader_deadline(ticket);
             self.hold(ticket);
             if self.raft.leader() != Some(to) {

@@ -200,7 +200,14 @@ impl Agent {
         let mut servers = self.raft.members().servers.iter();
         let (found, unknown) = match peer {
             operator::Peer::Address(text) => {
-                (servers.find(|(_, server)| text.parse() == Ok(server.address)), Error::NoSuchPeerAddress(text))
+                let mut matching = servers.filter(|(_, server)| text.parse() == Ok(server.address));
+                match (matching.next(), matching.next()) {
+                    (found, None) => (found, Error::NoSuchPeerAddress(text)),
+                    _ => (
+                        None,
+                        Error::Invalid(format!("several raft peers have the address {text}: name the peer by its ID")),
+                    ),
+                }
             }
             operator::Peer::Id(text) => (servers.find(|(id, _)| id.0.to_string() == text), Error::NoSuchPeerId(text)),
         };

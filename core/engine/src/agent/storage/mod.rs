@@ -11,7 +11,7 @@ use snapshots::Snapshots;
 use super::context::Context;
 use super::file_tasks::SnapshotTask;
 use crate::agent::raft_view::RaftView;
-use crate::disk::file::{FileOp, JobOutcome};
+use crate::disk::file::{FileOp, JobOutcome, Write};
 use crate::disk::wal::Writer;
 use crate::id::{JobId, WriteSeq};
 use crate::io::{Notice, Output};
@@ -19,7 +19,10 @@ use crate::protocol::Protocol;
 use crate::raft::{Entry, UnstableEntries};
 use crate::recovery::{PEERS, Recovered, needed};
 use crate::state::snapshot::Snapshot;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
+
+/// How long the commit index may stay unsaved. Stale reads after a restart can miss the writes of this period.
+const SAVE_COMMIT_AFTER: Duration = Duration::from_secs(1);
 
 /// The state of a server's disk: the log writer, the snapshots, and the disk's health.
 #[derive(Debug)]
@@ -41,6 +44,10 @@ pub(super) struct Storage {
     /// Whether the operator's `raft/peers.json` is still on disk.
     peers_recovery_pending: bool,
     marker: LogMarker,
+    /// The writes that wait for the log's identity to be durable, or `None` if writes need not wait.
+    held: Option<Vec<Write>>,
+    /// The time at which the commit index is written, unless another write saves it earlier.
+    commit_due: Option<Instant>,
 }
 
 impl Storage {
@@ -57,6 +64,8 @@ impl Storage {
             unhealthy_since: None,
             peers_recovery_pending: recovered.forced.is_some(),
             marker: LogMarker::new(recovered),
+            held: None,
+            commit_due: None,
         }
     }
 
@@ -67,7 +76,7 @@ impl Storage {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let next = Instant::earlier(self.writer.poll_timeout(), self.snapshots.poll_timeout());
-        Instant::earlier(next, self.marker.poll_timeout())
+        Instant::earlier(Instant::earlier(next, self.marker.poll_timeout()), self.commit_due)
     }
 
     pub(super) fn handle_reserved(&mut self, now: Instant, file: &str, size: u64, granted: bool) {
@@ -107,7 +116,27 @@ impl Storage {
         self.writer.raise(needed(entries));
         let write = self.writer.write(persisted, Some(unstable.hard_state), unstable.base, entries);
         assert_eq!(write.seq, seq, "raft and the log writer must agree on the write sequence number");
-        cx.output(Output::Persist(write));
+        self.commit_due = None;
+        match &mut self.held {
+            Some(held) => held.push(write),
+            None => cx.output(Output::Persist(write)),
+        }
+    }
+
+    /// Holds back the following writes, or releases the writes that were held back.
+    pub(super) fn hold_writes(&mut self, cx: &mut Context, must_wait: bool) {
+        if must_wait {
+            self.held.get_or_insert_default();
+        } else if let Some(held) = self.held.take() {
+            held.into_iter().for_each(|write| cx.output(Output::Persist(write)));
+        }
+    }
+
+    /// Returns whether this batch should write the commit index. On a full disk, that write may use the emergency space,
+    /// because it happens at most once for each entry that fitted.
+    pub(super) fn is_commit_due(&mut self, now: Instant, is_unsaved: bool) -> bool {
+        self.commit_due = is_unsaved.then(|| self.commit_due.unwrap_or(now + SAVE_COMMIT_AFTER));
+        self.commit_due.is_some_and(|due| due <= now)
     }
 
     /// Reserves disk space in advance, and emits a notice when the disk becomes full or has space again.

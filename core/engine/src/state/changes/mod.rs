@@ -29,7 +29,7 @@ use crate::rules::acl::Authority;
 
 /// Returns a change stream's `Scope`, which identifies its selection, the caller's permissions and the cluster.
 ///
-/// If this server does not know the datacenter's `id` yet, the scope keeps the cluster ID from the client's position. A
+/// If this server does not know the history's `id` yet, the scope keeps the cluster ID from the client's position. A
 /// later read can then still detect that the cluster was rebuilt.
 pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, authority: &Authority) -> Scope {
     let former = request.position.as_ref().and_then(|position| position.scope).map_or(0, |scope| scope.cluster);

@@ -16,6 +16,7 @@ const DELEGATE: (u8, u8, u8) = (2, 4, 4);
 fn is_consul_tag(tag: &str) -> bool {
     ![EXEC_TAG, IN_MEMORY_TAG, lictor_core::backup::TAG].contains(&tag)
         && !tag.starts_with(DATACENTER_ID_TAG)
+        && !tag.starts_with(lictor_core::identity::LOG_ID_TAG)
         && !tag.starts_with(BUILD_TAG)
 }
 

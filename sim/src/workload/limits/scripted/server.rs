@@ -15,7 +15,7 @@ use crate::workload::limits::lab::{Lab, same};
 
 /// Returns a message between two hosts of `dc1`.
 pub(super) fn envelope(from: usize, to: usize, body: Body) -> Envelope {
-    let (cluster, knows) = (wire::cluster_tag("dc1"), Protocol::NEWEST);
+    let (cluster, knows) = (wire::cluster_tag("dc1"), Protocol::V10);
     Envelope { from: peer(from), to: peer(to), address: address(from, 0), cluster, body, knows, reads: knows }
 }
 

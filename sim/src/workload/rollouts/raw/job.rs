@@ -11,7 +11,7 @@ use lictor_core::api::Request;
 use lictor_core::exec::JobEvent;
 use lictor_core::exec::child::{Action, Ended, Event, Signal};
 use lictor_core::id::{PeerId, RunId};
-use lictor_core::io::Input;
+use lictor_core::io::{Incoming, Input};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{ExecMessage, OutputAck};
 use lictor_core::time::{Duration, Instant};
@@ -249,7 +249,7 @@ impl Job {
     pub(super) fn handle_step(&mut self, world: &World) {
         let (now, peer) = (local_time(world, self.host), self.peer());
         let Some(command) = &mut self.command else { return };
-        let is_own = |input: &Input| matches!(input, Input::Child { id, .. } if *id == command.id);
+        let is_own = |input: &Incoming| matches!(input, Incoming::Input(Input::Child { id, .. }) if *id == command.id);
         let is_queued = |_: &mut Fed| {
             world.hosts[self.host].inbox.iter().any(is_own) || peer::is_queued(world, self.host, |from| from == peer)
         };

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use lictor_core::id::PeerId;
-use lictor_core::io::Input;
+use lictor_core::io::{Incoming, Input};
 use lictor_core::rpc::{Body, Envelope, ExecMessage};
 use lictor_core::time::Instant;
 use lictor_core::wire::cluster_tag;
@@ -24,7 +24,10 @@ pub(super) fn send(world: &mut World, from: PeerId, host: usize, message: ExecMe
 
 /// Returns whether a message from a mock is waiting for the agent on `host`.
 pub(super) fn is_queued(world: &World, host: usize, is_sender: impl Fn(PeerId) -> bool) -> bool {
-    world.hosts[host].inbox.iter().any(|input| matches!(input, Input::Message(envelope) if is_sender(envelope.from)))
+    world.hosts[host]
+        .inbox
+        .iter()
+        .any(|input| matches!(input, Incoming::Input(Input::Message(envelope)) if is_sender(envelope.from)))
 }
 
 /// Returns the time on a host's clock.

@@ -86,7 +86,7 @@ impl Group {
                 }
                 _ => continue,
             };
-            let knows = if number == FIRST { self.protocol } else { Protocol::NEWEST };
+            let knows = if number == FIRST { self.protocol } else { Protocol::V10 };
             let (from, address, cluster) = (peer(number), SocketAddr::new(ip(number), 8300), wire::cluster_tag("dc1"));
             for body in
                 (mode == Mode::Full).then_some(Body::NoSpace).into_iter().chain([Body::Raft(Message { term, kind })])
@@ -121,7 +121,7 @@ impl Group {
 pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
     let autopilot = Some(Autopilot { max_trailing_logs: 3, ..Autopilot::default() });
     let mut modes = vec![Mode::Healthy; *rng.pick(&[2, 2, 4])];
-    let mut group = Group::elect(Config { autopilot, ..config() }, &modes, Protocol::NEWEST, rng)?;
+    let mut group = Group::elect(Config { autopilot, ..config() }, &modes, Protocol::V10, rng)?;
     (FIRST..FIRST + modes.len()).for_each(|number| group.announce(number));
     group.run_to(ms(rng.between(500, 1_500)));
     modes.fill_with(|| *rng.pick(&[Mode::Healthy, Mode::Slow, Mode::Stuck, Mode::Stuck, Mode::Full, Mode::Full]));
@@ -196,7 +196,7 @@ pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
 /// Checks that a new leader steps down only if full disks block its first entry and the followers can elect a successor.
 pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
     let other = *rng.pick(&[Mode::Full, Mode::Full, Mode::Silent, Mode::Stuck, Mode::Healthy]);
-    let mut group = Group::elect(config(), &[Mode::Full, other], Protocol::NEWEST, rng)?;
+    let mut group = Group::elect(config(), &[Mode::Full, other], Protocol::V10, rng)?;
     let term = group.site.us().raft().status().term;
     for (time, expected) in [(999, true), (1_200, other != Mode::Full), (5_000, other != Mode::Full)] {
         group.run_to(ms(time));
@@ -211,8 +211,7 @@ pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn versions(rng: &mut Rng) -> CheckOutcome {
     let (mut config, base) = (config(), Protocol::default());
     (config.acl.datacenter, config.acl.by_default) = (Some("dc1".to_owned()), DefaultPolicy::Deny);
-    let (needed, other) =
-        (*rng.pick(&[base, Protocol::V9, Protocol::NEWEST]), *rng.pick(&[Mode::Healthy, Mode::Silent]));
+    let (needed, other) = (*rng.pick(&[base, Protocol::V9, Protocol::V10]), *rng.pick(&[Mode::Healthy, Mode::Silent]));
     let mut group = Group::elect(config, &[Mode::Healthy, other], needed, rng)?;
     group.announce(FIRST);
     group.run_to(ms(500));
@@ -243,7 +242,7 @@ pub(super) fn dead_voter(rng: &mut Rng) -> CheckOutcome {
     let (slow, has_failed) = (rng.below(voters - 1).saturating_sub(rng.below(2)), rng.one_in(2));
     modes[..=slow as usize].fill(Mode::Slow);
     modes[0] = Mode::Silent;
-    let mut group = Group::elect(config, &modes, Protocol::NEWEST, rng)?;
+    let mut group = Group::elect(config, &modes, Protocol::V10, rng)?;
     group.announce(FIRST);
     if has_failed {
         group.site.gossip(FIRST, false, &[site::dead("n10", 1)]);
@@ -264,7 +263,7 @@ pub(super) fn outdated_pool(rng: &mut Rng) -> CheckOutcome {
     let mut config = config();
     (config.raft.election_timeout, config.raft.heartbeat_interval) = (secs(40), secs(4));
     let (mode, is_listed) = (*rng.pick(&[Mode::Healthy, Mode::Silent]), rng.one_in(2));
-    let mut group = Group::elect(config, &[Mode::Healthy; 2], Protocol::NEWEST, rng)?;
+    let mut group = Group::elect(config, &[Mode::Healthy; 2], Protocol::V10, rng)?;
     group.announce(FIRST + 1);
     if is_listed {
         let mut moved = site::server(FIRST).identity();

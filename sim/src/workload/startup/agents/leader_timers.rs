@@ -119,7 +119,7 @@ pub(super) fn coordinates(rng: &mut Rng) -> CheckOutcome {
     for batch in updates.chunks(512).take(16) {
         writes_after(&mut site, "coordinates", std::mem::replace(&mut delay, secs(5)), 1)?;
         let written = site.us().raft().log().from(site.us().store().index()).find_map(|entry| match &entry.payload {
-            Payload::Command(bytes) => Command::decode(bytes, Protocol::NEWEST).ok(),
+            Payload::Command(bytes) => Command::decode(bytes, Protocol::V10).ok(),
             _ => None,
         });
         holds(RULE, written == Some(Command::UpdateCoordinates(batch.to_vec())), "a batch has the wrong coordinates")?;
@@ -246,11 +246,11 @@ pub(super) fn retention(rng: &mut Rng) -> CheckOutcome {
 /// Starts a new cluster on a full disk. Checks when the leader retries its initial writes, and what it writes.
 pub(super) fn initial_writes(rng: &mut Rng) -> CheckOutcome {
     let mut config = Config { autopilot: Some(Autopilot::default()), ..config_with_acls() };
-    (config.acl.refuses_openly, config.protocol) = (rng.one_in(2), *rng.pick(&[Protocol::default(), Protocol::NEWEST]));
+    (config.acl.refuses_openly, config.protocol) = (rng.one_in(2), *rng.pick(&[Protocol::default(), Protocol::V10]));
     let mut site = Site::new(&config, rng);
     site.agents.insert(US, Agent::new(config.clone(), rng.u64(), Recovered::default(), site.now));
     set_space(&mut site, false);
-    let (seconds, rest, upgrades) = (rng.between(1, 4), ms(rng.between(1, 999)), config.protocol == Protocol::NEWEST);
+    let (seconds, rest, upgrades) = (rng.between(1, 4), ms(rng.between(1, 999)), config.protocol == Protocol::V10);
     site.wait(secs(seconds) - rest);
     set_space(&mut site, true);
     writes_after(&mut site, "the settings, the tokens and the upgrade", rest, 3 + u64::from(upgrades))?;

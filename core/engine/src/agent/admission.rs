@@ -1,0 +1,169 @@
+//! Decides which messages belong to this agent's cluster, and connects the log's identity and raft's probation to the
+//! disk and to gossip.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Agent;
+use super::own_log::Sender;
+use super::raft_view::RaftView;
+use crate::disk::file::FileName;
+use crate::id::Index;
+use crate::identity::{Event, LOG_ID_FILE, LogId, LogIdentity, LogOrigin, Side};
+use crate::peers::packet::Header;
+use crate::peers::rpc::{Body, Envelope, ForwardOutcome};
+use crate::protocol::Protocol;
+use crate::raft::{Message, MessageKind};
+
+impl Agent {
+    /// Restores the log's identity at startup. `was_empty` is whether raft had stored nothing.
+    pub(super) fn restore_log_identity(&mut self, files: &BTreeMap<FileName, Bytes>, was_empty: bool) {
+        if !self.cx.config.server || !self.cx.checks_identity() {
+            return;
+        }
+        self.own_log.restore(self.cx.read_state(files, LOG_ID_FILE).unwrap_or_default(), was_empty);
+        if let Some(forced) = self.raft.forced_members() {
+            self.own_log.recover(self.raft.membership().latest_index(), forced.servers.keys().copied().collect());
+        } else if was_empty && self.raft.members().voters().eq([self.cx.config.id]) {
+            let id = LogId(self.rng.u64());
+            self.found(Some(id));
+        }
+        if self.own_log.is_on_probation() {
+            self.raft.begin_probation();
+        }
+        self.show_log();
+    }
+
+    /// Gives a new cluster its IDs. `id` is `None` if some founders are too old for a log ID.
+    pub(super) fn found(&mut self, id: Option<LogId>) {
+        self.own_log.begin(id.map(|id| LogIdentity { id, origin: LogOrigin::Founded }));
+        if id.is_some() {
+            self.membership.found_datacenter(&self.cx, self.rng.uuid());
+        }
+        self.show_log();
+    }
+
+    /// Returns whether a message from an agent of this datacenter's name may be handled. If not, tells the sender and the
+    /// operator. This check precedes raft's comparison of terms, which is meaningless between different logs.
+    pub(super) fn admits(&mut self, envelope: &Envelope, header: Option<&Header>) -> bool {
+        if !self.cx.config.server || !self.cx.checks_identity() {
+            return true;
+        }
+        let Envelope { from, address, knows, ref body, .. } = *envelope;
+        let own = self.cx.header.cluster;
+        let other = header.map(|header| header.cluster).unwrap_or_default();
+        let log = header.and_then(|header| header.log.as_ref());
+        let is_foreign = own.conflicts_with(other);
+        match body {
+            Body::Raft(message) if self.raft.is_blank() => return self.enter_cluster(message, header),
+            _ if body.concerns_log() && !self.raft.is_blank() => {
+                let is_member = self.raft.members().is_member(from);
+                if self.shares_log(Sender { id: from, log, is_member, is_foreign }) {
+                    return true;
+                }
+                if knows < Protocol::V11 && is_member {
+                    // The leader reports a member that has restarted with an older build.
+                    self.peers.note(self.cx.now, from, (address, self.raft.address(from)), Some(knows));
+                } else if knows >= Protocol::V11 && *body != Body::Announce {
+                    // The header of this message lets the sender adopt the ID, or report the conflict.
+                    self.cx.send_to(from, address, Body::Announce);
+                }
+            }
+            _ if other.accepts_server(own) => return true,
+            // The sender has not learned of a recovery yet.
+            _ if !is_foreign && self.own_log.identity().is_some_and(|own| own.parent() == other.log) => return true,
+            Body::Forward(forward) => {
+                let outcome = ForwardOutcome::NotLeader { term: forward.term, leader: None };
+                self.cx.send_to(from, address, Body::ForwardReply { id: forward.id, origin: forward.origin, outcome });
+            }
+            _ => {}
+        }
+        if is_foreign || body.concerns_log() && log.is_some_and(LogIdentity::is_final) {
+            let name = self.membership.view().name_of(from);
+            let other = Side { cluster: other, is_server: log.is_some() };
+            self.membership.note_refusal(&mut self.cx, name, address.ip(), other);
+        }
+        false
+    }
+
+    /// Returns whether another server replicates this server's log.
+    fn shares_log(&mut self, sender: Sender<'_>) -> bool {
+        // An ID becomes final only once all members have it. A member that has neither the ID nor more than the entry
+        // from `Config::bootstrap` has therefore lost its disk.
+        let was_emptied = self.own_log.identity().is_none()
+            && sender.log.is_some_and(LogIdentity::is_final)
+            && self.raft.log().last().index <= Index(1)
+            && self.raft.forced_members().is_none();
+        let is_shared = self.own_log.meet(self.cx.config.id, sender);
+        if is_shared && was_emptied {
+            self.raft.begin_probation();
+        }
+        is_shared
+    }
+
+    /// Returns whether this empty server accepts a raft message, and if so, makes it a part of the sender's cluster. Only
+    /// a founder starts out with the right to vote. Any other server may have had a disk before.
+    fn enter_cluster(&mut self, message: &Message, header: Option<&Header>) -> bool {
+        let Header { cluster, log, .. } = header.cloned().unwrap_or_default();
+        let candidate = match message.kind {
+            MessageKind::PreVote { last } | MessageKind::Vote { last, .. } => Some(last),
+            MessageKind::Append { .. } | MessageKind::Heartbeat { .. } | MessageKind::Piece(_) => None,
+            _ => return false,
+        };
+        let promised = self.membership.promised_log();
+        let is_founder = match &log {
+            Some(log) => promised == Some(log.id),
+            None => promised.is_some() || candidate.is_some_and(|last| last.index <= Index(1)),
+        };
+        let is_refused = candidate.is_some() || self.cx.header.cluster.conflicts_with(cluster);
+        if !is_founder && is_refused || !self.raft.follows_term(message.term) {
+            return false;
+        }
+        if !is_founder {
+            self.raft.begin_probation();
+            self.own_log.set_probation(true);
+        }
+        self.own_log.begin(log);
+        if let Some(id) = cluster.datacenter {
+            self.membership.adopt_datacenter(id);
+        }
+        self.show_log();
+        true
+    }
+
+    /// Advances the agreement on the log's ID and this server's probation, and stores any change.
+    pub(super) fn poll_log_identity(&mut self) {
+        if self.own_log.is_unsaved() {
+            self.own_log.save(&mut self.cx);
+        }
+        if self.own_log.final_identity().is_none()
+            && self.store.protocol() >= Protocol::V11
+            && self.raft.confirmed_round().is_some()
+            && self.raft.membership().latest_index() <= self.raft.log().commit()
+        {
+            self.own_log.agree(self.cx.config.id, &RaftView::of(&self.raft), &mut self.rng);
+        }
+        if self.raft.is_on_probation() {
+            let is_readmitted = self.raft.is_readmitted();
+            if !is_readmitted && !self.own_log.is_on_probation() {
+                self.cx.warn(Event::LostState);
+            }
+            self.own_log.set_probation(!is_readmitted);
+            if is_readmitted && !self.own_log.is_unsaved() {
+                self.raft.end_probation();
+            }
+        }
+        if self.own_log.is_unsaved() {
+            self.own_log.save(&mut self.cx);
+        }
+        self.storage.hold_writes(&mut self.cx, self.own_log.blocks_log());
+        self.show_log();
+    }
+
+    fn show_log(&mut self) {
+        // Client agents store an advertised ID, so the founder must be past the point at which a crash voids it.
+        let is_advertised = self.raft.log().commit() > Index(0);
+        self.membership.set_log(&mut self.cx, self.own_log.identity(), is_advertised);
+    }
+}

@@ -1,0 +1,59 @@
+//! The driver contract of protocol 10 and earlier, which has no packets.
+
+use super::Agent;
+use crate::config::Config;
+use crate::io::{Input, Outgoing, Output};
+use crate::protocol::Protocol;
+use crate::recovery::Recovered;
+use crate::time::Instant;
+
+impl Agent {
+    /// Starts an agent like [`start`](Self::start), for a driver that cannot carry packets. The agent stays at protocol
+    /// 10, so it does not check the [identity](crate::identity) of other agents.
+    ///
+    /// # Panics
+    /// Panics like [`start`](Self::start), and also if a server's data needs a later protocol. [`Recovered::check`]
+    /// returns that as an error.
+    #[must_use]
+    pub fn new(mut config: Config, seed: u64, recovered: Recovered, now: Instant) -> Self {
+        check_protocol(&config, &recovered).unwrap_or_else(|reason| panic!("{reason}"));
+        config.protocol = config.protocol.min(Protocol::V10);
+        Self::start(config, seed, recovered, now)
+    }
+
+    /// Handles an input. See [`handle`](Self::handle).
+    pub fn handle_input(&mut self, now: Instant, input: Input) {
+        self.handle(now, input.into());
+    }
+
+    /// Returns the next output of an agent that was created with [`new`](Self::new). See [`poll`](Self::poll).
+    pub fn poll_output(&mut self) -> Option<Output> {
+        loop {
+            match self.poll()? {
+                Outgoing::Output(output) => return Some(output),
+                Outgoing::Packet(..) => panic!("an agent from `Agent::start` must be polled with `Agent::poll`"),
+                Outgoing::Identity(_) => {}
+            }
+        }
+    }
+}
+
+impl Recovered {
+    /// Checks that [`Agent::new`] can start an agent from this state.
+    ///
+    /// # Errors
+    /// Fails like [`check_config`](Self::check_config), and also if a server's data needs protocol 11 or later.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        self.check_config(config).and_then(|()| check_protocol(config, self))
+    }
+}
+
+fn check_protocol(config: &Config, recovered: &Recovered) -> Result<(), String> {
+    match recovered.protocol() {
+        needed if config.server && needed > Protocol::V10 => Err(format!(
+            "this server's data needs protocol {needed}, but `Agent::new` supports only protocol 10: use \
+             `Agent::start`, `Agent::handle` and `Agent::poll`"
+        )),
+        _ => Ok(()),
+    }
+}

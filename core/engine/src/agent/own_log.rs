@@ -1,0 +1,146 @@
+//! The identity of this server's log: which other logs it may mix with, and how it gets an ID.
+//!
+//! A founder draws the ID, and an empty server adopts the ID of the first leader that it accepts. A log from before
+//! protocol 11 gets its ID by agreement. The leader proposes an ID, and every server keeps the smallest proposal that it
+//! sees. Once all members have shown the same ID, no smaller one exists, and the leader makes that ID final.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::context::Context;
+use super::file_tasks::WhenDurable;
+use super::raft_view::RaftView;
+use super::stored::Stored;
+use crate::id::{Index, PeerId};
+use crate::identity::{LOG_ID_FILE, LogId, LogIdFile, LogIdentity, LogOrigin};
+use crate::rng::Rng;
+
+/// The sender of a message between servers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sender<'a> {
+    pub(super) id: PeerId,
+    pub(super) log: Option<&'a LogIdentity>,
+    /// Whether this server's raft configuration lists the sender.
+    pub(super) is_member: bool,
+    /// Whether the IDs that the sender uses in gossip conflict with this server's.
+    pub(super) is_foreign: bool,
+}
+
+/// The identity of this server's log, and its state file.
+#[derive(Debug, Default)]
+pub(super) struct OwnLog {
+    wanted: LogIdFile,
+    pub(super) file: Stored<LogIdFile>,
+    /// Whether the file may differ from `wanted`.
+    is_unsaved: bool,
+    /// Whether log writes must wait for the file. A log must never be on disk without its ID or its probation.
+    blocks_log: bool,
+    /// The ID that each member has shown during the agreement.
+    shown: BTreeMap<PeerId, LogId>,
+}
+
+impl OwnLog {
+    /// Restores the identity from `file`, unless the log is empty.
+    pub(super) fn restore(&mut self, file: LogIdFile, is_log_empty: bool) {
+        if is_log_empty {
+            self.blocks_log = true;
+            self.is_unsaved = true;
+        } else {
+            self.wanted = file.clone();
+        }
+        self.file.durable = file;
+    }
+
+    pub(super) const fn identity(&self) -> Option<&LogIdentity> {
+        self.wanted.log.as_ref()
+    }
+
+    pub(super) fn final_identity(&self) -> Option<&LogIdentity> {
+        self.identity().filter(|log| log.is_final())
+    }
+
+    pub(super) const fn is_on_probation(&self) -> bool {
+        self.wanted.is_on_probation
+    }
+
+    pub(super) const fn is_unsaved(&self) -> bool {
+        self.is_unsaved
+    }
+
+    pub(super) const fn blocks_log(&self) -> bool {
+        self.blocks_log
+    }
+
+    /// Sets the identity under which the following entries are written.
+    pub(super) fn begin(&mut self, log: Option<LogIdentity>) {
+        self.set(log);
+        self.blocks_log = true;
+    }
+
+    fn set(&mut self, log: Option<LogIdentity>) {
+        self.wanted.log = log;
+        self.is_unsaved = true;
+    }
+
+    pub(super) const fn set_probation(&mut self, is_on_probation: bool) {
+        if self.wanted.is_on_probation != is_on_probation {
+            self.wanted.is_on_probation = is_on_probation;
+            self.is_unsaved = true;
+            self.blocks_log |= is_on_probation;
+        }
+    }
+
+    /// Gives the log a new ID, because an operator has overridden the configuration entry at `index`.
+    pub(super) fn recover(&mut self, index: Index, survivors: BTreeSet<PeerId>) {
+        self.set_probation(false);
+        let Some(own) = self.final_identity() else { return };
+        let parent = own.parent().filter(|_| self.wanted.recovered_at == Some(index)).unwrap_or(own.id);
+        self.wanted.recovered_at = Some(index);
+        self.begin(Some(LogIdentity::recovered(parent, survivors)));
+    }
+
+    /// Returns whether `sender` replicates the same log as this server, whose ID is `us`. If so, adopts the sender's
+    /// identity if that takes precedence.
+    pub(super) fn meet(&mut self, us: PeerId, sender: Sender<'_>) -> bool {
+        let Some(other) = sender.log else { return self.final_identity().is_none() };
+        if let Some(own) = self.final_identity() {
+            if other.continues(own.id, us) {
+                self.begin(Some(other.clone()));
+                return true;
+            }
+            return own.id == other.id || own.continues(other.id, sender.id);
+        }
+        // Without a final ID, only the configuration and the datacenter ID can relate the two logs.
+        let is_related = match other.origin {
+            _ if self.identity().is_some_and(|own| own.id == other.id) => true,
+            LogOrigin::Proposed | LogOrigin::Agreed => sender.is_member || !sender.is_foreign,
+            LogOrigin::Founded => sender.is_member && !sender.is_foreign,
+            LogOrigin::Recovered { parent, .. } => other.continues(parent, us),
+        };
+        if is_related && (other.is_final() || self.identity().is_none_or(|own| other.id < own.id)) {
+            self.set(Some(other.clone()));
+        }
+        if is_related && sender.is_member {
+            self.shown.insert(sender.id, other.id);
+        }
+        is_related
+    }
+
+    /// Takes the leader's next step in the agreement on an ID.
+    pub(super) fn agree(&mut self, us: PeerId, raft: &RaftView<'_>, rng: &mut Rng) {
+        if self.identity().is_none() {
+            self.set(Some(LogIdentity { id: LogId(rng.u64()), origin: LogOrigin::Proposed }));
+        }
+        if let Some(LogIdentity { id, origin: LogOrigin::Proposed }) = self.wanted.log
+            && !self.is_unsaved
+            && raft.members.others(us).all(|member| self.shown.get(&member) == Some(&id))
+        {
+            self.set(Some(LogIdentity { id, origin: LogOrigin::Agreed }));
+        }
+    }
+
+    /// Starts writing the state file if it is outdated.
+    pub(super) fn save(&mut self, cx: &mut Context) {
+        self.is_unsaved = !self.file.save(cx, LOG_ID_FILE, &self.wanted, WhenDurable::LogId);
+        self.blocks_log &= self.is_unsaved;
+    }
+}

@@ -1,0 +1,123 @@
+//! The identity of a cluster, and whether an agent is ready to take its place in that cluster.
+//!
+//! Names and addresses get reused, so two IDs identify a cluster:
+//!
+//! - The *log ID* identifies one history of writes. It is random, and an operator cannot choose it. Servers with
+//!   different log IDs never exchange raft messages.
+//! - The *datacenter ID* identifies the cluster to its client agents and to other datacenters. An operator can pass it
+//!   on to a rebuilt cluster.
+//!
+//! `docs/internals/identity.md` explains the design.
+
+mod cluster;
+mod log;
+
+use std::fmt;
+use std::net::IpAddr;
+
+use uuid::Uuid;
+
+pub use cluster::LOG_ID_TAG;
+pub(crate) use cluster::{Cluster, LABEL_TAGS, PARENT_LOG_TAG, prevailing_log};
+pub use log::LogId;
+pub(crate) use log::{LOG_ID_FILE, LogIdFile, LogIdentity, LogOrigin};
+
+/// What an agent knows about the cluster that it belongs to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The datacenter ID, if the agent knows it.
+    pub datacenter_id: Option<Uuid>,
+    /// The log ID, if the agent knows it. A cluster has none until protocol 11 is active.
+    pub log_id: Option<LogId>,
+    /// Whether this server's log is older than its ID, so that data without a log ID may belong to that log.
+    pub is_upgraded: bool,
+    /// The agents of other clusters that this agent has recently refused.
+    pub refusals: Vec<Refusal>,
+}
+
+/// A contact with an agent of another cluster. The `Display` text names both clusters and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The other agent's node name, or its node ID if the name is unknown.
+    pub(crate) name: String,
+    pub(crate) address: IpAddr,
+    pub(crate) own: Side,
+    pub(crate) other: Side,
+}
+
+/// One of the two agents in a [`Refusal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Side {
+    pub(crate) cluster: Cluster,
+    pub(crate) is_server: bool,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, address, own, other } = self;
+        let role = if other.is_server { "server" } else { "client agent" };
+        write!(
+            f,
+            "{role} {} at {address} belongs to another cluster ({}) than this agent ({}). ",
+            name.escape_debug(),
+            other.cluster,
+            own.cluster
+        )?;
+        let (server, client) = if own.is_server { (own, other) } else { (other, own) };
+        match (server.cluster.datacenter, client.cluster.datacenter) {
+            _ if client.is_server => f.write_str(
+                "To move a server to the other cluster, empty its data directory, and restart it without -bootstrap or \
+                 -bootstrap-expect=1",
+            ),
+            (Some(of_server), Some(of_client)) if server.is_server => write!(
+                f,
+                "If all servers were rebuilt, restart them with -datacenter-id={of_client}. To move only the client \
+                 agent, restart it with -datacenter-id={of_server}"
+            ),
+            _ => f.write_str("To move a client agent, restart it with the other cluster's ID in -datacenter-id"),
+        }
+    }
+}
+
+/// An event that concerns the identity of a cluster or of one of its servers.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Event {
+    /// An agent of another cluster was refused. Repeated refusals of one agent are reported once.
+    #[error("{0}")]
+    Refused(Box<Refusal>),
+    /// This server has found that it lacks entries that it had acknowledged.
+    #[error(
+        "this server has lost log entries that it had acknowledged, probably because its disk was rolled back. It does \
+         not vote until it has caught up"
+    )]
+    LostState,
+    /// This leader has demoted the named voter, which has lost its state.
+    #[error(
+        "demoting server {0} to a non-voter: its disk was emptied or rolled back. It is promoted again once it has \
+         caught up"
+    )]
+    Demoted(String),
+}
+
+/// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotReady {
+    /// A client agent knows no live server of its cluster.
+    #[error("this agent knows no live server of its cluster")]
+    NoServers,
+    /// The server has no contact with a leader.
+    #[error("this server has no contact with a leader")]
+    NoLeader,
+    /// The server lacks the cluster's state, or lags by more than autopilot's `max_trailing_logs`.
+    #[error("this server is still catching up with the leader")]
+    CatchingUp,
+    /// The server is a non-voter, or its promotion is not committed.
+    #[error("this server is not a voter yet")]
+    NotVoter,
+    /// The server that this server replaces is still a voter.
+    #[error("the server that this server replaces is still a voter: wait for autopilot, or remove that raft peer")]
+    PredecessorVotes,
+}
