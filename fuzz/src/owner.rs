@@ -8,7 +8,7 @@ use lictor_core::agent::Agent;
 use lictor_core::api::{Call, Reply};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Input, JobOutcome, Output};
+use lictor_core::io::{Incoming, Input, JobOutcome, Outgoing, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::rpc::Body;
@@ -37,14 +37,14 @@ impl Owner {
         let (id, address) = server(1);
         let mut config = Config::new(id, "n1", address);
         config.bootstrap = Some(Configuration::new((1..=servers).map(server)));
-        let agent = Agent::new(config, 1, Recovered::default(), Instant::ZERO);
+        let agent = Agent::start(config, 1, Recovered::default(), Instant::ZERO);
         let mut owner = Self { agent, now: Instant::ZERO, last_call: 0, replies: VecDeque::new(), sent: Vec::new() };
         owner.settle();
         owner
     }
 
-    pub(crate) fn handle(&mut self, input: Input) {
-        self.agent.handle_input(self.now, input);
+    pub(crate) fn handle(&mut self, input: impl Into<Incoming>) {
+        self.agent.handle(self.now, input.into());
         self.settle();
     }
 
@@ -76,7 +76,12 @@ impl Owner {
 
     /// Carries out all of the agent's pending outputs.
     fn settle(&mut self) {
-        while let Some(output) = self.agent.poll_output() {
+        while let Some(outgoing) = self.agent.poll() {
+            let output = match outgoing {
+                Outgoing::Output(output) => output,
+                Outgoing::Packet(to, packet) => Output::Message { to, envelope: packet.envelope().clone() },
+                _ => continue,
+            };
             let input = match output {
                 Output::Persist(write) => Input::Persisted(write.seq),
                 Output::Job(job) => Input::JobDone { id: job.id, outcome: JobOutcome::Done },

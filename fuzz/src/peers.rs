@@ -104,6 +104,13 @@ pub(crate) fn messages(input: &[u8]) {
         if let Ok(Frame::Envelope(envelope)) = wire::decode_body(header, body) {
             owner.handle(Input::Message(envelope));
         }
+        // Also read the part as a packet of protocol 11.
+        let mut header = *header;
+        header[4] = 11;
+        header[6] = 2;
+        if let Ok(wire::Content::Packet(packet)) = wire::decode_content(&header, body) {
+            owner.handle(packet);
+        }
         // Most random envelopes are misaddressed, so also accept a bare body and wrap it in a valid envelope.
         if let Ok(body) = wire::decode::<Body>(part) {
             owner.handle(Input::Message(envelope(body)));

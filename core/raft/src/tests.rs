@@ -1,6 +1,8 @@
 //! Unit tests for cases that the golden scripts cannot express. They cover intermediate states, and messages that a
 //! correct peer never sends.
 
+mod probation;
+
 use super::*;
 use lictor_base::time::Duration;
 
@@ -253,5 +255,31 @@ fn snapshot_chunks_are_dropped_when_the_term_changes() {
         raft.handle_message(Instant::ZERO, peer(2), piece(6, position(9, 6)));
         raft.handle_message(Instant::ZERO, peer(3), message(term, heartbeat()));
         assert_eq!(raft.take_pieces().len(), pieces, "chunks from term 6 that remain in term {term}");
+    }
+}
+
+#[test]
+fn election_timer_waits_for_the_vote_and_backs_off() {
+    let (mut raft, timeout) = (server(&[1, 2, 3]), Options::default().election_timeout);
+    for (term, factor) in (6..).zip([1, 2, 4, 8, 16, 16]) {
+        raft.handle_timeout(raft.poll_timeout().unwrap());
+        raft.handle_message(raft.now(), peer(2), message(term, MessageKind::PreVoteReply { granted: true }));
+        raft.handle_timeout(raft.poll_timeout().unwrap());
+        assert_eq!(raft.status().role, "candidate", "the vote is not durable yet");
+        settle(&mut raft);
+        let wait = raft.poll_timeout().unwrap().since(raft.now());
+        assert!((timeout * factor..=timeout * factor * 2).contains(&wait), "{wait:?} in term {term}");
+    }
+}
+
+#[test]
+fn leader_reads_without_a_commit_only_if_all_earlier_entries_are_committed() {
+    for (commit, may_read) in [(1, false), (2, true)] {
+        let mut raft = server(&[1, 2, 3]);
+        raft.log.advance_commit(Index(commit));
+        elect(&mut raft);
+        while raft.poll_committed().is_some() {}
+        raft.allow_reads_without_commit();
+        assert_eq!(raft.confirmed_round().is_some(), may_read);
     }
 }

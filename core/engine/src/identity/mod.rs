@@ -121,3 +121,19 @@ pub enum NotReady {
     #[error("the server that this server replaces is still a voter: wait for autopilot, or remove that raft peer")]
     PredecessorVotes,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::state_file::assert_same;
+
+    #[test]
+    fn log_id_file_matches_its_samples() {
+        assert_same::<LogIdFile>(include_str!("../../samples/state-1/logid.txt"));
+    }
+
+    #[test]
+    fn cluster_file_matches_its_samples() {
+        assert_same::<Cluster>(include_str!("../../samples/state-1/cluster.txt"));
+    }
+}

@@ -40,7 +40,7 @@ fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl 
         if !seen.insert(name.clone()) {
             return None;
         }
-        Some((name, if version == Protocol::NEWEST { value } else { known }))
+        Some((name, if version >= Protocol::V10 { value } else { known }))
     })
 }
 
@@ -57,6 +57,23 @@ fn frames_match_the_samples_of_each_version() {
         });
         assert_same(&format!("version {version} of frames"), samples, frames);
     }
+}
+
+#[test]
+fn packets_match_their_samples() {
+    use crate::peers::packet::{Header, Packet};
+    use crate::peers::wire::{Content, Malformed, decode_content, encode_packet};
+
+    let (_, envelope) = each_variant::<Envelope>().remove(0);
+    let frames = each_variant::<Header>().into_iter().map(|(name, header)| {
+        let packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)) };
+        let frame = encode_packet(&packet);
+        let (header, body) = frame.split_first_chunk().expect("a header");
+        assert_eq!(decode_content(header, body), Ok(Content::Packet(packet)), "{name}");
+        assert_eq!(decode_body(header, body), Err(Malformed::Version(11)), "{name}");
+        (name, frame.to_vec())
+    });
+    assert_same("version 11 of packets", include_str!("../../../samples/packets-11.txt"), frames);
 }
 
 #[test]
