@@ -74,6 +74,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
             counts.push(("copies", stats.group("copies")));
         }
         "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
+        "mistakes" => counts.push(("mistakes", stats.group("mistakes"))),
         "dns" => counts.push(("resolvers", stats.group("resolvers"))),
         "names" => counts.push(("names", stats.group("names"))),
         "txn" => counts.extend(groups(&["transactions", "service watchers"])),

@@ -227,6 +227,8 @@ impl Plan {
             ClientAgents::Few => rng.below(3),
             ClientAgents::Many => {
                 let drawn = if rng.one_in(30) { rng.between(7, 30) } else { rng.below(7) };
+                // Mistakes concern the servers, and a large pool would only slow the run down.
+                let drawn = if scenario.name == fault::mistakes::SCENARIO { drawn % 3 } else { drawn };
                 size.agents.map_or(drawn, |count| count as u64)
             }
         };
@@ -285,6 +287,9 @@ impl Plan {
         plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && scenario.name != "bench" && rng.one_in(2);
         if is_pooled && client_agents > 0 {
             fault::add_replacement(&mut rng, frame, &mut plan.faults);
+        }
+        if scenario.name == fault::mistakes::SCENARIO {
+            fault::mistakes::add(&mut rng, frame, &mut plan);
         }
         if plan.has(recipes::KIND.key) {
             plan.liveness_ms += recipes::RECOVERY.as_millis() as u64;

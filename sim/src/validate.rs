@@ -50,7 +50,9 @@ impl Plan {
         if self.hosts.iter().all(|host| host.retires) {
             return Err("every host has `retires` set: at least one host must stay in the cluster".to_owned());
         }
-        if !self.has("operator") && self.hosts.iter().any(|host| host.joins || host.retires) {
+        let available = self.available();
+        let adds_servers = available.contains(&Needs::Pool);
+        if !self.has("operator") && self.hosts.iter().any(|host| host.joins && !adds_servers || host.retires) {
             return Err("a host has `joins` or `retires` set, which requires the `operator` workload".to_owned());
         }
         workload::of(self)?;
@@ -76,7 +78,6 @@ impl Plan {
                 host.drift_ppm
             ));
         }
-        let available = self.available();
         self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
     }
 
@@ -127,7 +128,7 @@ mod tests {
         let needs_no_others = |kind: &&&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
         let expected = KINDS.iter().filter(needs_no_others).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
-        let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations"]
+        let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations", "mistakes"]
             .into_iter()
             .flat_map(drawn)
             .flat_map(faults)

@@ -19,6 +19,7 @@ pub(crate) mod filters;
 pub(crate) mod gossip;
 pub(crate) mod health_checks;
 pub(crate) mod history;
+pub(crate) mod identity;
 pub(crate) mod invariants;
 pub(crate) mod keyring;
 pub(crate) mod keys;
@@ -64,5 +65,6 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
         Box::new(needless_failures::NeedlessFailures),
+        Box::new(identity::Identity),
     ]
 }

@@ -160,7 +160,7 @@ fn draw_departures(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     faults
 }
 
-fn draw_common(rng: &mut Rng, frame: Frame) -> Common {
+pub(super) fn draw_common(rng: &mut Rng, frame: Frame) -> Common {
     let Frame { hosts, election_ms, long_ms, .. } = frame;
     let target = draw_target(rng, hosts);
     // Most edge cases are near the election timeout.

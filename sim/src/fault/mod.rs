@@ -11,6 +11,7 @@ mod draw;
 pub mod impostors;
 pub mod machines;
 pub mod members;
+pub(crate) mod mistakes;
 pub mod network;
 pub mod newcomers;
 pub mod replacement;
@@ -193,7 +194,7 @@ macro_rules! of_kind {
 pub(crate) use of_kind;
 
 /// All fault types that can be generated from a seed and read from a plan.
-pub const KINDS: [&Kind; 34] = [
+pub const KINDS: [&Kind; 39] = [
     &machines::Crash::KIND,
     &machines::PowerCut::KIND,
     &machines::PowerLoss::KIND,
@@ -228,6 +229,11 @@ pub const KINDS: [&Kind; 34] = [
     &replacement::Replacement::KIND,
     &routine::FullDisks::KIND,
     &routine::Bandwidth::KIND,
+    &mistakes::Emptied::KIND,
+    &mistakes::Exchange::KIND,
+    &mistakes::RollingReplacement::KIND,
+    &mistakes::SecondCluster::KIND,
+    &mistakes::SecondFounding::KIND,
 ];
 
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {
@@ -291,6 +297,7 @@ impl Kind {
         matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
             || self.key == replacement::Replacement::KIND.key
             || self.is_routine()
+            || mistakes::KINDS.iter().any(|kind| kind.key == self.key)
     }
 
     /// Returns whether this fault type is exclusive to the `operations` scenario.

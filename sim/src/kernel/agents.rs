@@ -297,7 +297,7 @@ impl World {
         let envelope = packet.envelope();
         let server = self.hosts[from].server;
         assert_eq!(envelope.from, self.hosts[from].config.id, "an agent should send messages under its own ID");
-        let there = host_at(to).filter(|host| self.hosts.get(*host).is_some_and(|host| host.address() == to));
+        let there = self.host_with(to, |host| Some(host.address()));
         let checked = self.record.raft.sent(server, envelope);
         checked
             .and_then(|()| self.each_checker(|checker, world| checker.handle_message(world, server, envelope)))
@@ -309,6 +309,9 @@ impl World {
         let Some(to) = there else {
             // No host has this address any more.
             self.log_message(from, Err(to), &envelope.body, [None; 2]);
+            if self.border.is_foreign(to) {
+                return self.send_across(to, &envelope.body, frame);
+            }
             self.note(Mark::LostMessage, from as u64);
             self.stats.messages += 1;
             self.stats.messages_lost += 1;
@@ -421,12 +424,13 @@ impl World {
                     name(host)
                 ));
             }
-            // Only an impostor should cause a conflict, because an agent that moves keeps its name and a new agent gets
-            // a new name. The exception is an agent that was cut off for minutes. Such an agent may gossip another
-            // agent's old address.
+            // Only an impostor or a mistake should cause a conflict, because an agent that moves keeps its name and a
+            // new agent gets a new name. The exception is an agent that was cut off for minutes. Such an agent may
+            // gossip another agent's old address.
             Notice::Pool(
                 conflict @ (PoolEvent::Conflict { known: at, claimed, .. } | PoolEvent::IdConflict { at, claimed, .. }),
             ) if ![at, claimed].contains(&&SocketAddr::from(IMPOSTOR))
+                && !self.mistakes.has_begun
                 && (host_at(*at) != host_at(*claimed) || self.plan.fault_ms < LONG_MS) =>
             {
                 return Err(violation!("agent/no-conflict", [Host(host)], "{}: {conflict}", event_log::name(host)));

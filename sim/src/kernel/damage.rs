@@ -88,7 +88,7 @@ impl World {
 
     /// Returns whether any agent's member list still has an outdated address or ID for a host. If so, the host must not
     /// change its address or ID again, because the other agents would see two conflicting members.
-    fn has_outdated_entries(&self, host: usize) -> bool {
+    pub(super) fn has_outdated_entries(&self, host: usize) -> bool {
         let target = &self.hosts[host];
         let (address, id) = (target.gossip_address(), target.config.id.0.to_string());
         let others = self.hosts.iter().filter_map(|other| other.agent.as_ref());

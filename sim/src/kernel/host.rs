@@ -410,11 +410,16 @@ impl Host {
         self.recovered = None;
     }
 
+    /// Sets the IP address of the host's RPC and LAN gossip ports.
+    pub(crate) fn set_ip(&mut self, ip: IpAddr) {
+        self.config.address.set_ip(ip);
+        self.config.gossip.address.set_ip(ip);
+    }
+
     /// Gives the host a new address.
     pub(crate) fn change_address(&mut self, host: usize) {
         self.moves += 1;
-        self.config.address = address(host, self.moves);
-        self.config.gossip.address.set_ip(self.config.address.ip());
+        self.set_ip(address(host, self.moves).ip());
         let Some(wan) = &mut self.config.wan else { return };
         if let Some(datacenter) = remote::datacenter_at(wan.address) {
             wan.address.set_ip(remote::outer_ip(datacenter, host, self.moves));

@@ -23,6 +23,8 @@ mod holders;
 pub(crate) mod host;
 mod log_marks;
 mod lost_ends;
+mod mistakes;
+mod neighbor;
 pub(crate) mod net;
 pub(crate) mod oracle;
 mod packets;
@@ -186,6 +188,8 @@ pub struct World {
     /// The live voters with a pending removal request from the operator. Each value is the latest time at which the
     /// removal can take effect.
     pub(crate) removing: BTreeMap<usize, Instant>,
+    pub(crate) mistakes: mistakes::Mistakes,
+    pub(crate) border: neighbor::Border,
     pub(crate) record: Record,
     /// The name of the checker or workload that ended the run by finding a violation.
     finder: Option<&'static str>,
@@ -235,6 +239,8 @@ impl World {
             aims: Vec::new(),
             is_operated: false,
             removing: BTreeMap::new(),
+            mistakes: mistakes::Mistakes::default(),
+            border: neighbor::Border::default(),
             record: Record::new(plan),
             finder: None,
             trace: Trace::default(),
@@ -336,6 +342,7 @@ impl World {
         debug_assert!(at >= self.now, "simulated time should never go backwards");
         self.now = at;
         self.carry_out_event(event)?;
+        self.run_neighbor()?;
         self.deliver_answers()
     }
 
@@ -464,6 +471,9 @@ impl World {
             for (name, counts) in workload.counts() {
                 stats.workloads.insert(name, counts);
             }
+        }
+        if self.mistakes.has_begun {
+            stats.workloads.insert("mistakes", self.mistakes.made.named());
         }
         stats.events = self.trace.events();
         stats.simulated = self.now.since(Instant::ZERO);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 
-use super::host::host_at;
+use super::neighbor::Crossing;
 use super::trace::Mark;
 use super::{Event, World};
 
@@ -30,8 +30,12 @@ impl World {
         self.stats.packets += 1;
         self.hosts[from].work.messages += 1;
         self.hosts[from].traffic.count(&bytes);
-        let target = host_at(to)
-            .filter(|host| self.hosts.get(*host).is_some_and(|host| host.address_in_pool(is_wan) == Some(to)));
+        if self.border.is_foreign(to) {
+            return self
+                .border
+                .send(to, Crossing::Gossip { from: self.hosts[from].gossip_address(), is_stream, bytes });
+        }
+        let target = self.host_with(to, |host| host.address_in_pool(is_wan));
         let is_reachable = target.is_some_and(|to| self.hosts[to].agent.is_some() && self.net.is_open(from, to));
         let Some(target) = target.filter(|_| is_reachable || !is_stream) else {
             if is_stream {

@@ -31,6 +31,7 @@ impl World {
         log_event!(self, Kind::Action, "all faults end");
         self.disturb_by_fault(None);
         self.net.heal();
+        self.disconnect();
         self.aims.clear();
         self.phase = Phase::Liveness { since: self.now };
         self.record.liveness_since = Some(self.now);

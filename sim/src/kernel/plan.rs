@@ -196,7 +196,7 @@ pub struct HostPlan {
     pub step_us: (u64, u64),
     /// The minimum and maximum duration of a disk sync.
     pub sync_us: (u64, u64),
-    /// Whether the operator adds this server later. Such a server does not take part in bootstrapping.
+    /// Whether this server is added later. Such a server does not take part in bootstrapping.
     #[serde(default)]
     pub joins: bool,
     /// Whether the operator eventually removes this server from the cluster. The process keeps running afterwards.

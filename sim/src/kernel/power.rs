@@ -19,7 +19,8 @@ const RESTART: Duration = Duration::from_millis(500);
 impl World {
     /// Starts the agent of a host, if it is down.
     pub fn start_host(&mut self, host: usize) -> CheckOutcome {
-        if self.hosts[host].agent.is_some() || self.hosts[host].left_for_good {
+        let target = &self.hosts[host];
+        if target.agent.is_some() || target.left_for_good || self.border.is_foreign(target.address()) {
             return Ok(());
         }
         self.note(Mark::Start, host as u64);

@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 33] = [
+pub const SCENARIOS: [Scenario; 34] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -492,7 +492,7 @@ pub const SCENARIOS: [Scenario; 33] = [
     },
     Scenario {
         name: "components",
-        about: "raft, the log's files, recovery and message frames are driven directly and compared with models",
+        about: "raft, the log's files, recovery and message frames are driven directly with random inputs",
         servers: &[1],
         datacenters: &[1],
         client_agents: ClientAgents::None,
@@ -504,6 +504,22 @@ pub const SCENARIOS: [Scenario; 33] = [
         small_in: Some(3),
         piece_bytes: 2_000,
         workloads: &["components"],
+    },
+    Scenario {
+        name: "mistakes",
+        about: "like `cluster`, with an operator who empties disks, exchanges addresses, replaces servers and starts a \
+                second cluster of the same name",
+        servers: &[3, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Many,
+        multipliers: &[2, 5, 5, 5],
+        clients: (1, 2),
+        deletes_trees: false,
+        fault_ms: (20_000, 70_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["registrar"],
     },
     Scenario {
         name: "bench",

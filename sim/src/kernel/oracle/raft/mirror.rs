@@ -74,6 +74,11 @@ pub(super) struct Server {
     /// Whether the server has lost its disk. Such a server never restarts, and its votes and acknowledgements no longer
     /// count.
     pub(super) lost: bool,
+    /// The durable log that the server had before its disk was last emptied under the same ID. A leader may still count
+    /// the acknowledgements of these entries.
+    pub(super) emptied_log: Vec<Mark>,
+    /// The number of committed entries that an emptied server must recover before it may vote.
+    pub(super) owed: usize,
     pub(super) term: Term,
     pub(super) leads: bool,
     pub(super) commit: Index,
@@ -111,7 +116,7 @@ impl Server {
     /// Returns whether the log entry at offset `at` matches `mark` and is durable. If the disk has been lost, checks
     /// its last contents.
     pub(super) fn has_on_disk(&self, at: usize, mark: Mark) -> bool {
-        self.log.get(at) == Some(&mark) && self.durable.0 as usize > at
+        self.log.get(at) == Some(&mark) && self.durable.0 as usize > at || self.emptied_log.get(at) == Some(&mark)
     }
 
     /// Truncates the log to its first `length` entries.

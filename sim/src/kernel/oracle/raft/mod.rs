@@ -102,6 +102,14 @@ impl Watcher {
         self.servers[number] = Server::default();
     }
 
+    /// Records that a server has lost its disk, but will restart under the same ID.
+    pub(crate) fn empty(&mut self, number: usize) {
+        let server = &mut self.servers[number];
+        let emptied_log: Vec<Mark> = server.log.iter().copied().take(server.durable.0 as usize).collect();
+        let owed = emptied_log.iter().zip(&self.committed).take_while(|(own, committed)| own == committed).count();
+        *server = Server { emptied_log, owed, ..Server::default() };
+    }
+
     /// Records that a server has lost its disk and will never restart.
     pub(crate) fn lose(&mut self, number: usize) -> CheckOutcome {
         let server = &mut self.servers[number];
@@ -140,6 +148,8 @@ impl Watcher {
         let persisted = std::mem::take(server);
         *server = Server {
             alive: true,
+            emptied_log: persisted.emptied_log,
+            owed: persisted.owed,
             promised: persisted.promised,
             durable: Index(persisted.log.len() as u64),
             log: persisted.log,
@@ -576,6 +586,15 @@ impl Watcher {
 
     fn voted(&mut self, voter: usize, candidate: usize, term: Term) -> CheckOutcome {
         let server = &mut self.servers[voter];
+        require!(
+            server.log.len() >= server.owed,
+            "identity/emptied-server-does-not-vote",
+            [Server(voter), Term(term), Disk],
+            "{} voted in term {term} with {} of the {} committed entries that it had before its disk was emptied",
+            name(voter),
+            server.log.len(),
+            server.owed
+        );
         server.promised = server.promised.max(term);
         server.voted = server.voted.max(Some((term, candidate)));
         match self.votes.entry(term).or_default().insert(voter, candidate) {

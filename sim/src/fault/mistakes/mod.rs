@@ -1,0 +1,81 @@
+//! The mistakes of an operator: emptied disks, exchanged addresses, and a second cluster of the same name.
+//!
+//! No cluster survives several of these at once, so each mistake waits until the cluster has recovered from the previous
+//! one. Other faults overlap with the mistakes freely.
+
+mod clusters;
+mod servers;
+
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use super::draw::draw_common;
+use super::{Frame, Kind, Needs, ScheduledFault, Target};
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{CheckOutcome, Phase, World};
+use crate::plan::Plan;
+pub(super) use clusters::{SecondCluster, SecondFounding};
+pub(super) use servers::{Emptied, Exchange, RollingReplacement};
+
+/// The name of the scenario whose operator makes mistakes.
+pub(crate) const SCENARIO: &str = "mistakes";
+
+/// The kinds of mistake.
+pub(super) const KINDS: [&Kind; 5] =
+    [&Emptied::KIND, &Exchange::KIND, &RollingReplacement::KIND, &SecondCluster::KIND, &SecondFounding::KIND];
+
+/// The interval at which the operator checks the cluster.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Adds mistakes to a plan. Removes most other faults, because the operator waits for a healthy cluster.
+pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
+    let kept = *rng.pick(&[0, 20, 50]);
+    plan.faults.retain(|fault| fault.needs() == Needs::Nothing && rng.percent(kept));
+    let mut kinds = vec![&Emptied::KIND, &SecondCluster::KIND];
+    kinds.extend(KINDS);
+    if plan.pool.as_ref().is_some_and(|pool| pool.expects) {
+        kinds.retain(|kind| kind.key != SecondFounding::KIND.key);
+    } else {
+        // Only the first server starts with `-bootstrap`.
+        plan.hosts[1..].iter_mut().for_each(|host| host.joins = !host.client);
+        kinds.extend([&SecondFounding::KIND; 3]);
+    }
+    let mut at_ms = rng.between(2_000, 8_000);
+    while at_ms < frame.fault_ms {
+        let (kind, common) = (*rng.pick(&kinds), draw_common(rng, frame));
+        plan.faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
+        at_ms += rng.between(5_000, 20_000);
+    }
+    plan.faults.sort_by_key(|fault| fault.at_ms);
+}
+
+/// Makes a mistake as soon as the cluster can survive it.
+fn when_healthy<M: Send + 'static>(
+    world: &mut World,
+    mistake: M,
+    make: fn(M, &mut World) -> CheckOutcome,
+) -> CheckOutcome {
+    if world.can_survive_mistake() {
+        world.mistakes.has_begun = true;
+        return make(mistake, world);
+    }
+    later(world, INTERVAL, "the operator checks the cluster", move |world| when_healthy(world, mistake, make));
+    Ok(())
+}
+
+/// Schedules the operator's next step. The step is skipped if all faults have ended by then.
+fn later(
+    world: &mut World,
+    after: Duration,
+    name: &str,
+    step: impl FnOnce(&mut World) -> CheckOutcome + Send + 'static,
+) {
+    world.schedule(after, name, |world| if world.phase() == Phase::Faults { step(world) } else { Ok(()) });
+}
+
+/// Resolves a target to the host of a server.
+fn resolve_server(world: &mut World, target: Target) -> usize {
+    let servers = world.plan.servers();
+    let host = world.resolve(target) % servers;
+    if target == Target::Follower && world.leader() == Some(host) { (host + 1) % servers } else { host }
+}
