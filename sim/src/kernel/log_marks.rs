@@ -58,7 +58,7 @@ impl LogMarks {
     pub(super) fn begin(&mut self, job: &Job) -> CheckOutcome {
         for op in &job.ops {
             let FileOp::Write { file, bytes, .. } = op else { continue };
-            if !file.starts_with(&mark_file()) {
+            if file.split('.').next() != Some(&mark_file()) {
                 continue;
             }
             let mark: LogMark = state_file::open(bytes).map_err(|why| {
