@@ -67,7 +67,7 @@ impl Checker for Dns {
         }
         // The view was published by the last batch, so it may be older than the store.
         let store = agent.store();
-        if agent.view().index() != store.index() {
+        if agent.view().index() != store.index() || !agent.raft().has_state() {
             return Ok(());
         }
         let services: BTreeSet<&str> =

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::api::catalog::{Node, Registration, Service};
 use lictor_core::api::event::{self, Event as UserEvent, EventList};
-use lictor_core::api::{Request, Response, catalog, health};
+use lictor_core::api::{Error, Request, Response, catalog, health};
 use lictor_core::id::CallId;
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
@@ -265,7 +265,7 @@ impl Workload for RegistrationClients {
                 // repeated when the agent restarts.
                 match &answer {
                     Answer::Reply(Ok(Response::Events(listed))) => self.receive_events(world, &call, listed)?,
-                    Answer::Reply(reply) if is_refusal(reply) => {
+                    Answer::Reply(reply) if is_refusal(reply) || matches!(reply, Err(Error::NoLeader)) => {
                         world.set_timer(Duration::from_secs(1), LIST_AGAIN + call.host as u64);
                     }
                     _ => {}

@@ -550,6 +550,19 @@ impl Watcher {
         server.writes.push_back((seq, Index(server.log.len() as u64)));
     }
 
+    /// Limits what the writes up to `seq` cover to the log `on_disk`, if the next write claims the same entries. A server
+    /// releases held-back writes together, and only the last of them covers its whole log.
+    pub(crate) fn correct_held(&mut self, number: usize, seq: WriteSeq, on_disk: impl FnOnce() -> Option<Index>) {
+        let writes = &mut self.servers[number].writes;
+        let done = writes.partition_point(|(write, _)| *write <= seq);
+        if (1..writes.len()).contains(&done)
+            && writes[done - 1].1 == writes[done].1
+            && let Some(end) = on_disk()
+        {
+            writes.range_mut(..done).for_each(|(_, covers)| *covers = end.min(*covers));
+        }
+    }
+
     /// Records that all of a server's writes up to `seq` are durable.
     pub(crate) fn wrote(&mut self, number: usize, seq: WriteSeq) {
         let server = &mut self.servers[number];
