@@ -34,6 +34,7 @@ mod members;
 mod missing;
 mod monitor;
 mod operator;
+mod ready;
 mod rtt;
 mod services;
 mod snapshot;
@@ -91,6 +92,7 @@ enum Commands {
     Members(members::Args),
     Monitor(monitor::Args),
     Operator(operator::Args),
+    Ready(ready::Args),
     Reload(lifecycle::ReloadArgs),
     Rtt(rtt::Args),
     Services(Box<services::Args>),
@@ -183,6 +185,7 @@ fn execute(definition: Command, args: Vec<OsString>) -> ExitCode {
         Commands::Members(args) => members::run(args),
         Commands::Monitor(args) => monitor::run(args),
         Commands::Operator(args) => operator::run(args),
+        Commands::Ready(args) => ready::run(args),
         Commands::Reload(args) => lifecycle::reload(args),
         Commands::Rtt(args) => rtt::run(args),
         Commands::Services(args) => services::run(*args),

@@ -17,8 +17,8 @@ x-server: &server
     - -retry-join=server-3
     - -retry-interval=2s
   healthcheck:
-    # The leader's address contains a colon. Without a leader, the response is an empty string.
-    test: curl -sf http://127.0.0.1:8500/v1/status/leader | grep -q ':'
+    # No server is ready until all three have started, so the servers must not use `depends_on` among themselves.
+    test: [CMD, lictor, ready]
     interval: 2s
     start_period: 30s
 

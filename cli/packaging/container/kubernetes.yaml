@@ -43,8 +43,6 @@ spec:
   replicas: 3
   # No server is ready until all three have started.
   podManagementPolicy: Parallel
-  # Gives a restarted server time to catch up before an update stops the next one.
-  minReadySeconds: 15
   selector:
     matchLabels: { app.kubernetes.io/name: lictor }
   template:
@@ -96,8 +94,8 @@ spec:
             - { name: http, containerPort: 8500 }
           readinessProbe:
             exec:
-              # The leader's address contains a colon. Without a leader, the response is an empty string.
-              command: [sh, -c, "curl -sf http://127.0.0.1:8500/v1/status/leader | grep -q ':'"]
+              # Succeeds once this server is a caught-up voter, and the server that it replaces has been removed.
+              command: [lictor, ready]
             periodSeconds: 3
             timeoutSeconds: 3
           resources:

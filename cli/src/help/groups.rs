@@ -3,7 +3,7 @@
 /// The title of each group, with its commands in display order.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Run an agent", &["agent", "dev", "validate", "configtest", "reload", "leave"]),
-    ("Inspect a cluster", &["status", "members", "info", "monitor", "rtt"]),
+    ("Inspect a cluster", &["status", "ready", "members", "info", "monitor", "rtt"]),
     ("Work with services and data", &["services", "catalog", "maint", "kv", "watch"]),
     ("Run commands and coordinate nodes", &["exec", "lock", "event"]),
     ("Operate a cluster", &["join", "force-leave", "snapshot", "operator"]),

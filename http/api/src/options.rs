@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use lictor_core::identity::NotReady;
 use serde_json::{Map, Value};
 
 use crate::restrictions::Restrictions;
@@ -30,7 +31,7 @@ pub struct Options {
     pub tls: TlsSettings,
     /// The wall clock for timestamps in responses. If it is `None`, the time is always the Unix epoch.
     pub clock: Option<fn() -> SystemTime>,
-    /// The source of information about the process, for `/v1/agent/self`.
+    /// The source of information about the process, for `/v1/agent/self` and `/v1/agent/ready`.
     pub process: Option<Arc<dyn Process>>,
 }
 
@@ -53,6 +54,11 @@ pub trait Process: fmt::Debug + Send + Sync {
     /// Returns additional sections for `Stats`.
     fn statistics(&self) -> Map<String, Value> {
         Map::new()
+    }
+
+    /// Returns the readiness of the agent's latest view, or `None` if the process does not report readiness.
+    fn readiness(&self) -> Option<Result<(), NotReady>> {
+        None
     }
 }
 

@@ -23,8 +23,8 @@ const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
-/// The header that identifies a response as a service health report. If this header is present, an HTTP error status
-/// describes the service. It does not mean that the agent has failed.
+/// The header that identifies a response as a health report. If this header is present, an HTTP error status describes
+/// a service or the agent's readiness. It does not mean that the request has failed.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
 /// A response header confirming that the agent applied a query parameter. Clients need this confirmation, because

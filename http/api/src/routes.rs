@@ -146,6 +146,10 @@ pub(crate) static SUBJECTS: Table = &[
     ("Agent", &[
         row("GET", "agent/self", agent::own, "", "`agent:read`†", "guide/monitoring.md",
             "Returns the agent's configuration and statistics."),
+        row("GET", agent::ready::PATH, agent::ready::refuse, "", "", "guide/containers.md#readiness",
+            "Returns 200 if the agent is ready, and otherwise 503 with the reason as text. A server is ready when it \
+             is a caught-up voter and the server that it replaces has been removed. A client agent is ready when it \
+             knows a live server."),
         row("GET", "agent/metrics", server_tasks::metrics, "format", "`agent:read`†", "guide/monitoring.md",
             "Returns the agent's metrics as JSON, or in the Prometheus text format with `?format=prometheus`."),
         row("GET", "agent/host", server_tasks::host, "", "`operator:read`", "guide/operating.md",

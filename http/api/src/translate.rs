@@ -14,6 +14,7 @@ use lictor_core::api::agent::CheckDefinition;
 use lictor_core::api::{self, Call};
 
 use crate::cross_origin::{self, Sender};
+use crate::endpoints::agent::ready;
 use crate::endpoints::{changes, mesh};
 use crate::form::{ApiCall, Form, Parsed, Route, Unparsed};
 use crate::options::Options;
@@ -99,7 +100,7 @@ pub struct Routed<'r> {
 /// The result of [`Api::translate`].
 #[derive(Debug)]
 pub enum Translation {
-    /// The request is invalid or redirected, so it is answered without calling the agent.
+    /// The request is invalid, redirected or a readiness probe, so it is answered without calling the agent.
     Respond(HttpResponse),
     /// The request requires a call to the agent.
     Ask(Question),
@@ -111,7 +112,7 @@ pub enum Translation {
 /// Translates the HTTP requests for one agent into calls.
 ///
 /// [`translate`](Self::translate) performs all steps for a request whose body is in memory. A server that reads bodies
-/// on demand calls the steps in order: `head`, `path`, `route`, `parse` and `question`.
+/// on demand calls the steps in order: `head`, `path`, `route`, `probe`, `parse` and `question`.
 #[derive(Clone, Debug)]
 pub struct Api {
     options: Arc<Options>,
@@ -137,6 +138,9 @@ impl Api {
             Ok(routed) => routed,
             Err(response) => return Translation::Respond(*response),
         };
+        if let Some(response) = self.probe(&routed) {
+            return Translation::Respond(response);
+        }
         let question = match self.parse(&routed, Some(body), &drop) {
             Ok(Parsed::Call(call)) => self.question(&routed, call),
             Ok(Parsed::Server(..)) => {
@@ -218,6 +222,17 @@ impl Api {
             Found::Nothing => response::plain(StatusCode::NOT_FOUND, "there is no such endpoint\n"),
         };
         Err(Box::new(response))
+    }
+
+    /// Answers `GET /v1/agent/ready`. Returns `None` for any other request, or if [`Options::process`] does not report
+    /// readiness.
+    #[must_use]
+    #[inline]
+    pub fn probe(&self, routed: &Routed<'_>) -> Option<HttpResponse> {
+        if routed.route.path != ready::PATH || !routed.route.has(&routed.head.method) {
+            return None;
+        }
+        self.options.process.as_ref()?.readiness().map(ready::respond)
     }
 
     /// Parses a request. Call this without a `body` first, so that an invalid request is rejected before its body is

@@ -194,6 +194,9 @@ impl Handler {
         }
         let routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
         *found = Some(routed.route);
+        if let Some(response) = self.api.probe(&routed) {
+            return Ok(response::of(response));
+        }
         let mut read = None;
         let question = loop {
             let parsed = self.api.parse(&routed, read.take(), &|remarks| self.remarks.log(remarks));

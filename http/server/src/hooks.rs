@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
+use lictor_core::identity::NotReady;
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
@@ -24,6 +25,7 @@ type Reload = dyn Fn() -> Reloading + Send + Sync;
 type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
 type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
+type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Callbacks into the host process. A request is rejected if the hook that it needs is not set.
@@ -36,6 +38,7 @@ pub struct Hooks {
     count: Option<Arc<Count>>,
     debug_config: Option<Arc<DebugConfig>>,
     statistics: Option<Arc<DebugConfig>>,
+    readiness: Option<Arc<Readiness>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
 }
 
@@ -112,6 +115,12 @@ impl Hooks {
         Self { statistics: Some(Arc::new(sections)), ..self }
     }
 
+    /// Sets the callback that answers `/v1/agent/ready`. The callback must not block.
+    #[must_use]
+    pub fn on_readiness(self, readiness: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static) -> Self {
+        Self { readiness: Some(Arc::new(readiness)), ..self }
+    }
+
     /// Sets the audit log, which receives a record of each request.
     #[must_use]
     pub fn on_audit(self, sink: Arc<dyn AuditSink>) -> Self {
@@ -161,6 +170,10 @@ impl lictor_api::Process for Hooks {
 
     fn statistics(&self) -> Map<String, Value> {
         self.statistics.as_ref().map(|sections| sections()).unwrap_or_default()
+    }
+
+    fn readiness(&self) -> Option<Result<(), NotReady>> {
+        self.readiness.as_ref().map(|readiness| readiness())
     }
 
     fn debug_config(&self) -> Map<String, Value> {

@@ -141,8 +141,10 @@ impl Running {
             backups.as_ref().map(|backups| backups.statistics.clone()),
         );
         let shown = debug_config.clone();
+        let probed = runtime.handle();
         let mut hooks = metrics
             .with_hooks(hooks(process.map(|process| process.log.clone()), requests))
+            .on_readiness(move || probed.view().readiness(probed.clock().now()))
             .on_debug_config(move || shown.keys());
         if let Some(log) = audit_log {
             let shown = Arc::clone(&log);

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::accessors::{self, Accessors, Found, Lookup};
 use super::names::{snake_case, variants};
 use super::objects::{self, Object};
+use crate::endpoints::agent::ready;
 use crate::form::ServerTask;
 use crate::params::Params;
 use crate::response::Refusal;
@@ -170,6 +171,10 @@ impl Entry {
         let method = if known.contains(&head.method) { head.method.as_str() } else { "OTHER" };
         entry.endpoint = match routes::find(&head.method, &decoded) {
             routes::Found::Route(route, name) => {
+                // The probe must not wait for the servers to look up a token.
+                if route.path == ready::PATH && matches!(entry.auth, Auth::Token | Auth::DefaultToken) {
+                    entry.auth = Auth::Unresolved;
+                }
                 let takes_datacenter = route.params.split(' ').any(|param| matches!(param, "dc" | "reads"));
                 entry.datacenter = params.datacenter().filter(|_| takes_datacenter);
                 entry.objects.extend(objects::in_path(route, name));

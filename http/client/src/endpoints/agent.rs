@@ -48,6 +48,12 @@ impl Agent<'_> {
         self.0.query("agent/self")
     }
 
+    /// Succeeds if the agent is ready, and otherwise fails with status 503 and the reason. Consul does not have this
+    /// endpoint.
+    pub async fn ready(self) -> Result<()> {
+        self.0.request(Method::GET, "agent/ready").done().await
+    }
+
     /// Lists the members of a gossip pool.
     pub fn members(self, pool: Pool) -> Query<Vec<Member>> {
         let query = self.0.query_all("agent/members");

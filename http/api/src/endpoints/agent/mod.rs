@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod health;
 pub(crate) mod info;
 pub(crate) mod members;
+pub(crate) mod ready;
 pub(crate) mod service;
 
 use http::StatusCode;
