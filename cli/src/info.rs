@@ -41,8 +41,13 @@ fn fetch_stats(options: AgentOptions) -> Result<Stats, CommandError> {
 }
 
 /// Statistics that Consul does not have. They appear only in the JSON output, because tools parse the text output.
-const JSON_ONLY: [(&str, Option<&str>); 4] =
-    [("exec", None), ("peers", None), ("raft", Some("durable_index")), ("raft", Some("protocol_in_force"))];
+const JSON_ONLY: [(&str, Option<&str>); 5] = [
+    ("cluster", None),
+    ("exec", None),
+    ("peers", None),
+    ("raft", Some("durable_index")),
+    ("raft", Some("protocol_in_force")),
+];
 
 /// Formats sections and lines, sorted by name.
 fn formatted(stats: &Stats) -> String {

@@ -23,9 +23,9 @@ pub(super) struct Args {
     /// Data directory of the server.
     #[arg(long, value_name = "path")]
     data_dir: PathBuf,
-    /// Comma-separated addresses (IP:port) of all surviving servers. [default: only this server]
-    #[arg(long, value_name = "addresses", value_delimiter = ',')]
-    servers: Vec<SocketAddr>,
+    /// Comma-separated IDs or addresses (IP:port) of all surviving servers. [default: only this server]
+    #[arg(long, value_name = "servers", value_delimiter = ',')]
+    servers: Vec<String>,
 }
 
 pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
@@ -65,29 +65,37 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the IDs of the servers at `addresses`. An empty list selects only this server, whose ID is `own`. A
-/// non-empty list must include this server's address.
-fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
+/// Returns the IDs of the servers that `names` lists by ID or address. An empty list selects only this server, whose ID
+/// is `own`. A non-empty list must include this server.
+fn survivors(known: &Configuration, own: PeerId, names: &[String]) -> Result<Vec<PeerId>, String> {
     let Some(this) = known.servers.get(&own) else {
         return Err(format!(
             "the cluster's last known raft configuration does not include this server (ID {own}): run this command \
              on another surviving server"
         ));
     };
-    if !addresses.is_empty() && !addresses.contains(&this.address) {
-        return Err(format!("-servers must include this server's address, {}", this.address));
+    if names.is_empty() {
+        return Ok(vec![own]);
     }
-    let id_at = |address: &SocketAddr| {
-        let found = known.servers.iter().find(|(_, server)| server.address == *address).map(|(id, _)| *id);
-        found.ok_or_else(|| {
-            let all: Vec<String> = known.servers.values().map(|server| server.address.to_string()).collect();
-            format!(
-                "the raft configuration has no server with the address {address}; the known addresses are {}",
-                all.join(", ")
-            )
-        })
+    let kept = names.iter().map(|name| find(known, name)).collect::<Result<Vec<_>, _>>()?;
+    if !kept.contains(&own) {
+        return Err(format!("-servers must include this server's address, {}, or its ID, {}", this.address, own.0));
+    }
+    Ok(kept)
+}
+
+/// Returns the ID of the only server whose ID or address is `name`.
+fn find(known: &Configuration, name: &str) -> Result<PeerId, String> {
+    let address = name.parse::<SocketAddr>().ok();
+    let mut found =
+        known.servers.iter().filter(|(id, server)| Some(server.address) == address || id.0.to_string() == name);
+    let problem = match (found.next(), found.next()) {
+        (Some((id, _)), None) => return Ok(*id),
+        (Some(_), Some(_)) => format!("several servers with the address {name}, so use their IDs"),
+        (None, _) => format!("no server with the address or ID {name}"),
     };
-    addresses.iter().map(id_at).chain([Ok(own)]).collect()
+    let all: Vec<_> = known.servers.iter().map(|(id, server)| format!("{} ({})", server.address, id.0)).collect();
+    Err(format!("the raft configuration has {problem}; the known servers are {}", all.join(", ")))
 }
 
 #[cfg(test)]
@@ -98,13 +106,17 @@ mod tests {
 
     #[test]
     fn survivors_are_known_and_include_this_server() {
-        let (id, address) = (PeerId::numbered, |n: u64| format!("10.0.0.{n}:8300").parse::<SocketAddr>().unwrap());
+        let (id, address) = (PeerId::numbered, |n: u64| format!("10.0.0.{n}:8300"));
         let mut known = Configuration::default();
-        known.servers.extend((1..=3).map(|n| (id(n), Server { address: address(n), voter: true })));
+        known.servers.extend((1..=3).map(|n| (id(n), Server { address: address(n).parse().unwrap(), voter: true })));
         assert_eq!(survivors(&known, id(1), &[]), Ok(vec![id(1)]));
         assert!(survivors(&known, id(1), &[address(2), address(1)]).unwrap().contains(&id(2)));
         assert!(survivors(&known, id(1), &[address(2)]).unwrap_err().contains("must include"));
         assert!(survivors(&known, id(1), &[address(1), address(4)]).unwrap_err().contains("10.0.0.4:8300"));
         assert!(survivors(&known, id(4), &[]).unwrap_err().contains("does not include this server"));
+
+        known.servers.insert(id(4), Server { address: address(2).parse().unwrap(), voter: true });
+        assert!(survivors(&known, id(1), &[address(1), address(2)]).unwrap_err().contains("use their IDs"));
+        assert_eq!(survivors(&known, id(1), &[address(1), id(4).0.to_string()]), Ok(vec![id(1), id(4)]));
     }
 }

@@ -23,6 +23,8 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         "Status": status,
         "Summary": summary,
         "Datacenter": cluster.members.iter().find_map(|member| member.tags.get("dc")),
+        "DatacenterID": cluster.datacenter_id,
+        "Refusals": cluster.refusals,
         "Leader": health.and_then(|health| health.servers.iter().find(|it| it.leader)).map(|leader| &leader.name),
         "FailureTolerance": health.map(|health| health.failure_tolerance),
         "Servers": servers.iter().map(|row| server(row)).collect::<Vec<_>>(),

@@ -3,8 +3,8 @@
 mod causes;
 mod json;
 mod screen;
+mod voters;
 
-use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use api_client::endpoints::agent::Pool;
@@ -13,6 +13,7 @@ use hyper::StatusCode;
 use lictor_core::api::operator::Writes;
 
 use self::causes::Catalog;
+use self::voters::Voter;
 use crate::background::Background;
 use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
@@ -28,12 +29,12 @@ const UNKNOWN: u8 = 3;
     disable_help_flag = true,
     long_about = "Displays the health of the servers, how many more server failures the cluster can tolerate, and\n\
                   which nodes and services are failing, grouped by cause.\n\n\
-                  The exit status depends only on the servers. It is 0 if all servers are healthy, 1 if any server\n\
-                  is unhealthy, 2 if writes are failing or there is no leader, and 3 if the agent cannot be\n\
-                  queried.\n\n\
+                  The exit status is 0 if all servers are healthy, 1 if any server is unhealthy or the agent has\n\
+                  recently refused an agent of another cluster, 2 if writes are failing or there is no leader, and\n\
+                  3 if the agent cannot be queried.\n\n\
                   If ACLs are enabled, the token needs the operator:read, node:read and service:read permissions.\n\
-                  If the token also has agent:read, the command reports any of the agent's registrations that the\n\
-                  servers have rejected.\n\n    \
+                  If the token also has agent:read, the command reports the datacenter ID, the refused agents, and\n\
+                  any of the agent's registrations that the servers have rejected.\n\n    \
                   $ lictor status"
 )]
 pub(crate) struct Args {
@@ -66,6 +67,9 @@ impl Verdict {
 #[derive(Debug)]
 struct Cluster {
     datacenter: String,
+    datacenter_id: Option<String>,
+    /// The queried agent's recent conflicts with agents of other clusters, each with its remedy.
+    refusals: Vec<String>,
     members: Vec<Member>,
     leadership: Leadership,
     /// The health of the catalog, or `None` if no server responds.
@@ -82,7 +86,7 @@ enum Leadership {
     /// The cluster has a leader. The value is the leader's report on server health.
     Led(ClusterHealth),
     /// The voters have no leader.
-    Lost { voters: Vec<SocketAddr> },
+    Lost { voters: Vec<Voter> },
     /// The agent cannot reach any server. The string is the reason.
     Unreachable(String),
 }
@@ -141,25 +145,40 @@ impl Cluster {
         let datacenter =
             members.iter().find_map(|member| member.tags.get("dc")).map_or("Cluster", String::as_str).to_owned();
         let leadership = Leadership::fetch(client)?;
-        let catalog = match leadership {
+        let catalog = match &leadership {
             Leadership::Unreachable(_) => None,
+            // A server outside the cluster has no catalog, so the reads would only wait for a leader.
+            Leadership::Lost { voters } if voters.is_empty() => None,
             _ => unless_unavailable(Catalog::fetch(client))?,
         };
         // Ignore errors, so that a token without `agent:read` still gets the rest of the output.
         let own = client.call(|api| api.agent().info()).unwrap_or_default();
         let sync_failure = own.stat("catalog", "sync_failure").map(str::to_owned);
+        let datacenter_id = own.stat("cluster", "datacenter_id").filter(|id| !id.is_empty()).map(str::to_owned);
+        let refusals =
+            (1..).map_while(|number| own.stat("cluster", &format!("refusal_{number}"))).map(str::to_owned).collect();
         let has_tokens = members.iter().any(|member| member.tags.contains_key("acls")) || members.is_empty();
         let replication = match leadership {
             Leadership::Led(_) if has_tokens => client.call(|api| api.acl().replication()).ok(),
             _ => None,
         };
         let background = Background::of(&members, &own);
-        Ok(Self { datacenter, members, leadership, catalog, sync_failure, replication, background })
+        Ok(Self {
+            datacenter,
+            datacenter_id,
+            refusals,
+            members,
+            leadership,
+            catalog,
+            sync_failure,
+            replication,
+            background,
+        })
     }
 
     fn verdict(&self) -> Verdict {
         match &self.leadership {
-            Leadership::Led(ClusterHealth { healthy: true, .. }) => Verdict::Healthy,
+            Leadership::Led(ClusterHealth { healthy: true, .. }) if self.refusals.is_empty() => Verdict::Healthy,
             Leadership::Led(ClusterHealth { writes: Some(Writes::Failing), .. }) => Verdict::ReadOnly,
             Leadership::Led(_) => Verdict::Degraded,
             Leadership::Lost { .. } | Leadership::Unreachable(_) => Verdict::NoLeader,
@@ -177,12 +196,12 @@ impl Leadership {
             Err(error) if is_unavailable(&error) => return Ok(Self::Unreachable(error.text())),
             other => other?,
         };
-        let voters = peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>();
-        let voters = voters.map_err(|error| Error::Unsupported(format!("unreadable answer: {error}")))?;
-        if leader.is_none() {
-            return Ok(Self::Lost { voters });
+        if leader.is_some()
+            && let Some(health) = unless_unavailable(client.call(|_| operator.health()))?
+        {
+            return Ok(Self::Led(health));
         }
-        Ok(unless_unavailable(client.call(|_| operator.health()))?.map_or(Self::Lost { voters }, Self::Led))
+        Ok(Self::Lost { voters: voters::fetch(client, peers) })
     }
 }
 

@@ -10,6 +10,7 @@ use lictor_core::causes::{Cause, Fault};
 use lictor_core::config::BUILD_TAG;
 
 use super::causes::LOOKUPS;
+use super::voters::Voter;
 use super::{Cluster, Leadership, Verdict};
 use crate::line::one_line;
 use crate::table::table;
@@ -33,6 +34,12 @@ pub(super) fn of(cluster: &Cluster) -> String {
         screen += &(table(&[vec![titles], rows].concat()) + "\n");
     }
     screen += &(clients(cluster) + &services(cluster));
+    if let Some(id) = &cluster.datacenter_id {
+        let _ = writeln!(screen, "Datacenter ID: {}", one_line(id));
+    }
+    for refusal in &cluster.refusals {
+        let _ = writeln!(screen, "REFUSED: {}", one_line(refusal));
+    }
     screen += &cluster.background.lines();
     if let Some(cause) = &cluster.sync_failure {
         // Writing to a `String` cannot fail.
@@ -51,13 +58,15 @@ pub(super) fn of(cluster: &Cluster) -> String {
 /// Returns a summary line and one row for each server. A row contains the server's name, address, role, state and
 /// version.
 pub(super) fn servers(cluster: &Cluster) -> (String, Vec<Vec<String>>) {
-    match &cluster.leadership {
+    let (summary, rows) = match &cluster.leadership {
         Leadership::Led(health) => (summary(cluster, health), rows_from_leader(cluster, health)),
         Leadership::Lost { voters } => (without_leader(cluster, voters), rows_from_gossip(cluster, Some(voters))),
         Leadership::Unreachable(why) => {
             (format!("This agent cannot reach any server: {why}"), rows_from_gossip(cluster, None))
         }
-    }
+    };
+    let refused = if cluster.refusals.is_empty() { "" } else { "Agents of another cluster were refused. " };
+    (format!("{refused}{summary}"), rows)
 }
 
 /// Summarizes the health of the servers, and what would happen if one more server failed.
@@ -88,11 +97,11 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
 }
 
 /// Explains why there is no leader, based on the gossip membership.
-fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
+fn without_leader(cluster: &Cluster, voters: &[Voter]) -> String {
     if voters.is_empty() {
         return "The queried server has not joined a cluster yet. Its log shows what it is waiting for.".to_owned();
     }
-    let is_alive = |voter: &&SocketAddr| cluster.servers().any(|server| server.is_alive() && server.serves_at(voter));
+    let is_alive = |voter: &&Voter| cluster.servers().any(|server| server.is_alive() && voter.is(server));
     let (alive, all, needed) = (voters.iter().filter(is_alive).count(), voters.len(), voters.len() / 2 + 1);
     match alive {
         // Gossip may not have detected a failure yet, or the token may lack permission to see any member.
@@ -108,7 +117,7 @@ fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
 }
 
 fn has_failed(cluster: &Cluster, server: &ServerHealth) -> bool {
-    server.serf_status == "failed" || cluster.server(&server.name).is_some_and(Member::has_failed)
+    server.serf_status == "failed" || cluster.member_of(server).is_some_and(Member::has_failed)
 }
 
 /// Returns a row for each server, based on the leader's health report.
@@ -127,7 +136,7 @@ fn rows_from_leader(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String
                 format!("UNHEALTHY: {problem}last contact {last_contact} ago, {} entries behind", last - last_index)
             }
         };
-        let version = cluster.server(&server.name).map_or("", Member::version);
+        let version = cluster.member_of(server).map_or("", Member::version);
         [&server.name, &host(&server.address), role, &state, version].map(str::to_owned).to_vec()
     };
     let mut rows: Vec<_> = health.servers.iter().map(row).collect();
@@ -136,15 +145,15 @@ fn rows_from_leader(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String
 }
 
 /// Returns a row for each server in the gossip pool, and for each voter that is missing from the pool.
-fn rows_from_gossip(cluster: &Cluster, voters: Option<&[SocketAddr]>) -> Vec<Vec<String>> {
+fn rows_from_gossip(cluster: &Cluster, voters: Option<&[Voter]>) -> Vec<Vec<String>> {
     let known = cluster.servers().map(|server| {
-        let role = voters.map_or("server", |voters| role(voters.iter().any(|voter| server.serves_at(voter))));
+        let role = voters.map_or("server", |voters| role(voters.iter().any(|voter| voter.is(server))));
         let state = if server.has_failed() { "FAILED" } else { "alive" };
         [&server.name, &server.addr, role, state, server.version()].map(str::to_owned).to_vec()
     });
-    let unknown = voters.into_iter().flatten().filter(|voter| !cluster.servers().any(|server| server.serves_at(voter)));
+    let unknown = voters.into_iter().flatten().filter(|voter| !cluster.servers().any(|server| voter.is(server)));
     known
-        .chain(unknown.map(|voter| ["?", &voter.ip().to_string(), "voter", "unknown"].map(str::to_owned).to_vec()))
+        .chain(unknown.map(|voter| ["?", &host(&voter.address), "voter", "unknown"].map(str::to_owned).to_vec()))
         .collect()
 }
 
@@ -230,6 +239,14 @@ impl Cluster {
         self.members.iter().filter(|member| member.is_server() && (member.is_alive() || member.has_failed()))
     }
 
+    /// Returns the gossip member of a raft server. A replacement may have taken over the server's name and address.
+    fn member_of(&self, server: &ServerHealth) -> Option<&Member> {
+        self.servers().find(|member| match member.tag("id") {
+            "" => member.name == server.name,
+            id => id == server.id,
+        })
+    }
+
     fn server(&self, name: &str) -> Option<&Member> {
         self.servers().find(|server| server.name == name)
     }
@@ -241,7 +258,6 @@ trait MemberExt {
     /// Returns whether the member is alive or is leaving.
     fn is_alive(&self) -> bool;
     fn has_failed(&self) -> bool;
-    fn serves_at(&self, address: &SocketAddr) -> bool;
     fn version(&self) -> &str;
 }
 
@@ -256,10 +272,6 @@ impl MemberExt for Member {
 
     fn has_failed(&self) -> bool {
         self.status_name() == "failed"
-    }
-
-    fn serves_at(&self, address: &SocketAddr) -> bool {
-        self.addr.parse() == Ok(address.ip()) && self.tag("port") == address.port().to_string()
     }
 
     fn version(&self) -> &str {
@@ -284,7 +296,7 @@ mod tests {
     fn cluster(servers: &str) -> Cluster {
         let numbered = || (1..).zip(servers.chars());
         let member = |name: String, number, role, is_failed| {
-            let tags = json!({ "role": role, "port": "8300", BUILD_TAG: "1.2.3" });
+            let tags = json!({ "role": role, "id": name, "port": "8300", BUILD_TAG: "1.2.3" });
             json!({ "Name": name, "Addr": address(number).ip(), "Status": if is_failed { 4 } else { 1 }, "Tags": tags })
         };
         let members = numbered().map(|(number, kind)| member(format!("s{number}"), number, "consul", kind == 'f'));
@@ -292,7 +304,7 @@ mod tests {
         let health = numbered().map(|(number, kind)| {
             json!({
                 "Name": format!("s{number}"), "Address": address(number), "SerfStatus": "alive", "Leader": number == 1,
-                "Voter": true, "Healthy": kind == 'h', "LastContact": "2s",
+                "ID": format!("s{number}"), "Voter": true, "Healthy": kind == 'h', "LastContact": "2s",
                 "LastIndex": if kind == 'h' { 900 } else { 100 }, "Problem": (kind == 's').then_some("lagging"),
             })
         });
@@ -305,6 +317,8 @@ mod tests {
         });
         Cluster {
             datacenter: "dc1".to_owned(),
+            datacenter_id: None,
+            refusals: Vec::new(),
             members: from_value(members).unwrap(),
             leadership: Leadership::Led(from_value(health).unwrap()),
             catalog: Some(catalog(Vec::new())),
@@ -365,7 +379,8 @@ mod tests {
         let critical =
             vec![check("s3", SERF_CHECK_ID, "", "Agent not live"), check("c1", "service:pay", "pay", refused)];
         cluster.catalog = Some(catalog(critical));
-        let screen = of(&cluster).replace("1.2.3", "0.3.0");
+        cluster.datacenter_id = Some("5b1e7c0a-93d4-4f26-8a57-c2e60d19b3f8".to_owned());
+        let screen = of(&cluster).replace("1.2.3", env!("CARGO_PKG_VERSION"));
         let page =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/monitoring.md")).unwrap();
         assert!(page.contains(&screen), "{screen}");
@@ -390,8 +405,10 @@ mod tests {
 
     #[test]
     fn missing_voters_are_reported_from_gossip_without_a_leader() {
-        let cluster =
-            Cluster { leadership: Leadership::Lost { voters: (1..=3).map(address).collect() }, ..cluster("hf") };
+        // The lost voter's address now belongs to s1.
+        let voter = |(id, at): (&str, usize)| Voter { id: Some(id.to_owned()), address: address(at).to_string() };
+        let voters = vec![voter(("s1", 3)), Voter { id: None, ..voter(("s2", 2)) }, voter(("s3", 1))];
+        let cluster = Cluster { leadership: Leadership::Lost { voters }, ..cluster("hf") };
         let expected = "\
 dc1: NO LEADER. 1 of 3 voters is alive. Writes will fail until 2 are alive. \
 If the other voters are permanently lost, see docs/guide/recovery.md
@@ -399,7 +416,7 @@ If the other voters are permanently lost, see docs/guide/recovery.md
 SERVER  ADDRESS   ROLE   STATE    VERSION
 s1      10.0.0.1  voter  alive    1.2.3
 s2      10.0.0.2  voter  FAILED   1.2.3
-?       10.0.0.3  voter  unknown
+?       10.0.0.1  voter  unknown
 
 1 client agent, alive. 4 services, nothing critical.
 ";

@@ -494,9 +494,9 @@ settings! {
         /// Makes this agent's responses show the WAN address (`advertise_addr_wan`) of nodes in remote datacenters,
         /// instead of their LAN address.
         translate_wan_addrs: bool = false;
-        /// ID of this datacenter, which the servers normally generate. Set it only if you rebuild a lost datacenter
-        /// under the same name, so that remote datacenters accept the replacement. Use the lost datacenter's ID, which
-        /// you can copy from the logs of the remote servers.
+        /// ID of this datacenter, which the servers normally generate. After rebuilding a lost datacenter, set the old
+        /// ID on the new servers, so that client agents and remote datacenters accept them. On a client agent, set the
+        /// ID of another cluster to move the agent there. `lictor status` shows the ID.
         datacenter_id: String, "-datacenter-id=<uuid>";
         /// Time after which a failed server of a remote datacenter is removed from the member list.
         reconnect_timeout_wan: Duration = 72 * HOUR, in 8 * HOUR..;

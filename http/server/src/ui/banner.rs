@@ -107,6 +107,7 @@ fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
 /// gossip does not show whether writes are working.
 async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
     let (voters, servers) = tokio::join!(reader.voters(), servers_in_pool(reader));
+    // Without the `operator` permission, the voters' IDs are unknown.
     let member_at = |address: &SocketAddr| {
         let there = servers.iter().filter(|server| raft_address(server) == Some(*address));
         // A new server may have reused the address of a failed one.
@@ -179,7 +180,7 @@ pub(super) fn is_server(member: &Member) -> bool {
 }
 
 /// Returns a server's raft address from its gossip tags.
-pub(super) fn raft_address(server: &Member) -> Option<SocketAddr> {
+fn raft_address(server: &Member) -> Option<SocketAddr> {
     Some(SocketAddr::new(server.address, server.tags.get("port")?.parse().ok()?))
 }
 

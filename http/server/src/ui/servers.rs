@@ -9,7 +9,7 @@ use lictor_core::duration;
 use maud::{Markup, html};
 
 use super::actions;
-use super::banner::{describe_problem, is_server, raft_address};
+use super::banner::{describe_problem, is_server};
 use super::health::Status;
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
@@ -58,7 +58,8 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
     };
     let rows = html! {
         @for server in servers.iter().take(ROWS) {
-            @let member = pool.iter().filter(|member| raft_address(member) == Some(server.address)).min_by_key(|member| member.status as u8);
+            @let id = server.id.0.to_string();
+            @let member = pool.iter().filter(|member| member.tags.get("id") == Some(&id)).min_by_key(|member| member.status as u8);
             @let (status, state) = member.map_or((Status::Unchecked, "unknown"), state_of);
             tr {
                 td { (status.icon()) " " (server_link(place, server.node.as_deref(), server.address)) }
