@@ -58,6 +58,15 @@ pub fn wait_for_members(agent: &Agent, names: &[&str]) {
     }
 }
 
+/// Waits until `agent` reports a value in `Stats.cluster`, such as `log_id`, and returns the value.
+#[must_use]
+pub fn cluster_stat(agent: &Agent, name: &str) -> String {
+    until(&format!("the agent has a {name}"), || {
+        let shown = agent.get("/v1/agent/self").json();
+        shown["Stats"]["cluster"][name].as_str().filter(|value| !value.is_empty()).map(str::to_owned)
+    })
+}
+
 /// Returns the status of a node's check in the catalog, queried through `agent`.
 #[must_use]
 pub fn check_state(agent: &Agent, node: &str, check: &str) -> Option<String> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use lictor_tests::cluster::{client, joining, server_of};
+use lictor_tests::cluster::{client, cluster_stat, joining, server_of};
 use lictor_tests::{Agent, until};
 
 use super::audit::{PROMETHEUS, lictor, metric, wait_for_status};
@@ -28,13 +28,14 @@ fn saved(agent: &Agent) -> f64 {
 #[test]
 fn scheduled_snapshots_are_private_pruned_and_restorable() {
     let directory = tempfile::tempdir().unwrap();
-    let [foreign, unfinished] =
-        ["mine.snap", "lictor-dc1-1000000000000.snap.tmp"].map(|name| directory.path().join(name));
+    let foreign = directory.path().join("mine.snap");
     fs::write(&foreign, "mine").unwrap();
-    fs::write(&unfinished, "half").unwrap();
     let agent = Agent::start(&["-dev", PROMETHEUS, &backup(directory.path())]);
     agent.wait_for_leader();
     agent.put("/v1/kv/a", b"saved");
+    let log_id = cluster_stat(&agent, "log_id");
+    let unfinished = directory.path().join(format!("lictor-dc1-1000000000000-{log_id}.snap.tmp"));
+    fs::write(&unfinished, "half").unwrap();
     let before = saved(&agent);
     until("old snapshots are deleted", || {
         (saved(&agent) >= before + 3.0 && snapshots(directory.path()).len() == 2).then_some(())
@@ -49,6 +50,26 @@ fn scheduled_snapshots_are_private_pruned_and_restorable() {
     let (is_restored, output) = lictor(&agent, &["snapshot", "restore", copy.to_str().unwrap()]);
     assert!(is_restored, "{output}");
     assert_eq!(agent.get("/v1/kv/a?raw").text(), "saved");
+}
+
+#[test]
+fn rebuilt_cluster_neither_deletes_nor_waits_for_earlier_snapshots() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let start = |name, more: &[String]| Agent::start(&[&server_of(1, name, directory)[..], more].concat());
+    let lost = start("lost", &[backup(directory)]);
+    until("a snapshot is saved", || snapshots(directory).pop());
+    let same_id = format!("-datacenter-id={}", cluster_stat(&lost, "datacenter_id"));
+    drop(lost);
+    fs::write(directory.join("lictor-dc1-1000000000000.snap"), "from a release without log IDs").unwrap();
+    let earlier = snapshots(directory);
+
+    let hourly = backup(directory).replace(r#""1s" retain = 2"#, r#""1h" retain = 1"#);
+    let rebuilt = start("rebuilt", &[hourly, same_id]);
+    until("the rebuilt cluster saves a snapshot", || rebuilt.output().contains("backup: saved").then_some(()));
+    // The report is published after retention has run.
+    wait_for_status(&rebuilt, " old, on rebuilt.");
+    assert_eq!(snapshots(directory).split_last().unwrap().1, earlier);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use super::{Names, Report, TAG};
 use crate::api::agent::Member;
 use crate::api::snapshot::{self, Image};
-use crate::api::{Call, ReadOptions, Response, status};
+use crate::api::{ReadOptions, Response};
+use crate::identity::LOG_ID_TAG;
 use crate::state::view::View;
 use crate::time::{Duration, Instant};
 
@@ -59,6 +60,8 @@ pub struct Save {
 #[derive(Debug)]
 pub struct Schedule {
     names: Names,
+    /// The files that were in the directory at startup. The server may learn only later which of them are its own.
+    listing: Vec<String>,
     retain: usize,
     own: Report,
     /// The report that was last passed to the agent.
@@ -83,6 +86,7 @@ impl Schedule {
     pub fn new(datacenter: &str, interval: Duration, retain: usize, now: Instant) -> Self {
         Self {
             names: Names::new(datacenter),
+            listing: Vec::new(),
             retain,
             own: Report { interval, ..Report::default() },
             published: None,
@@ -95,7 +99,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the naming scheme of the files.
+    /// Returns the naming scheme of the files. It matches no file until [`poll_save`](Self::poll_save) has learned the
+    /// cluster's identity from a view.
     #[must_use]
     pub const fn names(&self) -> &Names {
         &self.names
@@ -103,7 +108,12 @@ impl Schedule {
 
     /// Handles the list of files that are in the directory at startup.
     pub fn handle_listing(&mut self, clocks: Clocks, files: &[String]) {
-        let times = files.iter().filter_map(|name| self.names.time_of(name));
+        self.listing = files.to_vec();
+        self.find_last_good(clocks);
+    }
+
+    fn find_last_good(&mut self, clocks: Clocks) {
+        let times = self.listing.iter().filter_map(|name| self.names.time_of(name)).chain(self.own.last_good);
         self.own.last_good = times.filter(|time| self.is_plausible(clocks, *time)).max();
     }
 
@@ -118,23 +128,29 @@ impl Schedule {
     }
 
     fn is_due(&self, clocks: Clocks, view: &View) -> bool {
-        let leader = || view.answer(clocks.now, &Call::new(status::Request::Leader));
         self.saving.is_none()
             && clocks.now >= self.not_before
             && self.last_good(clocks).is_none_or(|last| clocks.time_of_day >= last + self.own.interval)
-            && leader() == Some(Ok(Response::Leader(Some(view.config().address))))
+            && view.is_leading(clocks.now)
+    }
+
+    /// Returns whether the file names must change. A server without a raft configuration has no cluster yet.
+    fn has_new_identity(&self, view: &View) -> bool {
+        !view.servers().servers.is_empty() && !self.names.are_for(view.identity())
     }
 
     /// Returns whether the driver must call [`handle_members`](Self::handle_members) before [`poll_save`](Self::poll_save).
     #[must_use]
     pub fn needs_members(&self, clocks: Clocks, view: &View) -> bool {
-        clocks.now >= self.next_refresh || self.is_due(clocks, view)
+        clocks.now >= self.next_refresh || self.has_new_identity(view) || self.is_due(clocks, view)
     }
 
     /// Updates the time of the cluster's newest snapshot. Each server in the LAN pool reports its own newest snapshot
     /// in a gossip tag.
     pub fn handle_members(&mut self, clocks: Clocks, members: &[Member]) {
-        let reports = members.iter().filter_map(|member| Report::parse(member.tags.get(TAG)?));
+        // After a rebuild, the pool may still list the servers of the previous cluster.
+        let own = members.iter().filter(|member| self.names.owns(member.tags.get(LOG_ID_TAG).map(String::as_str)));
+        let reports = own.filter_map(|member| Report::parse(member.tags.get(TAG)?));
         // A restarting server briefly has no report, so keep the time that was reported earlier.
         let times = reports.filter_map(|report| report.last_good).chain(self.reported);
         self.reported = times.filter(|time| self.is_plausible(clocks, *time)).max();
@@ -147,6 +163,13 @@ impl Schedule {
     /// Returns the snapshot to save, if one is due and this server is the leader. Report the outcome to
     /// [`handle_saved`](Self::handle_saved).
     pub fn poll_save(&mut self, clocks: Clocks, view: &View) -> Option<Save> {
+        if self.saving.is_none() && self.has_new_identity(view) {
+            // The identity decides which files and reports count, so read both again before saving.
+            self.names.adopt(view.identity());
+            self.find_last_good(clocks);
+            self.next_refresh = clocks.now;
+            return None;
+        }
         if !self.is_due(clocks, view) {
             return None;
         }

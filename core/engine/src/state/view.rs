@@ -296,6 +296,12 @@ impl View {
         self.leader.filter(|_| !self.is_leader || !self.is_outdated(now))
     }
 
+    /// Returns whether this server reports itself as the leader.
+    #[must_use]
+    pub fn is_leading(&self, now: Instant) -> bool {
+        self.is_leader && self.leader(now).is_some()
+    }
+
     fn contact_age(&self, now: Instant) -> Duration {
         match self.is_leader {
             true if self.is_outdated(now) => now.since(self.lease_until),

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use lictor_core::api::agent::Member;
-use lictor_core::api::{Call, Response, status};
 use lictor_core::backup::{Clocks, Report, Save, Schedule};
+use lictor_core::identity::{LOG_ID_TAG, LogId};
 use lictor_core::time::{Duration, Instant};
 use lictor_core::view::View;
 
@@ -45,20 +45,18 @@ fn parse_tag(tag: &str) -> Option<Status> {
     Some((millis(interval)?, millis(last_good), (!cause.is_empty()).then(|| cause.to_owned())))
 }
 
-/// Returns whether a view shows its own server as the leader.
-pub(super) fn leads(view: &View, now: Instant) -> bool {
-    view.answer(now, &Call::new(status::Request::Leader)) == Some(Ok(Response::Leader(Some(view.config().address))))
-}
-
 /// Returns the name of a snapshot that was saved at `time`.
-pub(super) fn file_name(datacenter: &str, time: Duration) -> String {
-    format!("lictor-{datacenter}-{:013}.snap", time.as_millis())
+pub(super) fn file_name(datacenter: &str, log_id: Option<LogId>, time: Duration) -> String {
+    let id = log_id.map(|id| format!("-{id}")).unwrap_or_default();
+    format!("lictor-{datacenter}-{:013}{id}.snap", time.as_millis())
 }
 
 /// Returns the names of files that resemble snapshots, but that the schedule must ignore.
 pub(super) fn foreign_files(datacenter: &str) -> BTreeSet<String> {
     let endings = [
         "east-1400000000000.snap",
+        "1400000000000-0123456789abcdef.snap",
+        "1400000000000-0123456789abcdef.snap.tmp",
         "1.snap",
         "+400000000000.snap",
         "01400000000000.snap",
@@ -75,6 +73,11 @@ pub(super) fn foreign_files(datacenter: &str) -> BTreeSet<String> {
 pub(super) struct Checked {
     schedule: Schedule,
     datacenter: String,
+    /// The log ID, as last seen by the schedule.
+    log_id: Option<LogId>,
+    is_upgraded: bool,
+    /// The contents of the directory at startup.
+    listing: BTreeSet<String>,
     interval: Duration,
     retain: usize,
     /// The time of this server's newest snapshot.
@@ -104,9 +107,12 @@ impl Checked {
     ) -> Self {
         let mut schedule = Schedule::new(datacenter, interval, retain, now.local);
         schedule.handle_listing(now.clocks(), &files.iter().cloned().collect::<Vec<_>>());
-        let mut checked = Self {
+        Self {
             schedule,
             datacenter: datacenter.to_owned(),
+            log_id: None,
+            is_upgraded: false,
+            listing: files.clone(),
             interval,
             retain,
             own: None,
@@ -117,14 +123,22 @@ impl Checked {
             next_refresh: now.local,
             saving: None,
             published: None,
-        };
-        checked.own = checked.newest(now, files.iter().filter_map(|name| checked.time_of(name)));
-        checked
+        }
     }
 
     fn time_of(&self, name: &str) -> Option<Duration> {
-        let time = Duration::from_millis(name.rsplit('-').next()?.split('.').next()?.parse().ok()?);
-        (file_name(&self.datacenter, time) == name).then_some(time)
+        let mut times = name.split(['-', '.']).filter_map(|part| part.parse().ok()).map(Duration::from_millis);
+        times.find(|time| self.own_ids().any(|id| file_name(&self.datacenter, id, *time) == name))
+    }
+
+    /// Returns the log IDs that the cluster's own files and reports can have.
+    fn own_ids(&self) -> impl Iterator<Item = Option<LogId>> {
+        self.log_id.map(Some).into_iter().chain(self.is_upgraded.then_some(None))
+    }
+
+    fn knows_identity(&self, view: &View) -> bool {
+        view.servers().servers.is_empty()
+            || self.log_id == view.identity().log_id && self.is_upgraded == view.identity().is_upgraded
     }
 
     /// Returns the latest of `times`, ignoring any that lie more than one backup interval in the future.
@@ -138,7 +152,7 @@ impl Checked {
 
     fn is_due(&self, now: Now, view: &View) -> bool {
         let is_recent = self.last_good(now).is_some_and(|last| now.wall < last + self.interval);
-        !is_recent && self.saving.is_none() && self.not_before <= now.local && leads(view, now.local)
+        !is_recent && self.saving.is_none() && self.not_before <= now.local && view.is_leading(now.local)
     }
 
     pub(super) const fn is_saving(&self) -> bool {
@@ -159,7 +173,7 @@ impl Checked {
     }
 
     pub(super) fn needs_members(&self, now: Now, view: &View) -> Result<bool, String> {
-        let expected = self.next_refresh <= now.local || self.is_due(now, view);
+        let expected = self.next_refresh <= now.local || !self.knows_identity(view) || self.is_due(now, view);
         require!(
             self.schedule.needs_members(now.clocks(), view) == expected,
             "backups/reads-reports",
@@ -172,7 +186,10 @@ impl Checked {
     pub(super) fn handle_members(&mut self, now: Now, members: &[Member]) -> CheckOutcome {
         self.schedule.handle_members(now.clocks(), members);
         let mut times = Vec::from_iter(self.reported);
-        for tag in members.iter().filter_map(|member| member.tags.get(TAG)) {
+        let is_own = |member: &&Member| {
+            self.own_ids().any(|id| id.map(|id| id.to_string()).as_ref() == member.tags.get(LOG_ID_TAG))
+        };
+        for tag in members.iter().filter(is_own).filter_map(|member| member.tags.get(TAG)) {
             let (found, expected) = (Report::parse(tag).map(status_of), parse_tag(tag));
             require!(found == expected, "backups/report-parsed", [], "the tag {tag:?} was parsed as {found:?}");
             times.extend(expected.and_then(|(_, last_good, _)| last_good));
@@ -191,7 +208,15 @@ impl Checked {
         view: &View,
         directory: &mut BTreeSet<String>,
     ) -> Result<Option<Save>, String> {
-        let (save, is_due) = (self.schedule.poll_save(now.clocks(), view), self.is_due(now, view));
+        let learns_identity = self.saving.is_none() && !self.knows_identity(view);
+        if learns_identity {
+            self.log_id = view.identity().log_id;
+            self.is_upgraded = view.identity().is_upgraded;
+            self.own = self.newest(now, self.listing.iter().filter_map(|name| self.time_of(name)).chain(self.own));
+            self.next_refresh = now.local;
+        }
+        let is_due = !learns_identity && self.is_due(now, view);
+        let save = self.schedule.poll_save(now.clocks(), view);
         require!(
             save.is_some() == is_due,
             "backups/on-schedule",
@@ -200,7 +225,7 @@ impl Checked {
             if is_due { "skipped a snapshot that was due" } else { "started a snapshot that was not due" }
         );
         let Some(save) = save else { return Ok(None) };
-        let name = file_name(&self.datacenter, now.wall);
+        let name = file_name(&self.datacenter, self.log_id, now.wall);
         require!(
             save.temporary == format!("{name}.tmp") && save.name == name && save.image.index == view.index(),
             "backups/file",
@@ -235,7 +260,7 @@ impl Checked {
         directory: &mut BTreeSet<String>,
     ) -> Result<u64, String> {
         let started = self.saving.take().expect("an attempt should be in progress");
-        let name = file_name(&self.datacenter, started.wall);
+        let name = file_name(&self.datacenter, self.log_id, started.wall);
         directory.remove(&format!("{name}.tmp"));
         let mut expected = BTreeSet::new();
         let result = if let Some(cause) = cause {

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use lictor_core::api::agent::{Member, MemberStatus};
+use lictor_core::identity::{LOG_ID_TAG, LogId};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::view::View;
 
-use super::model::{Checked, Now, TAG, file_name, foreign_files, leads};
+use super::model::{Checked, Now, TAG, file_name, foreign_files};
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 
@@ -19,7 +20,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// Returns whether the server behind `view` would still be the leader if the clock jumped far ahead. This is the case
 /// if that server is the only voter.
 pub(super) fn is_possible(view: &View) -> bool {
-    leads(view, Instant::from_millis(1 << 40))
+    view.is_leading(Instant::from_millis(1 << 40))
 }
 
 /// Generates a timestamp for a snapshot file or a backup report. Many results lie at or just past `now + interval`,
@@ -30,7 +31,13 @@ fn draw_time(rng: &mut Rng, now: Now, interval: Duration) -> Duration {
     *rng.pick(&[latest, latest + MILLISECOND, latest + interval * 9, past, past, past])
 }
 
-fn draw_member(rng: &mut Rng, now: Now, interval: Duration, failed_at: Option<Duration>) -> Member {
+/// Draws the log ID of a file or a report: the cluster's own, another cluster's, or none as in older releases.
+fn draw_log_id(rng: &mut Rng, view: &View) -> Option<LogId> {
+    let own = view.identity().log_id;
+    *rng.pick(&[own, own, own, "0123456789abcdef".parse().ok(), None])
+}
+
+fn draw_member(rng: &mut Rng, view: &View, now: Now, interval: Duration, failed_at: Option<Duration>) -> Member {
     let time = match failed_at {
         Some(at) if rng.one_in(2) => at + MILLISECOND * u32::from(rng.one_in(2)),
         _ => draw_time(rng, now, interval),
@@ -43,7 +50,8 @@ fn draw_member(rng: &mut Rng, now: Now, interval: Duration, failed_at: Option<Du
         3 => format!("1000,{time},a cause, with a comma"),
         _ => format!("60000,{time},"),
     };
-    let tags = BTreeMap::from([(TAG.to_owned(), tag)]);
+    let mut tags = BTreeMap::from([(TAG.to_owned(), tag)]);
+    tags.extend(draw_log_id(rng, view).map(|id| (LOG_ID_TAG.to_owned(), id.to_string())));
     Member { name: "peer".to_owned(), address: Ipv4Addr::LOCALHOST.into(), port: 0, tags, status: MemberStatus::Alive }
 }
 
@@ -53,12 +61,14 @@ pub(super) fn run(rng: &mut Rng, view: &View) -> CheckOutcome {
     let (interval, retain) = (Duration::from_secs(*rng.pick(&[3, 30, 3_600, 3_600])), rng.below(5) as usize);
     let mut now = Now { local: Instant::from_millis(rng.below(9_000)), wall: Duration::from_secs(1_800_000_000) };
     let mut directory: BTreeSet<String> = foreign_files(datacenter);
-    directory.extend((0..rng.below(6)).map(|_| file_name(datacenter, draw_time(rng, now, interval))));
+    directory.extend(
+        (0..rng.below(6)).map(|_| file_name(datacenter, draw_log_id(rng, view), draw_time(rng, now, interval))),
+    );
     let mut schedule = Checked::start(datacenter, interval, retain, now, &directory);
     let failure_percent = *rng.pick(&[20, 60, 95]);
     for step in 0..STEPS {
         if schedule.needs_members(now, view)? {
-            let member = rng.one_in(5).then(|| draw_member(rng, now, interval, schedule.failed_at()));
+            let member = rng.one_in(5).then(|| draw_member(rng, view, now, interval, schedule.failed_at()));
             schedule.handle_members(now, member.as_slice())?;
         }
         schedule.poll_save(now, view, &mut directory)?;
