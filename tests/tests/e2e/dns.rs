@@ -247,7 +247,7 @@ fn stalled_datacenter_does_not_block_failover() {
 }
 
 /// Builds a DNS query with the ID `number`, in the format that is sent over UDP.
-fn question(number: u16, name: &str, kind: u8) -> Vec<u8> {
+pub(crate) fn question(number: u16, name: &str, kind: u8) -> Vec<u8> {
     // The header sets the "recursion desired" flag and declares one question.
     let mut message = [&number.to_be_bytes()[..], &[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();
     for label in name.split('.') {
@@ -258,7 +258,7 @@ fn question(number: u16, name: &str, kind: u8) -> Vec<u8> {
     message
 }
 
-const A: u8 = 1;
+pub(crate) const A: u8 = 1;
 const SRV: u8 = 33;
 const SERVFAIL: u8 = 2;
 

@@ -126,7 +126,7 @@ fn writes_continue_during_a_rolling_restart() {
 }
 
 /// Asserts that every acknowledged write exists, and checks a sample of the values.
-fn assert_no_write_lost(agent: &Agent, written: &Written) {
+pub(super) fn assert_no_write_lost(agent: &Agent, written: &Written) {
     let listed = agent.get("/v1/kv/load/?keys&consistent").json();
     let there: BTreeSet<_> = listed.as_array().unwrap().iter().map(|key| key.as_str().unwrap()).collect();
     let missing: Vec<_> = written.acknowledged.iter().filter(|n| !there.contains(&*format!("load/{n}"))).collect();

@@ -32,9 +32,10 @@ pub(super) struct Release {
 
 const FIRST: Release = Release { commit: "89cece7", protocol: "7" };
 pub(super) const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
+const THIRD: Release = Release { commit: "2ccb76f", protocol: "10" };
 
 /// The protocol version that is active once all servers have been upgraded.
-const PROTOCOL: &str = "10";
+const PROTOCOL: &str = "11";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 /// The names of three servers and two client agents. The agent `stays` remains a member when it is stopped. The agent
 /// `leaves` leaves the pool, which is the default behavior.
@@ -174,6 +175,9 @@ impl Cluster {
         options.extend(further.iter().map(|option| (*option).to_owned()));
         agent.end(Signal::TERM);
         self.agents.insert(at, Agent::start_build(binary, &options));
+        if binary == binary::lictor() {
+            super::ready::wait_until_ready(&self.agents[at]);
+        }
         self.wait_until_healthy();
     }
 
@@ -617,6 +621,11 @@ fn second_release_is_upgraded_under_load() {
 }
 
 #[test]
+fn third_release_is_upgraded_under_load() {
+    upgrade(THIRD, 41);
+}
+
+#[test]
 fn partial_upgrade_of_first_release_is_rolled_back_under_load() {
     upgrade_partially_and_roll_back(FIRST, 11);
 }
@@ -624,6 +633,11 @@ fn partial_upgrade_of_first_release_is_rolled_back_under_load() {
 #[test]
 fn partial_upgrade_of_second_release_is_rolled_back_under_load() {
     upgrade_partially_and_roll_back(SECOND, 31);
+}
+
+#[test]
+fn partial_upgrade_of_third_release_is_rolled_back_under_load() {
+    upgrade_partially_and_roll_back(THIRD, 51);
 }
 
 fn upgrade(release: Release, first_address: u8) {
@@ -644,7 +658,7 @@ fn upgrade(release: Release, first_address: u8) {
     assert_eq!(
         below,
         format!(
-            "The active protocol version is {old}. Version 10 becomes active once all servers support it. \
+            "The active protocol version is {old}. Version {PROTOCOL} becomes active once all servers support it. \
              Currently, server s1 supports only versions up to {old}, server s2 supports only versions up to {old}."
         )
     );
@@ -652,6 +666,12 @@ fn upgrade(release: Release, first_address: u8) {
         cluster.restart(at, binary::lictor(), &[]);
     }
     cluster.wait_for_protocol(PROTOCOL);
+    until("all agents have the same log ID", || {
+        let stats = |agent| ask(agent, ROOT, "GET", "/v1/agent/self", "").json()["Stats"]["cluster"].take();
+        let all: Vec<_> = cluster.agents.iter().map(stats).collect();
+        assert!(all.iter().all(|stats| stats["refusal_1"].is_null()), "{all:?}");
+        (all[0]["log_id"].as_str()?.len() == 16 && all.iter().all(|stats| *stats == all[0])).then_some(())
+    });
     // A client agent learns the servers' versions by gossip, which can be slower than the activation.
     let all_upgraded = (NAMES.map(|name| (name.to_owned(), PROTOCOL.to_owned())).into(), String::new());
     until("a client agent shows the new versions", || (cluster.versions(LEAVES) == all_upgraded).then_some(()));
