@@ -84,7 +84,8 @@ impl fmt::Display for Cluster {
 /// Chooses among the logs of the live servers of one datacenter. There are several if an emptied server has founded a
 /// cluster with a configured datacenter ID, or if lost servers return after a recovery.
 ///
-/// A recovered log wins over its parent. Otherwise the log with the most servers wins, and `current` wins a tie.
+/// A recovered log wins over its parent. Otherwise `current` stays while it has two live servers, so that one failure
+/// does not move an agent to other data. Failing that, the log with the most servers wins, and `current` wins a tie.
 pub(crate) fn prevailing_log<'a>(servers: impl Iterator<Item = &'a Member>, current: Option<LogId>) -> Option<LogId> {
     let mut counts = BTreeMap::<LogId, usize>::new();
     let mut parents = BTreeSet::<LogId>::new();
@@ -95,5 +96,5 @@ pub(crate) fn prevailing_log<'a>(servers: impl Iterator<Item = &'a Member>, curr
         }
     }
     counts.retain(|log, _| !parents.contains(log));
-    counts.into_iter().max_by_key(|(log, count)| (*count, Some(*log) == current)).map(|(log, _)| log)
+    counts.into_iter().max_by_key(|(log, count)| (*count >= 2, Some(*log) == current, *count)).map(|(log, _)| log)
 }
