@@ -156,7 +156,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("dns", &["api"]),
     ("prepared", &["api", "pattern", "store"]),
     ("watch", &["api", "store"]),
-    ("identity", &["config"]),
+    ("identity", &[]),
     ("packet", &["identity", "rpc"]),
     ("pool_view", &["api", "identity"]),
     ("server_info", &[]),
@@ -168,7 +168,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("wire", &["layout", "packet", "rpc"]),
     ("wal", &["file", "wire"]),
     ("recovery", &["file", "identity", "keyring", "state_file", "snapshot", "store", "wal", "wire"]),
-    ("config", &["acl", "api", "wal", "wire"]),
+    ("config", &["acl", "api", "identity", "wal", "wire"]),
     ("authorize", &["acl", "api", "config", "exec", "prepared", "store"]),
     (
         "view",
@@ -188,7 +188,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("changes", &["acl", "api", "authorize", "store", "wire"]),
     ("causes", &["api"]),
     ("notice", &["error", "exec", "file", "registrations", "wire"]),
-    ("backup", &["api", "view"]),
+    ("backup", &["api", "identity", "view"]),
     ("reply_size", &["api", "wire"]),
     ("background", &["acl", "api", "changes", "reply_size", "store", "view"]),
     (

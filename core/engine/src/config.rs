@@ -12,6 +12,7 @@ use crate::api::rate_limit::RateLimits;
 use crate::disk::wal;
 use crate::gossip;
 use crate::id::PeerId;
+pub use crate::identity::cluster::{DATACENTER_ID_TAG, IN_MEMORY_TAG};
 use crate::protocol::Protocol;
 pub use crate::protocol::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 use crate::raft::{self, Configuration};
@@ -31,16 +32,8 @@ pub const WAN_PORT_TAG: &str = "wan_join_port";
 /// The gossip tag that holds a server's WAN address, if that address differs from its LAN address.
 pub const WAN_ADDRESS_TAG: &str = "wan_join_addr";
 
-/// The gossip tag that holds the ID of a server's datacenter. The tag is set once all servers of the datacenter agree
-/// on the ID. The ID distinguishes two datacenters that use the same name.
-pub const DATACENTER_ID_TAG: &str = "dc_id";
-
 /// The LAN gossip tag that holds the proposed datacenter ID until all servers agree on it.
 pub const PROPOSED_DATACENTER_ID_TAG: &str = "dc_id_proposed";
-
-/// The gossip tag that marks servers without a disk (`-dev`). When such servers stop, their datacenter ceases to
-/// exist.
-pub const IN_MEMORY_TAG: &str = "in_memory";
 
 /// The tag that marks a server as not belonging to the datacenter whose name it uses. The tag is added only to member
 /// lists in API responses, and is never gossiped.

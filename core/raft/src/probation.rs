@@ -20,7 +20,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Message, MessageKind, Position, Progress, Raft, Role};
-use lictor_base::id::{Index, PeerId, Round, Term};
+use lictor_base::id::{Index, PeerId, Term};
 
 /// The data that accompanies a [`Message`]. See [`Raft::annotate`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,19 +39,6 @@ pub(super) struct Probation {
     ticket: u64,
     /// The index that this server must commit before the probation may end. `None` until the leader readmits it.
     ends_at: Option<Index>,
-}
-
-/// A leader's record of whether a follower can be trusted.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Standing {
-    /// The highest index that the follower has acknowledged since it last lost its state.
-    pub(super) acknowledged: Index,
-    /// The latest round that the follower has answered. Only the reply to a later round can change the standing.
-    round: Round,
-    /// The ticket in the reply to `round`.
-    ticket: Option<u64>,
-    /// The leader's last index and round when it learned of the loss, or `None` if the follower is trusted.
-    loss: Option<(Index, Round)>,
 }
 
 impl Progress {

@@ -16,7 +16,6 @@ use serde::Serialize;
 
 use super::log::Position;
 use super::options::Options;
-use super::probation::Standing;
 use super::relative::Present;
 use lictor_base::id::{Index, Round};
 use lictor_base::time::{Duration, Instant};
@@ -58,6 +57,19 @@ pub struct Progress {
     /// Whether the follower has installed a snapshot but has not yet caught up.
     has_installed: bool,
     pub(super) standing: Standing,
+}
+
+/// A leader's record of whether a follower can be trusted. See [`probation`](crate::probation).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Standing {
+    /// The highest index that the follower has acknowledged since it last lost its state.
+    pub(super) acknowledged: Index,
+    /// The latest round that the follower has answered. Only the reply to a later round can change the standing.
+    pub(super) round: Round,
+    /// The ticket in the reply to `round`.
+    pub(super) ticket: Option<u64>,
+    /// The leader's last index and round when it learned of the loss, or `None` if the follower is trusted.
+    pub(super) loss: Option<(Index, Round)>,
 }
 
 #[derive(Clone, Debug)]

@@ -206,7 +206,7 @@ impl Rehearsals {
             [Host(host)],
             "{case}, but logged no warning about that file"
         );
-        let verdict = recovered.check(config);
+        let verdict = recovered.check_config(config);
         require!(
             verdict.is_ok() == forced.as_ref().is_none_or(|members| members.is_member(config.id)),
             "peers-file/lists-this-server",

@@ -117,7 +117,7 @@ impl Agent {
             None => promised.is_some() || candidate.is_some_and(|last| last.index <= Index(1)),
         };
         let is_refused = candidate.is_some() || self.cx.header.cluster.conflicts_with(cluster);
-        if !is_founder && is_refused || !self.raft.follows_term(message.term) {
+        if !is_founder && is_refused {
             return false;
         }
         if !is_founder {

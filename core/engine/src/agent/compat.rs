@@ -16,7 +16,7 @@ impl Agent {
     /// returns that as an error.
     #[must_use]
     pub fn new(mut config: Config, seed: u64, recovered: Recovered, now: Instant) -> Self {
-        check_protocol(&config, &recovered).unwrap_or_else(|reason| panic!("{reason}"));
+        recovered.check_without_packets(&config).unwrap_or_else(|reason| panic!("{reason}"));
         config.protocol = config.protocol.min(Protocol::V10);
         Self::start(config, seed, recovered, now)
     }
@@ -35,25 +35,5 @@ impl Agent {
                 Outgoing::Identity(_) => {}
             }
         }
-    }
-}
-
-impl Recovered {
-    /// Checks that [`Agent::new`] can start an agent from this state.
-    ///
-    /// # Errors
-    /// Fails like [`check_config`](Self::check_config), and also if a server's data needs protocol 11 or later.
-    pub fn check(&self, config: &Config) -> Result<(), String> {
-        self.check_config(config).and_then(|()| check_protocol(config, self))
-    }
-}
-
-fn check_protocol(config: &Config, recovered: &Recovered) -> Result<(), String> {
-    match recovered.protocol() {
-        needed if config.server && needed > Protocol::V10 => Err(format!(
-            "this server's data needs protocol {needed}, but `Agent::new` supports only protocol 10: use \
-             `Agent::start`, `Agent::handle` and `Agent::poll`"
-        )),
-        _ => Ok(()),
     }
 }

@@ -21,15 +21,15 @@ impl Agent {
         let Some(origin) = self.cx.origin_of(&envelope) else {
             return self.drop_message(Some(envelope.address), Malformed::Misdirected);
         };
-        if origin == Origin::Here && !self.admits(&envelope, header) {
-            self.dropped_messages += 1;
-            return;
-        }
         if let Err(reason) = self.check(&envelope.body) {
             return self.drop_message(Some(envelope.address), reason);
         }
         if let Some(original) = self.conflicting_address(envelope.from, envelope.address) {
             return self.drop_message(Some(envelope.address), Malformed::Copied(original));
+        }
+        if origin == Origin::Here && !self.admits(&envelope, header) {
+            self.dropped_messages += 1;
+            return;
         }
         let Envelope { from, address, body, knows, .. } = envelope;
         if origin == Origin::Remote {

@@ -144,3 +144,55 @@ impl OwnLog {
         self.blocks_log &= self.is_unsaved;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(id: u64, origin: LogOrigin) -> OwnLog {
+        let mut log = OwnLog::default();
+        log.begin(Some(LogIdentity { id: LogId(id), origin }));
+        log
+    }
+
+    fn peers(numbers: &[u64]) -> BTreeSet<PeerId> {
+        numbers.iter().copied().map(PeerId::numbered).collect()
+    }
+
+    /// Returns whether the server `us` accepts a message from the member `from`.
+    fn accepts((us, own): (u64, &mut OwnLog), (from, other): (u64, &OwnLog)) -> bool {
+        let sender = Sender { id: PeerId::numbered(from), log: other.identity(), is_member: true, is_foreign: false };
+        own.meet(PeerId::numbered(us), sender)
+    }
+
+    #[test]
+    fn only_survivors_continue_a_recovered_log() {
+        let [mut first, mut second, mut lost] = [7; 3].map(|id| with(id, LogOrigin::Founded));
+        first.recover(Index(1), peers(&[1, 2]));
+        assert!(!accepts((1, &mut first), (3, &lost)) && !accepts((3, &mut lost), (1, &first)));
+        assert!(accepts((1, &mut first), (2, &second)) && accepts((2, &mut second), (1, &first)));
+        assert_eq!(first.identity(), second.identity());
+    }
+
+    #[test]
+    fn corrected_recovery_keeps_its_parent_but_a_later_one_does_not() {
+        let [mut first, mut second] = [7; 2].map(|id| with(id, LogOrigin::Agreed));
+        first.recover(Index(1), peers(&[1, 3]));
+        first.recover(Index(1), peers(&[1, 2]));
+        second.recover(Index(1), peers(&[1, 2]));
+        assert_eq!(first.identity(), second.identity());
+        first.recover(Index(9), peers(&[1, 2]));
+        assert_eq!(first.identity().unwrap().parent(), second.identity().map(|log| log.id));
+    }
+
+    #[test]
+    fn proposal_yields_only_to_a_smaller_or_final_id() {
+        let mut own = with(5, LogOrigin::Proposed);
+        for (id, origin, kept) in [(6, LogOrigin::Proposed, 5), (4, LogOrigin::Proposed, 4), (8, LogOrigin::Agreed, 8)]
+        {
+            assert!(accepts((1, &mut own), (2, &with(id, origin))));
+            assert_eq!(own.identity().unwrap().id, LogId(kept));
+        }
+        assert!(!accepts((1, &mut own), (2, &with(1, LogOrigin::Proposed))));
+    }
+}

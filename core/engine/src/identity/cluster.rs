@@ -7,8 +7,15 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::log::LogId;
-use crate::config::{DATACENTER_ID_TAG, IN_MEMORY_TAG};
 use crate::gossip::{Gossip, Member, Tags};
+
+/// The gossip tag that holds the ID of an agent's datacenter. The tag is set once all servers of the datacenter agree
+/// on the ID. The ID distinguishes two datacenters that use the same name.
+pub const DATACENTER_ID_TAG: &str = "dc_id";
+
+/// The gossip tag that marks servers without a disk (`-dev`). When such servers stop, their datacenter ceases to
+/// exist.
+pub const IN_MEMORY_TAG: &str = "in_memory";
 
 /// The gossip tag that holds the ID of a server's log, or of the log whose servers a client agent uses.
 pub const LOG_ID_TAG: &str = "log_id";

@@ -9,7 +9,7 @@
 //!
 //! `docs/internals/identity.md` explains the design.
 
-mod cluster;
+pub(crate) mod cluster;
 mod log;
 
 use std::fmt;
@@ -30,7 +30,7 @@ pub struct Identity {
     pub datacenter_id: Option<Uuid>,
     /// The log ID, if the agent knows it. A cluster has none until protocol 11 is active.
     pub log_id: Option<LogId>,
-    /// Whether this server's log is older than its ID, so that data without a log ID may belong to that log.
+    /// Whether this server's log has no ID or is older than its ID. Data without a log ID may then belong to that log.
     pub is_upgraded: bool,
     /// The agents of other clusters that this agent has recently refused.
     pub refusals: Vec<Refusal>,

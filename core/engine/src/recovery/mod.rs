@@ -141,6 +141,24 @@ impl Recovered {
         self.log.hard_state.term.0 == 0 && self.log.entries.is_empty() && self.snapshot.is_none()
     }
 
+    /// Checks that [`Agent::new`](crate::agent::Agent::new) can start an agent from this state.
+    ///
+    /// # Errors
+    /// Fails like [`check_config`](Self::check_config), and also if a server's data needs protocol 11 or later.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        self.check_config(config).and_then(|()| self.check_without_packets(config))
+    }
+
+    pub(crate) fn check_without_packets(&self, config: &Config) -> Result<(), String> {
+        match self.protocol() {
+            needed if config.server && needed > Protocol::V10 => Err(format!(
+                "this server's data needs protocol {needed}, but `Agent::new` supports only protocol 10: use \
+                 `Agent::start`, `Agent::handle` and `Agent::poll`"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that a server can take part in its cluster, given `config` and the recovered state.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! Tests bootstrapping: servers that discover each other must form exactly one cluster.
 
 use lictor_core::api::agent;
+use lictor_core::api::operator::Autopilot;
 use lictor_core::io::{Input, ServerEvent};
 use lictor_core::raft::Configuration;
 use lictor_core::rpc::{Body, BootstrapMessage, Envelope};
@@ -93,7 +94,9 @@ fn renamed_agent_leaves_no_node_with_its_former_name() {
 
 #[test]
 fn candidate_gets_the_vote_of_a_server_that_does_not_know_it() {
-    let mut cluster = three_servers(1);
+    // Autopilot would otherwise remove the silent server before it promotes the new one.
+    let autopilot = Autopilot { cleanup_dead_servers: false, ..Autopilot::default() };
+    let mut cluster = Cluster::servers_with(1, 3, |config| config.autopilot = Some(autopilot.clone()));
     let (leader, behind) = (cluster.leader().unwrap(), cluster.follower());
     let third = (1..=3).find(|n| ![leader, behind].contains(n)).unwrap();
     // The server `behind` stays a member, but never learns about the new server.

@@ -1,11 +1,11 @@
-//! Tests that a server accepts log entries again once its full disk has free space.
+//! Tests of servers whose disks are full or slow.
 
-use lictor_core::api::Error;
+use lictor_core::api::{Consistency, Error, Reply};
 use lictor_core::io::Notice;
 use lictor_core::wal;
 use lictor_sim::Cluster;
 
-use crate::support::{ClusterExt as _, SECOND};
+use crate::support::{ClusterExt as _, SECOND, get, value};
 
 const SEGMENT_BYTES: usize = 64 << 10;
 
@@ -64,4 +64,43 @@ fn leader_accepts_writes_after_its_disk_was_full_in_a_new_segment() {
     cluster.fill_disk(1, false);
     cluster.run(SECOND * 2);
     assert_eq!(cluster.put("fourth", &"d".repeat(MEDIUM_BYTES)), Ok(()));
+}
+
+/// Writes until the followers' disks are full, or only one of them. Then restarts the leader and a full follower without
+/// the third server, and reads a key.
+fn read_after_restart_with_full_disk(are_both_full: bool) -> Reply {
+    let mut cluster = servers_with_small_segments(3);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.put("a", "1").unwrap();
+    cluster.fill_disk(follower, true);
+    cluster.fill_disk(6 - leader - follower, are_both_full);
+    let has_failed = (0..4).any(|_| cluster.put("large", &"b".repeat(LARGE_BYTES)).is_err());
+    assert_eq!(has_failed, are_both_full);
+    cluster.run(SECOND * 2);
+    (1..=3).for_each(|host| cluster.power_off(host));
+    cluster.power_on(leader);
+    cluster.power_on(follower);
+    cluster.run(SECOND * 10);
+    cluster.ask(follower, get("a", Consistency::Consistent))
+}
+
+#[test]
+fn new_leader_with_a_committed_log_serves_reads_despite_full_disks() {
+    assert_eq!(value(&read_after_restart_with_full_disk(false)).as_deref(), Some("1"));
+}
+
+#[test]
+fn new_leader_with_undecided_entries_names_the_full_disks() {
+    let error = read_after_restart_with_full_disk(true).unwrap_err();
+    assert!(matches!(error, Error::CannotCommit { is_in_log: false, .. }), "{error}");
+}
+
+#[test]
+fn leader_is_elected_although_syncs_outlast_the_election_timeout() {
+    let mut cluster = Cluster::servers(3);
+    let leader = cluster.leader().unwrap();
+    (1..=3).for_each(|host| cluster.delay_disk(host, SECOND * 3));
+    cluster.power_off(leader);
+    cluster
+        .wait_for("a new leader", SECOND * 60, |cluster| cluster.agents().any(|(_, agent)| agent.raft().is_leader()));
 }

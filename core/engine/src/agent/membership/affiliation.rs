@@ -10,11 +10,12 @@ use std::net::IpAddr;
 use bytes::Bytes;
 
 use super::Membership;
+use super::join::JoinContext;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::stored::Stored;
 use crate::disk::file::{FileName, JobOutcome};
-use crate::gossip::{JoinError, Member, Tags};
+use crate::gossip::{Member, Tags};
 use crate::identity::{
     Cluster, Event, Identity, LABEL_TAGS, LogIdentity, LogOrigin, PARENT_LOG_TAG, Refusal, Side, prevailing_log,
 };
@@ -27,6 +28,9 @@ const FILE: &str = "cluster";
 
 /// How long a refusal is shown after its last occurrence.
 const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(600);
+
+/// How long a server with another log is shown after it has last been alive in the pool.
+const RIVAL_SHOWN_FOR: Duration = Duration::from_secs(3);
 
 /// The maximum number of refusals that are shown at a time. Further refusals are not logged either.
 const MAX_REFUSALS: usize = 8;
@@ -42,7 +46,7 @@ pub(super) struct Affiliation {
     is_log_advertised: bool,
     /// Whether the cluster must be determined again.
     pub(super) is_due: bool,
-    /// The recent refusals, each with the time of its last occurrence.
+    /// The recent refusals, each with the time until which it is shown.
     refusals: Vec<(Refusal, Instant)>,
 }
 
@@ -161,7 +165,8 @@ impl Membership {
             let is_server = refused.tags.get(ROLE).is_some_and(|role| role == ROLE_OF_SERVERS);
             let other = Side { cluster: Cluster::of(&refused.tags), is_server };
             let refusal = self.note_refusal(cx, refused.name.to_string(), refused.address.ip(), other);
-            self.handle_join_result(cx, refused.address, Some(&JoinError::Unreachable(refusal.to_string())));
+            let error = format!("Failed to join {}: {refusal}", refusal.address);
+            self.joins.settle(&mut JoinContext { cx, gossip: &mut self.gossip }, refused.address, Some(&error));
         }
     }
 
@@ -175,23 +180,26 @@ impl Membership {
     ) -> Refusal {
         let own = Side { cluster: cx.header.cluster, is_server: cx.config.server };
         let refusal = Refusal { name, address, own, other };
+        self.show_refusal(cx, &refusal, REFUSAL_SHOWN_FOR);
+        refusal
+    }
+
+    fn show_refusal(&mut self, cx: &mut Context, refusal: &Refusal, duration: Duration) {
         let refusals = &mut self.affiliation.refusals;
         if let Some(known) =
-            refusals.iter_mut().find(|(known, _)| (&known.name, known.address) == (&refusal.name, address))
+            refusals.iter_mut().find(|(known, _)| (&known.name, known.address) == (&refusal.name, refusal.address))
         {
-            *known = (refusal.clone(), cx.now);
+            *known = (refusal.clone(), known.1.max(cx.now + duration));
         } else if refusals.len() < MAX_REFUSALS {
-            refusals.push((refusal.clone(), cx.now));
+            refusals.push((refusal.clone(), cx.now + duration));
             cx.warn(Event::Refused(Box::new(refusal.clone())));
             self.is_view_outdated = true;
         }
-        refusal
     }
 
     /// Updates the refusals, and returns the identity for the view of the pool.
     pub(super) fn take_identity(&mut self, cx: &mut Context) -> Identity {
         let own = cx.header.cluster;
-        self.affiliation.refusals.retain(|(_, at)| cx.now.since(*at) < REFUSAL_SHOWN_FOR);
         // Gossip accepts a server that has the same datacenter ID but another log. Only raft refuses that server.
         let servers = self.parsed_tags.server_members(&self.gossip).into_iter();
         let rivals: Vec<(String, IpAddr, Cluster)> = servers
@@ -201,8 +209,10 @@ impl Membership {
             .map(|server| (server.name.to_string(), server.address.ip(), Cluster::of(&server.tags)))
             .collect();
         for (name, address, cluster) in rivals {
-            self.note_refusal(cx, name, address, Side { cluster, is_server: true });
+            let [own, other] = [own, cluster].map(|cluster| Side { cluster, is_server: true });
+            self.show_refusal(cx, &Refusal { name, address, own, other }, RIVAL_SHOWN_FOR);
         }
+        self.affiliation.refusals.retain(|(_, until)| cx.now < *until);
         let log = cx.header.log.as_ref();
         Identity {
             datacenter_id: own.datacenter,

@@ -375,13 +375,18 @@ impl Joins {
         failed: Option<&JoinError>,
     ) {
         let error = failed.map(|reason| format!("Failed to join {}: dial tcp {address}: {reason}", address.ip()));
+        self.settle(context, address, error.as_deref());
+    }
+
+    /// Records the outcome for `address` in all joins that wait for it.
+    pub(super) fn settle(&mut self, context: &mut JoinContext<'_>, address: SocketAddr, error: Option<&str>) {
         let waits = self.open.iter_mut().filter(|(_, join)| join.awaited.contains(&address));
         let mut ids = Vec::new();
         for (id, join) in waits {
             join.awaited.remove(&address);
-            match &error {
+            match error {
                 None => join.joined += 1,
-                Some(error) => join.errors.push(error.clone()),
+                Some(error) => join.errors.push(error.to_owned()),
             }
             ids.push(*id);
         }

@@ -167,7 +167,7 @@ impl Agent {
         }
 
         // 3. Is the store recent enough?
-        if !self.raft.has_state() && view::needs_state(config, &call.request) {
+        if self.lacks_state_for(open.caller, &call.request) {
             return self.route_without_state(open);
         }
         let kind = call.request.kind();
@@ -244,6 +244,17 @@ impl Agent {
             // Retry on a timer, because a leader can be lost and found again within one batch without any event.
             None => Step::AwaitLeader(options.election_timeout),
         }
+    }
+
+    /// Returns whether this server cannot answer a request because it does not have the cluster's state.
+    fn lacks_state_for(&self, caller: Caller, request: &Request) -> bool {
+        // Once a cluster exists, another server can tell an agent more about the leader and the peers.
+        let is_known_elsewhere = || {
+            caller.is_agent()
+                && self.cx.header.cluster.log.is_some()
+                && matches!(request, Request::Status(_) | Request::Operator(_))
+        };
+        !self.raft.has_state() && (view::needs_state(&self.cx.config, request) || is_known_elsewhere())
     }
 
     /// Returns the next step of a read on a server that does not have the cluster's state.
@@ -328,7 +339,8 @@ impl Agent {
         {
             return Some(reply);
         }
-        let is_known_here = config.server && matches!(call.request, Request::Status(_));
+        let is_known_here =
+            config.server && matches!(call.request, Request::Status(_)) && !self.lacks_state_for(caller, &call.request);
         if is_known_here || Target::of(&self.cx.config, &call.request) == Target::Here {
             return self.view.answer(self.cx.now, call);
         }

@@ -55,7 +55,9 @@ impl Agent {
     pub(super) fn authorize_local(&self, call: &Call) -> Option<Result<Authority, Error>> {
         if let Request::Event(event::Request::Fire(event)) = &call.request {
             // An invalid event is reported before a missing permission.
-            return self.authorize(call).map(|authority| events::check(&self.cx, event).and(authority));
+            return self
+                .authorize(call)
+                .map(|authority| events::check(&self.cx, event).and(authority).map_err(|error| self.qualify(error)));
         }
         Some(self.authority_here(call)?.and_then(|authority| {
             if authority.may_manage() {
@@ -81,16 +83,14 @@ impl Agent {
     /// Returns a token's permissions. Returns `None` if the agent must first query a server that stores the tokens.
     pub(super) fn authority_of(&self, token: &str) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
-        if config.acl.is_on() && config.server && authorize::keeps_tokens(config) && !self.raft.has_state() {
-            // The token may exist although this server does not have it.
-            let authority = authorize::authority(config, &self.store, self.cx.now, Some(token));
-            return Some(authority.map_err(|error| if error == Error::UnknownToken { Error::NoLeader } else { error }));
-        }
         if !config.acl.is_on()
             || config.server && authorize::keeps_tokens(config)
             || self.store.is_stored_locally(token)
         {
-            return Some(authorize::authority(config, &self.store, self.cx.now, Some(token)));
+            return Some(
+                authorize::authority(config, &self.store, self.cx.now, Some(token))
+                    .map_err(|error| self.qualify(error)),
+            );
         }
         Some(
             self.calls
@@ -98,6 +98,15 @@ impl Agent {
                 .get(self.token_sources(), token)?
                 .and_then(|caller| authorize::unless_expired(config, self.cx.now, caller)),
         )
+    }
+
+    /// Replaces "token not found" with a transient error on a server that does not have the cluster's state.
+    fn qualify(&self, error: Error) -> Error {
+        if error == Error::UnknownToken && self.cx.config.server && !self.raft.has_state() {
+            Error::NoLeader
+        } else {
+            error
+        }
     }
 
     /// Asks a server to resolve a call's token.

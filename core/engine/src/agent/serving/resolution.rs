@@ -62,7 +62,7 @@ impl Agent {
     /// - Records the log index from which the replicated tokens are valid. A restarted server must apply its log up to
     ///   that index before it uses them.
     pub(in crate::agent) fn poll_tokens(&mut self) {
-        if self.raft.leader().is_some() {
+        if self.raft.leader().is_some() && self.raft.has_state() {
             let (last, valid_from) = (self.raft.log().last().index, &mut self.calls.tokens.replica_valid_from);
             // Take the minimum, because the leader may truncate this server's log.
             *valid_from = Some(valid_from.map_or(last, |index| index.min(last)));

@@ -231,7 +231,7 @@ pub(super) fn codec(rng: &mut Rng) -> CheckOutcome {
         if fields.spoils() {
             fields.bytes.push(0);
         }
-        let mut frame = vec![if fields.spoils() { 16 } else { kind }];
+        let mut frame = vec![if fields.spoils() { 17 } else { kind }];
         put_number(&mut frame, fields.bytes.len() as u64);
         frame.extend(&fields.bytes);
         if fields.is_valid {

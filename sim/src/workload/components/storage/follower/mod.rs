@@ -90,6 +90,8 @@ struct Trial<'a> {
     /// installing a snapshot) and the entries to append.
     unwritten: Option<(Option<Position>, Vec<Entry>)>,
     persisted: WriteSeq,
+    /// The commit index in the last write, and the time since which a higher index has been unsaved.
+    saved: (Index, Option<Instant>),
     jobs: VecDeque<(JobId, Task)>,
     reservation: Option<(String, u64)>,
     /// Whether the disk refuses reservations.
@@ -132,6 +134,7 @@ pub(crate) fn run(rng: &mut Rng, counts: &mut Counted) -> CheckOutcome {
         applied: SnapshotMeta { position: Position::START, configuration, configuration_index: Index(0) },
         unwritten: None,
         persisted: WriteSeq(0),
+        saved: (Index(0), None),
         jobs: VecDeque::new(),
         reservation: None,
         is_crowded: false,
@@ -296,6 +299,12 @@ impl Trial<'_> {
         self.snapshots.poll(now, &self.config.snapshots, &self.applied, has_log);
         self.writer.handle_persisted(self.persisted);
         let hard_state = Some(HardState { term: TERM, vote: None, commit });
+        if self.saved.0 < commit && now >= *self.saved.1.get_or_insert(now) + Duration::from_secs(1) {
+            self.unwritten.get_or_insert_default();
+        }
+        if self.unwritten.is_some() {
+            self.saved = (commit, None);
+        }
         let write = self.unwritten.take().map(|(base, all)| self.writer.write(self.persisted, hard_state, base, &all));
         if let Some((file, size)) = self.writer.poll_reserve(now) {
             self.snapshots.signs.push(Sign::Reserve(file.clone(), size));
