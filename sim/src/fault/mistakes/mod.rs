@@ -31,6 +31,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     let kept = *rng.pick(&[0, 20, 50]);
     plan.faults.retain(|fault| fault.needs() == Needs::Nothing && rng.percent(kept));
+    // The end of a run waits for several catalog syncs.
+    plan.pool.iter_mut().for_each(|pool| pool.sync_ms = 3_000);
     let mut kinds = vec![&Emptied::KIND, &SecondCluster::KIND];
     kinds.extend(KINDS);
     if plan.pool.as_ref().is_some_and(|pool| pool.expects) {
@@ -43,7 +45,12 @@ pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     let mut at_ms = rng.between(2_000, 8_000);
     while at_ms < frame.fault_ms {
         let (kind, common) = (*rng.pick(&kinds), draw_common(rng, frame));
-        plan.faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
+        let fault = (kind.draw)(rng, frame, common);
+        // A client agent that loses its servers follows any others with their datacenter ID, as after a rebuild.
+        if fault.to_json()[kind.key]["same_datacenter_id"] == true && plan.servers() < frame.hosts {
+            plan.faults.retain(|fault| fault.needs() != Needs::Nothing);
+        }
+        plan.faults.push(ScheduledFault { at_ms, fault });
         at_ms += rng.between(5_000, 20_000);
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);
