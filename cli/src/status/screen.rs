@@ -8,6 +8,7 @@ use api_client::types::{Check, ClusterHealth, Member, ServerHealth};
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::causes::{Cause, Fault};
 use lictor_core::config::BUILD_TAG;
+use lictor_core::identity::LOG_ID_TAG;
 
 use super::causes::LOOKUPS;
 use super::voters::Voter;
@@ -103,7 +104,17 @@ fn without_leader(cluster: &Cluster, voters: &[Voter]) -> String {
     }
     let is_alive = |voter: &&Voter| cluster.servers().any(|server| server.is_alive() && voter.is(server));
     let (alive, all, needed) = (voters.iter().filter(is_alive).count(), voters.len(), voters.len() / 2 + 1);
+    // A server advertises the log ID only while it has the cluster's state.
+    let has_state = |server: &Member| server.tags.contains_key(LOG_ID_TAG);
+    let is_voter = |server: &Member| server.is_alive() && voters.iter().any(|voter| voter.is(server));
+    let emptied: Vec<&str> =
+        cluster.servers().filter(|server| is_voter(server) && !has_state(server)).map(|server| &*server.name).collect();
     match alive {
+        _ if !emptied.is_empty() && cluster.servers().any(has_state) => format!(
+            "{} cannot vote without the cluster's data. Writes will fail until {needed} voters with data are alive. If \
+             the other voters are permanently lost, see docs/guide/recovery.md",
+            one_line(&emptied.join(", "))
+        ),
         // Gossip may not have detected a failure yet, or the token may lack permission to see any member.
         _ if alive >= needed || cluster.members.is_empty() => {
             format!("Writes will fail until {needed} of the {all} voters elect a leader.")
@@ -401,6 +412,15 @@ mod tests {
         let end = "This agent is out of sync with the catalog: refused\\nweb\n\
                    This datacenter is failing to replicate ACL tokens from datacenter dc0: ACL not found\n";
         assert!(screen.ends_with(end), "{screen}");
+    }
+
+    #[test]
+    fn emptied_voter_is_named_without_a_leader() {
+        let voters = [1, 2, 3].map(|n| Voter { id: Some(format!("s{n}")), address: address(n).to_string() }).into();
+        let mut cluster = Cluster { leadership: Leadership::Lost { voters }, ..cluster("hhf") };
+        let intact = cluster.members.iter_mut().find(|member| member.name == "s1").unwrap();
+        intact.tags.insert(LOG_ID_TAG.to_owned(), "1".to_owned());
+        assert!(of(&cluster).starts_with("dc1: NO LEADER. s2 cannot vote"), "{}", of(&cluster));
     }
 
     #[test]

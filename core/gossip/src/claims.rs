@@ -392,7 +392,7 @@ impl Gossip {
         for name in due {
             self.remove_member(&name);
         }
-        self.boundary.prune(self.members.values());
+        self.boundary.prune(now, self.members.values());
         let recent = |at: &Instant, keep: Duration| now.since(*at) < keep;
         self.early_intents.retain(|_, (_, at)| recent(at, self.options.intent_timeout));
         self.conflicts.retain(|_, (_, at)| recent(at, CONFLICT_REPORT_INTERVAL));

@@ -450,7 +450,7 @@ impl Gossip {
         }
         match self.sealer.open(bytes) {
             Ok(Opened { label, mut messages, is_encrypted }) => {
-                if self.refuses(&label, &messages) {
+                if self.refuses(from, &label, &messages) {
                     self.counters.foreign += 1;
                     return None;
                 }

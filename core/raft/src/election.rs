@@ -120,7 +120,8 @@ impl Raft {
     /// Resets the election deadline to a randomized timeout (thesis 3.4).
     pub(super) fn arm_election(&mut self) {
         let timeout = self.config.election_timeout;
-        self.election_deadline = self.now + self.rng.duration(timeout, timeout + self.config.election_spread);
+        self.election_wait = self.rng.duration(timeout, timeout + self.config.election_spread);
+        self.election_deadline = self.now + self.election_wait;
     }
 
     /// Returns whether this server's vote in the current term is still being written.
@@ -130,9 +131,8 @@ impl Raft {
 
     /// Restarts the election timer after this server's vote has become durable.
     pub(super) fn await_election_result(&mut self) {
-        self.arm_election();
         let factor = 1 << self.undecided_elections.min(MAX_BACKOFF_STEPS);
-        self.election_deadline = self.now + self.election_deadline.since(self.now) * factor;
+        self.election_deadline = self.now + self.election_wait * factor;
         self.undecided_elections = self.undecided_elections.saturating_add(1);
     }
 

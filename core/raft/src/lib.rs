@@ -269,6 +269,8 @@ pub struct Raft {
     /// The election deadline. This server starts an election at this time, unless it hears from a leader first. A
     /// leader does not use this field.
     election_deadline: Instant,
+    /// The randomized timeout from which `election_deadline` was last computed.
+    election_wait: Duration,
     /// The time until which this server rejects vote requests, because the last known leader may still hold a lease.
     votes_blocked_until: Instant,
     /// The time of the last message from the leader.
@@ -370,6 +372,7 @@ impl Raft {
             first_commit: Index(0),
             undecided_elections: 0,
             election_deadline: now,
+            election_wait: Duration::ZERO,
             last_contact: now,
             outbox: VecDeque::new(),
             pieces: Vec::new(),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, agent_info, eventually, id, keys_on, members, operate};
+use crate::harness::{Cluster, agent_info, eventually, id, members, operate};
 use crate::load::Load;
 use lictor_core::api::operator::{Autopilot, Peer, Request};
 use lictor_core::config::Config;
@@ -129,5 +129,5 @@ async fn unknown_server_does_not_disturb_the_cluster() {
     load.wait_for_progress().await;
     load.stop().await;
     assert_eq!(term(&agent_info(&cluster.handle(leader)).await), before);
-    assert!(keys_on(&cluster.handle(foreign), "").await.is_empty());
+    assert_eq!(agent_info(&cluster.handle(foreign)).await.stats["raft"]["last_log_index"], "0");
 }

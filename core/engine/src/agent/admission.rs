@@ -80,7 +80,7 @@ impl Agent {
             _ => {}
         }
         if is_foreign || body.concerns_log() && log.is_some_and(LogIdentity::is_final) {
-            let name = self.membership.view().name_of(from);
+            let name = self.membership.view().names.get(&from).cloned();
             let other = Side { cluster: other, is_server: log.is_some() };
             self.membership.note_refusal(&mut self.cx, name, address.ip(), other);
         }
@@ -163,7 +163,7 @@ impl Agent {
 
     fn show_log(&mut self) {
         // Client agents store an advertised ID, so the founder must be past the point at which a crash voids it.
-        let is_advertised = self.raft.log().commit() > Index(0);
+        let is_advertised = self.raft.log().commit() > Index(0) && !self.raft.is_on_probation();
         self.membership.set_log(&mut self.cx, self.own_log.identity(), is_advertised);
     }
 }

@@ -40,12 +40,12 @@ impl Agent {
 
         // 3. Apply committed entries, so that all later steps see an up-to-date store.
         self.apply_committed();
+        self.poll_log_identity();
         self.observe_commits();
         self.access.report_unparsable_tokens(&mut self.cx, &self.store);
         self.reconcile();
         self.poll_snapshots();
         self.observe_store();
-        self.poll_log_identity();
         self.observe_state();
 
         // 4. Each blocked query is evaluated once, no matter how many entries woke it. All reads share one read-index

@@ -120,7 +120,6 @@ impl Agent {
             lictor_base::reached!(
                 "a new leader gives up leadership because its followers have no disk space for its log"
             );
-            self.leadership.note_stepped_aside();
             return self.raft.step_aside();
         }
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {

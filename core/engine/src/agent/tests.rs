@@ -177,6 +177,9 @@ fn log_mark_follows_each_write_and_stops_when_idle() {
         lone.wait_until(lone.now + Duration::from_millis(60));
         assert!(marked(&lone), "the log mark covers the last write without further input");
     }
+    assert!(lone.agent.raft().has_unsaved_commit());
+    lone.wait_until(lone.now + Duration::from_secs(2));
+    assert!(!lone.agent.raft().has_unsaved_commit(), "the commit index is saved without a further entry");
     assert_eq!(lone.agent.storage.poll_timeout(), None, "an idle agent writes nothing");
 }
 

@@ -39,11 +39,18 @@ pub struct Identity {
 /// A contact with an agent of another cluster. The `Display` text names both clusters and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The other agent's node name, or its node ID if the name is unknown.
-    pub(crate) name: String,
+    /// The other agent's node name, if it is known.
+    pub(crate) name: Option<String>,
     pub(crate) address: IpAddr,
     pub(crate) own: Side,
     pub(crate) other: Side,
+}
+
+impl Refusal {
+    /// Returns whether this refusal is about the given agent. An unknown name matches any name.
+    pub(crate) fn concerns(&self, name: Option<&str>, address: IpAddr) -> bool {
+        self.address == address && self.name.as_deref().zip(name).is_none_or(|(own, other)| own == other)
+    }
 }
 
 /// One of the two agents in a [`Refusal`].
@@ -57,18 +64,14 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, address, own, other } = self;
         let role = if other.is_server { "server" } else { "client agent" };
-        write!(
-            f,
-            "{role} {} at {address} belongs to another cluster ({}) than this agent ({}). ",
-            name.escape_debug(),
-            other.cluster,
-            own.cluster
-        )?;
+        let name = name.as_ref().map(|name| format!(" {}", name.escape_debug())).unwrap_or_default();
+        write!(f, "{role}{name} at {address} belongs to another cluster ({}). ", other.cluster)?;
+        write!(f, "This agent's cluster has {}. ", own.cluster)?;
         let (server, client) = if own.is_server { (own, other) } else { (other, own) };
         match (server.cluster.datacenter, client.cluster.datacenter) {
             _ if client.is_server => f.write_str(
-                "To move a server to the other cluster, empty its data directory, and restart it without -bootstrap or \
-                 -bootstrap-expect=1",
+                "Check which cluster has the data that you need. To move a server from the other one, empty its data \
+                 directory, and restart it without -bootstrap or -bootstrap-expect=1",
             ),
             (Some(of_server), Some(of_client)) if server.is_server => write!(
                 f,
@@ -120,6 +123,9 @@ pub enum NotReady {
     /// The server that this server replaces is still a voter.
     #[error("the server that this server replaces is still a voter: wait for autopilot, or remove that raft peer")]
     PredecessorVotes,
+    /// The server is configured to join others, but has founded a cluster of its own, which another server refuses.
+    #[error("this server is a cluster of its own, and another cluster refuses it: see `lictor status`")]
+    Refused,
 }
 
 #[cfg(test)]

@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(decide("vssddvn", true), None, "that goes for a moment of weakness, too");
         assert_eq!(decide("vvvqqvn", true), None, "they may be dead, which is known before long");
         assert_eq!(decide("vvvssvn", true), promote(7), "they speak");
-        assert_eq!(decide("vvvqqn", true), promote(6), "an even number is mended in any case");
+        assert_eq!(decide("vvvqqn", true), None, "a silent voter may be the predecessor");
         assert_eq!(decide_for("vvvqqvn", true, 5), promote(7), "it is known that there are to be five");
     }
 

@@ -122,12 +122,9 @@ impl CommitMonitor {
     /// A new leader cannot serve reads until it commits the first entry of its term. Lagging followers must first store
     /// all earlier entries, which a full disk prevents. Stepping down lets a follower with a shorter log take over.
     /// That server needs to replicate only the first entry of its own term, which always fits.
-    ///
-    /// If that has failed before (`is_repeated`), the leader stays longer, so that clients learn which disks are full.
-    pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>, is_repeated: bool) -> bool {
+    pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
         let answers = |id: &PeerId| raft.responsive_follower(*id, config.raft.election_timeout).is_some();
         !raft.is_caught_up
-            && (!is_repeated || self.stalled_for >= config.limits.leader_wait)
             && matches!(self.failure_of_pending(config), Some(CommitFailure::NoSpace(_)))
             && raft.members.voters().filter(answers).count() >= quorum::majority(raft.members.voter_count())
     }

@@ -63,8 +63,6 @@ pub(super) struct Leadership {
     tasks: Option<LeaderTasks>,
     pub(super) lock_delays: LockDelays,
     key_expiry: KeyExpiry,
-    /// Whether this server has stepped aside because of full disks, and has seen no working leader since.
-    has_stepped_aside: bool,
 }
 
 /// The leader and term as this server last observed them. Pending calls assume that both are still current.
@@ -95,7 +93,6 @@ impl Leadership {
     pub(super) fn observe_leader(&mut self, raft: &RaftView<'_>) -> Option<KnownLeader> {
         let known = KnownLeader { term: raft.term, leader: raft.leader, is_us: raft.is_leader() };
         let before = std::mem::replace(&mut self.known, known);
-        self.has_stepped_aside &= !raft.is_caught_up && (known.is_us || known.leader.is_none());
         (before != known).then_some(known)
     }
 
@@ -175,16 +172,13 @@ impl Leadership {
     /// Returns whether this new leader should step down because its followers' disks are too full to catch up with its
     /// log. A follower with a shorter log can then become leader and serve reads.
     pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
-        self.tasks.as_ref().is_some_and(|tasks| tasks.commits.should_step_aside(config, raft, self.has_stepped_aside))
+        self.tasks.as_ref().is_some_and(|tasks| tasks.commits.should_step_aside(config, raft))
     }
 
-    pub(super) const fn note_stepped_aside(&mut self) {
-        self.has_stepped_aside = true;
-    }
-
-    /// Returns why this leader cannot serve any call, if stepping aside has not produced a better leader.
-    pub(super) fn failure_since_election(&self) -> Option<&CommitFailure> {
-        self.commit_failure().filter(|_| self.has_stepped_aside)
+    /// Returns the full disks that keep this new leader from serving any call, unless another server could take over.
+    pub(super) fn failure_since_election(&self, config: &Config, raft: &RaftView<'_>) -> Option<&CommitFailure> {
+        let failure = self.failure_of_pending(config).filter(|failure| matches!(failure, CommitFailure::NoSpace(_)));
+        failure.filter(|_| raft.is_leader() && !raft.is_caught_up && !self.should_step_aside(config, raft))
     }
 
     /// Returns whether this server is the leader and is ready to serve calls. Until it is ready, clients see no leader.

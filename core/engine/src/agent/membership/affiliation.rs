@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::Membership;
 use super::join::JoinContext;
+use super::rivals::Rivals;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::stored::Stored;
@@ -19,7 +20,7 @@ use crate::gossip::{Member, Tags};
 use crate::identity::{
     Cluster, Event, Identity, LABEL_TAGS, LogIdentity, LogOrigin, PARENT_LOG_TAG, Refusal, Side, prevailing_log,
 };
-use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS, protocol_in};
+use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS, ServerInfo, protocol_in};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
@@ -44,6 +45,7 @@ pub(super) struct Affiliation {
     /// The tags in which this agent advertises its cluster.
     pub(super) tags: Tags,
     is_log_advertised: bool,
+    rivals: Rivals,
     /// Whether the cluster must be determined again.
     pub(super) is_due: bool,
     /// The recent refusals, each with the time until which it is shown.
@@ -53,8 +55,7 @@ pub(super) struct Affiliation {
 impl Affiliation {
     /// Drops the refusal of a member that has now joined.
     pub(super) fn handle_joined(&mut self, member: &Member) {
-        self.refusals
-            .retain(|(refusal, _)| refusal.name != member.name.as_str() || refusal.address != member.address.ip());
+        self.refusals.retain(|(refusal, _)| !refusal.concerns(Some(member.name.as_str()), member.address.ip()));
     }
 }
 
@@ -152,6 +153,11 @@ impl Membership {
     fn cluster_of_pool(&mut self, cx: &Context, own: Cluster) -> Option<Cluster> {
         let mut servers = self.parsed_tags.server_members(&self.gossip);
         servers.retain(|server| !own.conflicts_with(Cluster::of(&server.tags)));
+        if let Some(log) = own.log {
+            let rivals = &mut self.affiliation.rivals;
+            rivals.observe(cx.now, (log, &cx.config.datacenter), &servers, &self.router);
+            servers.retain(|server| !rivals.excludes(Cluster::of(&server.tags)));
+        }
         let log = prevailing_log(servers.iter().copied(), cx.header.cluster.log)?;
         let live = servers.iter().filter(|server| server.status().is_live()).map(|server| Cluster::of(&server.tags));
         // The servers show different datacenter IDs while an operator restarts them with a new one.
@@ -164,7 +170,7 @@ impl Membership {
         while let Some(refused) = self.gossip.poll_refusal() {
             let is_server = refused.tags.get(ROLE).is_some_and(|role| role == ROLE_OF_SERVERS);
             let other = Side { cluster: Cluster::of(&refused.tags), is_server };
-            let refusal = self.note_refusal(cx, refused.name.to_string(), refused.address.ip(), other);
+            let refusal = self.note_refusal(cx, Some(refused.name.to_string()), refused.address.ip(), other);
             let error = format!("Failed to join {}: {refusal}", refusal.address);
             self.joins.settle(&mut JoinContext { cx, gossip: &mut self.gossip }, refused.address, Some(&error));
         }
@@ -174,7 +180,7 @@ impl Membership {
     pub(in crate::agent) fn note_refusal(
         &mut self,
         cx: &mut Context,
-        name: String,
+        name: Option<String>,
         address: IpAddr,
         other: Side,
     ) -> Refusal {
@@ -187,9 +193,10 @@ impl Membership {
     fn show_refusal(&mut self, cx: &mut Context, refusal: &Refusal, duration: Duration) {
         let refusals = &mut self.affiliation.refusals;
         if let Some(known) =
-            refusals.iter_mut().find(|(known, _)| (&known.name, known.address) == (&refusal.name, refusal.address))
+            refusals.iter_mut().find(|(known, _)| known.concerns(refusal.name.as_deref(), refusal.address))
         {
-            *known = (refusal.clone(), known.1.max(cx.now + duration));
+            let name = known.0.name.take().or_else(|| refusal.name.clone());
+            *known = (Refusal { name, ..refusal.clone() }, known.1.max(cx.now + duration));
         } else if refusals.len() < MAX_REFUSALS {
             refusals.push((refusal.clone(), cx.now + duration));
             cx.warn(Event::Refused(Box::new(refusal.clone())));
@@ -202,15 +209,21 @@ impl Membership {
         let own = cx.header.cluster;
         // Gossip accepts a server that has the same datacenter ID but another log. Only raft refuses that server.
         let servers = self.parsed_tags.server_members(&self.gossip).into_iter();
+        let is_rival = |server: &&Member| {
+            let other = Cluster::of(&server.tags);
+            // A survivor of a recovery shows the former ID until it has restarted.
+            let id = ServerInfo::of(server, &cx.config.datacenter).map(|server| server.id);
+            let is_survivor =
+                |log: &LogIdentity| other.log.zip(id).is_some_and(|(former, id)| log.continues(former, id));
+            server.status().is_live() && !own.accepts_server(other) && !cx.header.log.as_ref().is_some_and(is_survivor)
+        };
         let rivals: Vec<(String, IpAddr, Cluster)> = servers
-            .filter(|server| {
-                cx.config.server && server.status().is_live() && !own.accepts_server(Cluster::of(&server.tags))
-            })
+            .filter(|server| cx.config.server && is_rival(server))
             .map(|server| (server.name.to_string(), server.address.ip(), Cluster::of(&server.tags)))
             .collect();
         for (name, address, cluster) in rivals {
             let [own, other] = [own, cluster].map(|cluster| Side { cluster, is_server: true });
-            self.show_refusal(cx, &Refusal { name, address, own, other }, RIVAL_SHOWN_FOR);
+            self.show_refusal(cx, &Refusal { name: Some(name), address, own, other }, RIVAL_SHOWN_FOR);
         }
         self.affiliation.refusals.retain(|(_, until)| cx.now < *until);
         let log = cx.header.log.as_ref();

@@ -32,7 +32,7 @@ use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Status};
 use crate::id::{Index, PeerId};
-use crate::identity::LogId;
+use crate::identity::{LOG_ID_TAG, LogId};
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, BootstrapMessage};
 use crate::peers::server_info::ServerInfo;
@@ -190,6 +190,13 @@ impl Bootstrapper {
                 return Err(Wait::Report(ServerEvent::AlreadyInCluster { name }));
             }
             if server.status == Status::Failed {
+                // Do not suggest removing the failed server if a cluster is known to exist.
+                let has_log = |other: &ServerInfo| {
+                    cx.gossip.member(other.name.as_str()).is_some_and(|member| member.tags.contains_key(LOG_ID_TAG))
+                };
+                if let Some(other) = cx.servers().filter(|other| other.status == Status::Alive).find(has_log) {
+                    return Err(Wait::Report(ServerEvent::AlreadyInCluster { name: other.name.to_string() }));
+                }
                 return Err(Wait::Report(ServerEvent::WaitingForFailed { name }));
             }
             let address = if server.id == config.id { config.address } else { server.address };

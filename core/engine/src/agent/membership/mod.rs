@@ -14,6 +14,7 @@
 //! | `router.rs` | server selection for client agents |
 //! | `wan.rs` | the WAN pool, and the routes to remote servers |
 //! | `affiliation.rs` | the cluster that this agent belongs to, and refusals of other clusters |
+//! | `rivals.rs` | servers with the same datacenter ID but another log |
 //! | `datacenter_id.rs` | how servers agree on their datacenter's ID |
 //! | `datacenter_names.rs` | the binding of datacenter names to IDs |
 //! | `events.rs` | notices about a pool |
@@ -33,6 +34,7 @@ mod leaving_members;
 mod parsed_tags;
 mod persisted;
 mod rejoin;
+mod rivals;
 pub(super) mod router;
 mod view;
 mod wan;

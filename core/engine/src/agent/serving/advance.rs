@@ -7,6 +7,7 @@ use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
 use crate::error::Busy;
@@ -226,7 +227,7 @@ impl Agent {
     /// Decides how to route a call that needs the leader. Used whenever this server is not certain of being the leader
     /// itself.
     fn route_to_leader(&self, open: &OpenCall) -> Step {
-        if let Some(cause) = self.leadership.failure_since_election() {
+        if let Some(cause) = self.leadership.failure_since_election(&self.cx.config, &RaftView::of(&self.raft)) {
             return Step::Fail(Error::CannotCommit { cause: cause.clone(), is_in_log: false });
         }
         let options = &self.cx.config.raft;
@@ -259,6 +260,10 @@ impl Agent {
 
     /// Returns the next step of a read on a server that does not have the cluster's state.
     fn route_without_state(&self, open: &OpenCall) -> Step {
+        if self.store.index() < self.raft.log().commit() {
+            // The state may arrive within this batch.
+            return Step::AwaitApplied(self.raft.log().commit(), None);
+        }
         // Released servers of other datacenters would retry a refused call at the same server.
         let can_relay = open.caller.is_remote() && self.raft.leader_address().is_some();
         if open.caller.is_agent() && !can_relay { Step::Refuse } else { self.route_to_leader(open) }

@@ -43,6 +43,11 @@ impl View {
             Err(NotReady::NotVoter)
         } else if self.statistics.is_replacing && self.applied_members.1.voters().any(is_predecessor) {
             Err(NotReady::PredecessorVotes)
+        } else if self.members.servers.len() == 1
+            && !self.config.gossip.retry_join.is_empty()
+            && self.identity().refusals.iter().any(|refusal| refusal.other.is_server)
+        {
+            Err(NotReady::Refused)
         } else {
             Ok(())
         }
