@@ -74,7 +74,7 @@ impl Keys {
 impl Checker for Keys {
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         let is_blocking = call.call.request.read_options().is_some_and(|read| read.index > Index(0));
-        // An agent without the cluster's state forwards the query, so its own store does not wake it.
+        // An agent without the cluster's state forwards or holds the query, so its own store does not wake it.
         let has_state = world.agent(call.host).is_some_and(|agent| agent.raft().has_state());
         // A server of a secondary datacenter may have to resolve the token before it answers.
         if let Some(op) = call.op.filter(|_| is_blocking && has_state && !world.plan.is_secondary()) {

@@ -65,7 +65,7 @@ impl Checker for Wakes {
         if !blocks || !config.server || config.acl.is_on() || call.remote.is_some() || call.is_hostile {
             return Ok(());
         }
-        // A server without the cluster's state also forwards the query.
+        // A server without the cluster's state holds the query.
         let agent = world.agent(call.host).filter(|agent| agent.raft().has_state());
         let Some(store) = agent.map(lictor_core::agent::Agent::store) else { return Ok(()) };
         // A lagging server's result may be older than the one that the client already has.

@@ -24,7 +24,8 @@ impl Agent {
         }
         self.own_log.restore(self.cx.read_state(files, LOG_ID_FILE).unwrap_or_default(), was_empty);
         if let Some(forced) = self.raft.forced_members() {
-            self.own_log.recover(self.raft.membership().latest_index(), forced.servers.keys().copied().collect());
+            let survivors = forced.servers.keys().copied().collect();
+            self.own_log.recover(self.raft.membership().latest_index(), survivors, self.raft.log().last());
         } else if was_empty && self.raft.members().voters().eq([self.cx.config.id]) {
             let id = LogId(self.rng.u64());
             self.found(Some(id));
@@ -59,7 +60,8 @@ impl Agent {
             Body::Raft(message) if self.raft.is_blank() => return self.enter_cluster(message, header),
             _ if body.concerns_log() && !self.raft.is_blank() => {
                 let is_member = self.raft.members().is_member(from);
-                if self.shares_log(Sender { id: from, log, is_member, is_foreign }) {
+                let sender = Sender { id: from, log, is_member, is_foreign };
+                if self.shares_log(sender) || self.rejoin_after_recovery(sender, body) {
                     return true;
                 }
                 if knows < Protocol::V11 && is_member {
@@ -100,6 +102,23 @@ impl Agent {
             self.raft.begin_probation();
         }
         is_shared
+    }
+
+    /// Follows the leader of a recovered log although `peers.json` did not list this server, if that loses no committed
+    /// entry. Returns whether it does. Probation keeps the server from voting by its outdated configuration.
+    fn rejoin_after_recovery(&mut self, sender: Sender<'_>, body: &Body) -> bool {
+        let (Some(log), Body::Raft(Message { term, kind: MessageKind::Heartbeat { .. } })) = (sender.log, body) else {
+            return false;
+        };
+        let status = self.raft.status();
+        let is_parent = self.own_log.final_identity().map_or(!sender.is_foreign, |own| log.parent() == Some(own.id));
+        let may_rejoin = is_parent && status.term < *term && log.covers(status.term, status.commit);
+        if may_rejoin {
+            self.raft.begin_probation();
+            self.own_log.set_probation(true);
+            self.own_log.begin(Some(log.clone()));
+        }
+        may_rejoin
     }
 
     /// Returns whether this empty server accepts a raft message, and if so, makes it a part of the sender's cluster. Only

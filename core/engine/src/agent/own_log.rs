@@ -12,6 +12,7 @@ use super::raft_view::RaftView;
 use super::stored::Stored;
 use crate::id::{Index, PeerId};
 use crate::identity::{LOG_ID_FILE, LogId, LogIdFile, LogIdentity, LogOrigin};
+use crate::raft::Position;
 use crate::rng::Rng;
 
 /// The sender of a message between servers.
@@ -90,12 +91,12 @@ impl OwnLog {
     }
 
     /// Gives the log a new ID, because an operator has overridden the configuration entry at `index`.
-    pub(super) fn recover(&mut self, index: Index, survivors: BTreeSet<PeerId>) {
+    pub(super) fn recover(&mut self, index: Index, survivors: BTreeSet<PeerId>, last: Position) {
         self.set_probation(false);
         let Some(own) = self.final_identity() else { return };
         let parent = own.parent().filter(|_| self.wanted.recovered_at == Some(index)).unwrap_or(own.id);
         self.wanted.recovered_at = Some(index);
-        self.begin(Some(LogIdentity::recovered(parent, survivors)));
+        self.begin(Some(LogIdentity::recovered(parent, survivors, last)));
     }
 
     /// Returns whether `sender` replicates the same log as this server, whose ID is `us`. If so, adopts the sender's
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn only_survivors_continue_a_recovered_log() {
         let [mut first, mut second, mut lost] = [7; 3].map(|id| with(id, LogOrigin::Founded));
-        first.recover(Index(1), peers(&[1, 2]));
+        first.recover(Index(1), peers(&[1, 2]), Position::START);
         assert!(!accepts((1, &mut first), (3, &lost)) && !accepts((3, &mut lost), (1, &first)));
         assert!(accepts((1, &mut first), (2, &second)) && accepts((2, &mut second), (1, &first)));
         assert_eq!(first.identity(), second.identity());
@@ -177,11 +178,11 @@ mod tests {
     #[test]
     fn corrected_recovery_keeps_its_parent_but_a_later_one_does_not() {
         let [mut first, mut second] = [7; 2].map(|id| with(id, LogOrigin::Agreed));
-        first.recover(Index(1), peers(&[1, 3]));
-        first.recover(Index(1), peers(&[1, 2]));
-        second.recover(Index(1), peers(&[1, 2]));
+        first.recover(Index(1), peers(&[1, 3]), Position::START);
+        first.recover(Index(1), peers(&[1, 2]), Position::START);
+        second.recover(Index(1), peers(&[1, 2]), Position::START);
         assert_eq!(first.identity(), second.identity());
-        first.recover(Index(9), peers(&[1, 2]));
+        first.recover(Index(9), peers(&[1, 2]), Position::START);
         assert_eq!(first.identity().unwrap().parent(), second.identity().map(|log| log.id));
     }
 

@@ -7,7 +7,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Index, PeerId};
+use crate::id::{Index, PeerId, Term};
+use crate::raft::Position;
 
 /// The state file that holds a [`LogIdFile`].
 pub(crate) const LOG_ID_FILE: &str = "logid";
@@ -46,19 +47,19 @@ pub(crate) enum LogOrigin {
     Agreed,
     /// The ID was drawn before the first entry was written.
     Founded,
-    /// An operator has forced a configuration, which may have dropped committed entries of the log `parent`. Only the
-    /// `survivors` in that configuration continue with their copies of that log.
-    Recovered { parent: LogId, survivors: BTreeSet<PeerId> },
+    /// An operator has forced a configuration, which may have dropped committed entries of the log `parent`. The
+    /// `survivors` in that configuration continue with their copies of that log. One of those copies ended at `last`.
+    Recovered { parent: LogId, survivors: BTreeSet<PeerId>, last: Position },
 }
 
 impl LogIdentity {
     /// Returns the identity of the log `parent` after a recovery. Each survivor computes the same ID on its own.
-    pub(crate) fn recovered(parent: LogId, survivors: BTreeSet<PeerId>) -> Self {
+    pub(crate) fn recovered(parent: LogId, survivors: BTreeSet<PeerId>, last: Position) -> Self {
         let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
         hash.update(&parent.0.to_le_bytes());
         survivors.iter().for_each(|id| hash.update(id.0.as_bytes()));
         let id = u64::from_le_bytes(*hash.finish().as_ref().first_chunk().expect("a digest has 32 bytes"));
-        Self { id: LogId(id), origin: LogOrigin::Recovered { parent, survivors } }
+        Self { id: LogId(id), origin: LogOrigin::Recovered { parent, survivors, last } }
     }
 
     pub(crate) fn is_final(&self) -> bool {
@@ -72,9 +73,15 @@ impl LogIdentity {
         }
     }
 
+    /// Returns whether this recovered log contains everything that a server of its parent has committed, given that
+    /// server's `term` and `commit` index. The leader that wrote `last` had all entries committed up to its own term.
+    pub(crate) fn covers(&self, term: Term, commit: Index) -> bool {
+        matches!(self.origin, LogOrigin::Recovered { last, .. } if term <= last.term && commit <= last.index)
+    }
+
     /// Returns whether this log continues the copy of the log `former` that `server` has.
     pub(crate) fn continues(&self, former: LogId, server: PeerId) -> bool {
-        matches!(&self.origin, LogOrigin::Recovered { parent, survivors } if *parent == former && survivors.contains(&server))
+        matches!(&self.origin, LogOrigin::Recovered { parent, survivors, .. } if *parent == former && survivors.contains(&server))
     }
 }
 

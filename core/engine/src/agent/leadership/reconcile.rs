@@ -18,7 +18,7 @@ use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHEC
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
-use crate::identity::Cluster;
+use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
 use crate::raft::Change;
@@ -278,7 +278,7 @@ impl Reconcile {
         match status {
             Status::Left => remove(id),
             Status::Alive if id == config.id => None,
-            Status::Alive if !Cluster::of_local(gossip).accepts_server(Cluster::of(&member.tags)) => None,
+            Status::Alive if has_other_log(member, gossip) => None,
             Status::Alive if protocol < cx.needed && !members.is_member(id) => {
                 Some(Correction::TooOld { name: name.to_owned(), knows: protocol })
             }
@@ -306,6 +306,13 @@ impl Reconcile {
 
 fn servers<'a>(cx: ReconcileContext<'a>) -> impl Iterator<Item = ServerInfo> + 'a {
     ServerInfo::all(cx.gossip, &cx.config.datacenter)
+}
+
+/// Returns whether a server's log rules out its membership. A server from before a recovery decides that itself.
+fn has_other_log(server: &Member, gossip: &Gossip) -> bool {
+    let parent = gossip.member(gossip.name().as_str()).and_then(|us| us.tags.get(PARENT_LOG_TAG));
+    let has_parent = parent.is_some() && parent == server.tags.get(LOG_ID_TAG);
+    !has_parent && !Cluster::of_local(gossip).accepts_server(Cluster::of(&server.tags))
 }
 
 /// Returns whether a raft member has recently responded to this leader.

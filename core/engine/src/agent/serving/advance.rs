@@ -264,9 +264,15 @@ impl Agent {
             // The state may arrive within this batch.
             return Step::AwaitApplied(self.raft.log().commit(), None);
         }
-        // Released servers of other datacenters would retry a refused call at the same server.
-        let can_relay = open.caller.is_remote() && self.raft.leader_address().is_some();
-        if open.caller.is_agent() && !can_relay { Step::Refuse } else { self.route_to_leader(open) }
+        if open.caller.is_remote() && self.raft.leader_address().is_some() {
+            // Released servers of other datacenters would retry a refused call at the same server.
+            self.route_to_leader(open)
+        } else if open.caller.is_agent() {
+            Step::Refuse
+        } else {
+            // An answer from the leader could be newer than this server's next stale answer.
+            Step::AwaitLeader(self.cx.config.raft.election_timeout)
+        }
     }
 
     /// Returns whether this follower may have lost its leader. This is the case if two heartbeats are overdue, or if no

@@ -149,7 +149,7 @@ pub(super) fn replacement(rng: &mut Rng) -> CheckOutcome {
     let (dead, is_even) = (if has_failed { silent_after } else { DEAD_AFTER }, servers.len() == 4);
     let removal = if is_even { Some(dead) } else { has_newcomer.then(|| dead.max(STABLE_AFTER)) };
     let removal = removal.filter(|_| settings.cleanup_dead_servers);
-    let waits = is_even && expect == 0 && settings.cleanup_dead_servers;
+    let waits = (!is_even || expect == 0) && settings.cleanup_dead_servers;
     let promotion = has_newcomer.then(|| if waits { dead.max(STABLE_AFTER) } else { STABLE_AFTER });
     let promoted = outage.first(|event| matches!(event, ServerEvent::Promoted { name, .. } if name == "n20"));
     for (change, actual, due) in [("removal", outage.first(is_removal), removal), ("promotion", promoted, promotion)] {
