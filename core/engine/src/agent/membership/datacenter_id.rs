@@ -31,7 +31,7 @@ use crate::agent::raft_view::RaftView;
 use crate::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
-use crate::gossip::{Gossip, Status, Tags};
+use crate::gossip::{Gossip, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG};
 use crate::io::PoolEvent;
@@ -82,7 +82,8 @@ impl Others {
         for member in lan.members() {
             let Some(server) = ServerInfo::of(member, datacenter) else { continue };
             let Some(known) = shown.get_mut(&server.id) else { continue };
-            let is_live = server.status == Status::Alive;
+            // A leaving server counts, because gossip reports no event if that server stays after all.
+            let is_live = server.status.is_live();
             live += usize::from(is_live);
             // A renamed server appears under two names. Prefer the live member.
             if is_live || known.is_none() {
