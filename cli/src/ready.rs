@@ -51,7 +51,7 @@ fn wait(args: Args) -> Result<(), Error> {
     loop {
         match client.call(|_| api.agent().ready()) {
             Err(error) if error.is_transient() && start.elapsed() < args.wait.unwrap_or_default() => {
-                thread::sleep(POLL)
+                thread::sleep(POLL);
             }
             result => return result,
         }

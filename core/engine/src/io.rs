@@ -39,6 +39,7 @@ use crate::time::Duration;
 
 /// The argument of [`Agent::handle`](crate::agent::Agent::handle).
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 #[non_exhaustive]
 pub enum Incoming {
     /// An event of any protocol version.
@@ -61,6 +62,7 @@ impl From<Packet> for Incoming {
 
 /// The result of [`Agent::poll`](crate::agent::Agent::poll). A driver may ignore the variants that it does not know.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 #[non_exhaustive]
 pub enum Outgoing {
     /// An action of any protocol version.

@@ -216,10 +216,10 @@ mod tests {
                 while let Some(transmit) = all[n].poll_transmit() {
                     match transmit {
                         Transmit::Datagram { to, bytes } => {
-                            all[usize::from(to.port() - 1)].handle_datagram(now, from, &bytes)
+                            all[usize::from(to.port() - 1)].handle_datagram(now, from, &bytes);
                         }
                         Transmit::Stream { to, bytes } => {
-                            all[usize::from(to.port() - 1)].handle_stream(now, from, &bytes)
+                            all[usize::from(to.port() - 1)].handle_stream(now, from, &bytes);
                         }
                     }
                 }
