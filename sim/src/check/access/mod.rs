@@ -61,6 +61,8 @@ enum Source {
     /// in the primary datacenter. Local tokens and policies are evaluated as if the request had originated in the
     /// primary.
     Forwarded,
+    /// Either `Forwarded` or `CacheOrReplica`, because a secondary datacenter serves the request if it has local tokens.
+    EitherDatacenter,
     /// A cache or a replica.
     CacheOrReplica,
 }
@@ -150,6 +152,11 @@ impl AccessControl {
     fn candidates(&self, world: &World, token: &str, source: Source, since: Instant) -> Vec<Rights> {
         let ledger = world.record.shared.lock::<Ledger>();
         let oldest = match source {
+            Source::EitherDatacenter => {
+                drop(ledger);
+                let sources = [Source::Forwarded, Source::CacheOrReplica].into_iter();
+                return sources.flat_map(|source| self.candidates(world, token, source, since)).collect();
+            }
             Source::Leader => ledger.committed_before(earlier(since, APPLY_SLACK)),
             Source::AnyServer | Source::Forwarded => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
             Source::CacheOrReplica => {
@@ -474,6 +481,10 @@ fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
             Source::CacheOrReplica
         }
         Request::Acl(request) if !is_primary && is_about_auth_methods(request) => Source::CacheOrReplica,
+        Request::Acl(acl::Request::Query {
+            query: acl::Query::Tokens { .. } | acl::Query::MethodTokens { .. },
+            ..
+        }) if !is_primary => Source::EitherDatacenter,
         Request::Acl(_) if !is_primary => Source::Forwarded,
         _ if !is_primary => Source::CacheOrReplica,
         _ if is_about_agent(request) && !at_server => Source::CacheOrReplica,
