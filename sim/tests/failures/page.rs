@@ -105,7 +105,9 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
     tab.click("#first");
     wait_until(&tab, "#picture circle.violation");
     tab.press("#picture", "+");
-    (0..4).for_each(|_| tab.press("#picture", "ArrowLeft"));
+    // The place of the violation depends on the run, so move by the whole width, at 100 pixels per key press.
+    let width = tab.evaluate("window.innerWidth").as_u64().expect("a number of pixels");
+    (0..width.div_ceil(100)).for_each(|_| tab.press("#picture", "ArrowLeft"));
     wait_until(&tab, "#picture:not(:has(circle.violation))");
     tab.click("#story .violation");
     wait_until(&tab, "#picture circle.violation");
