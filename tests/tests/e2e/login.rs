@@ -156,10 +156,18 @@ fn guide_commands_log_in_and_out_through_a_client_agent() {
     )
     .unwrap();
     fs::write(path.join("management.token"), ROOT).unwrap();
-    let token = jwt(1, &json!({ "iss": "https://ci.example.com", "project": "web", "branch": "main" }));
+    let job = |owner: &str, branch: &str| {
+        jwt(1, &json!({ "iss": "https://ci.example.com", "owner_id": owner, "project": "web", "branch": branch }))
+    };
+    let token = job("4711", "main");
     fs::write(path.join("job.jwt"), format!("\u{feff}{token}\r\n")).unwrap();
 
     at_agent(scripts[0]);
+    // A hosted issuer also signs the JWTs of another owner's project that has the same name.
+    for (owner, branch) in [("4712", "main"), ("4711", "feature")] {
+        let answer = login(&agent, &job(owner, branch));
+        assert!(answer.status == 403 && answer.text().contains("no binding rule"), "{owner} {branch}: {answer:?}");
+    }
     at_agent(scripts[1]);
     let sink = path.join("job.token");
     assert_eq!(fs::metadata(&sink).unwrap().permissions().mode() & 0o777, 0o600);

@@ -1,4 +1,4 @@
-//! Generates HTTP requests, each with the record that `docs/guide/audit.md` promises for it.
+//! Generates HTTP requests, each with the record that `docs/reference/http.md` promises for it.
 
 use lictor_core::rng::Rng;
 use serde_json::{Value, json};
