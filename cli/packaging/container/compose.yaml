@@ -1,5 +1,5 @@
 # Three servers for development, without encryption or access control. The API and the web UI are at localhost:8500.
-# Build the image with cli/packaging/build-image first. See docs/guide/containers.md.
+# Build the image with cli/packaging/build-image first. See docs/guide/installing.md.
 name: lictor
 
 x-server: &server

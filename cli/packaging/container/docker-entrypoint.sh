@@ -1,6 +1,6 @@
 #!/bin/sh
 # The entrypoint of Lictor's image. It accepts the commands and environment variables of Consul's image, which
-# docs/guide/containers.md lists.
+# docs/guide/installing.md lists.
 set -eu
 
 data_dir=${CONSUL_DATA_DIR:-/consul/data}

@@ -1,5 +1,5 @@
 # Three servers with a gossip key and without access control. Pods reach the API at lictor:8500.
-# Create the secret and set the image first. See docs/guide/containers.md.
+# Create the secret and set the image first. See docs/guide/installing.md.
 apiVersion: v1
 kind: Service
 metadata:
