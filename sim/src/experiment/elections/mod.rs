@@ -1,7 +1,7 @@
 //! Measures the time without a leader after a crash, for different election timeouts.
 //!
 //! This reproduces figure 16 of Ongaro and Ousterhout's paper ("In Search of an Understandable Consensus Algorithm",
-//! 2014). `docs/measurements/elections.md` lists the results and the differences from the paper.
+//! 2014). `docs/measurements/protocols.md` lists the results and the differences from the paper.
 
 mod report;
 mod trial;

@@ -1,7 +1,7 @@
 //! Measurements of gossip: dissemination time, failure detection time, and false positives with slow members.
 //!
 //! The false positive measurement reproduces the experiment in the Lifeguard paper (Dadgar, Phillips, Currey:
-//! "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018). `docs/measurements/gossip.md` lists
+//! "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018). `docs/measurements/protocols.md` lists
 //! the results.
 
 mod anomalies;

@@ -1,7 +1,7 @@
 //! Measures convergence times and server load in a large cluster of complete agents.
 //!
 //! The agents run on the simulator's kernel with the default configuration. First, all agents join. Then a third of
-//! them crash and restart. Finally, a third of them are cut off and reconnected. `docs/measurements/large-cluster.md`
+//! them crash and restart. Finally, a third of them are cut off and reconnected. `docs/measurements/protocols.md`
 //! has the results.
 
 mod convergence;

@@ -1,4 +1,4 @@
-//! Evaluates reads of change streams. `docs/internals/changes.md` explains the design.
+//! Evaluates reads of change streams. `docs/internals/features.md` explains the design.
 //!
 //! | file | subject |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Key history: an undo log for the keys under chosen prefixes. `docs/internals/history.md` explains the design.
+//! Key history: an undo log for the keys under chosen prefixes. `docs/internals/features.md` explains the design.
 //!
 //! Each change is stored together with the entry that it replaced. To find the state of a key at an index, look up the
 //! key's first change after that index, and take the entry that this change replaced. If there is no such change, take
