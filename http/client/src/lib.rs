@@ -32,6 +32,8 @@
 //! - The [`lock`] module has locks and semaphores that interoperate with Consul's.
 //! - [`Error::may_have_been_applied`] returns whether a failed write may still have taken effect.
 //!
+//! When the client decodes a response, it ignores unknown fields, and gives missing and `null` fields an empty value.
+//!
 //! The library accesses the network, the clock and the executor only through a [`Transport`], and has no other source
 //! of nondeterminism. The same code therefore runs in production and in the simulator. The default feature `hyper`
 //! provides the transport for real networks.

@@ -10,7 +10,14 @@
 //! | the kernel's executor | in every build | the client library, including its timers and tasks | `http::Request` values |
 //! | madsim nodes | with `--cfg madsim` | also madsim's time, tasks and TCP | HTTP/1.1 over madsim's TCP |
 //!
-//! In both cases `lictor-api` translates each request into a call, as in the real server.
+//! In both cases `lictor-api` translates each request into a call, as in the real server. The runtimes schedule
+//! tasks differently, so a seed produces a different run on each. The agents' disks and network never use madsim.
+//!
+//! If a guest panics, the report shows that guest's last ten events. A task from `madsim::task::spawn` has no known
+//! owner, so its panic shows the events of all guests.
+//!
+//! `RUSTFLAGS` replaces the flags of `.cargo/config.toml`, so it must repeat `--cfg madsim`. A crate that uses
+//! `#[cfg(madsim)]` declares `unexpected_cfgs = { level = "warn", check-cfg = ["cfg(madsim)"] }` under `[lints.rust]`.
 
 mod executor;
 mod fault;
