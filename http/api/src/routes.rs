@@ -36,28 +36,22 @@ const fn row(
 #[rustfmt::skip]
 pub(crate) static SUBJECTS: Table = &[
     ("Keys", &[
-        row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw at limit after ttl", "`key:read`", "internals/reads.md",
+        row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw at limit after ttl", "`key:read`", "guide/keys.md",
             "Returns the key as a one-element list, with its `Value` in base64. With `?recurse`, returns all keys \
-             with the prefix `<key>`. Returns 404 if no key matches. `?limit` and `?after` select one page of a \
-             listing, and `?ttl` adds the key's TTL to the response when you read a single key."),
+             with the prefix `<key>`. Returns 404 if no key matches."),
         row("PUT", "kv/<key>", kv::put, "dc flags cas acquire release ttl", "`key:write`", "guide/locks.md",
             "Stores the body as the key's value. Returns `false` if the condition of `?cas`, `?acquire` or `?release` \
              is not met. With `?ttl`, the key is deleted after that time."),
-        row("DELETE", "kv/<key>", kv::delete, "dc recurse cas purge", "`key:write`", "internals/reads.md#writes",
+        row("DELETE", "kv/<key>", kv::delete, "dc recurse cas purge", "`key:write`", "guide/keys.md",
             "Deletes the key. With `?recurse`, deletes all keys with the prefix `<key>`."),
-        row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "internals/reads.md#writes",
-            "Applies up to 128 operations atomically. If one operation fails, none is applied and the status is 409. \
-             Body: `[{\"KV\": {\"Verb\": \"set\", \"Key\": \"a\", \"Value\": \
-             \"dGVzdA==\"}}]`. In place of `KV`, an operation can be of the type `Node`, `Service` or `Check`, which \
-             acts on the catalog."),
+        row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "guide/keys.md",
+            "Applies a list of [operations](#transaction-verbs) atomically."),
     ]),
     ("Sessions", &[
         row("PUT", "session/create", session::create, "dc", "`session:write`†", "guide/locks.md",
-            "Creates a session and returns the session's `ID`. A client needs a session to lock keys. Body: \
-             `{\"Name\": \"job\", \"TTL\": \"30s\"}`. The body may also have `LockDelay`, `Behavior` (`release` or \
-             `delete`), `Node` and `Checks`. All fields are optional."),
+            "Creates a [session](#session-fields) and returns its `ID`."),
         row("PUT", "session/renew/<ID>", session::renew, "dc", "`session:write`†", "guide/locks.md#what-a-holder-should-do",
-            "Restarts the session's time to live (TTL). Returns 404 if the session has ended."),
+            "Restarts the session's TTL. Returns 404 if the session has ended."),
         row("PUT", "session/destroy/<ID>", session::destroy, "dc", "`session:write`†", "guide/locks.md#when-a-lock-is-lost",
             "Destroys the session and releases its locks. If the session's `Behavior` is `delete`, the locked keys are \
              deleted."),
@@ -70,7 +64,7 @@ pub(crate) static SUBJECTS: Table = &[
     ]),
     ("Health", &[
         row("GET", "health/service/<name>", health::service, "reads cached passing tag near node-meta filter", "`service:read` and `node:read`†", "guide/services.md",
-            "Lists the instances of a service, each with its node and checks. `?passing` omits unhealthy instances."),
+            "Lists the instances of a service, each with its node and checks."),
         row("GET", "health/checks/<service>", health::checks, "reads near node-meta filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Lists the health checks of a service."),
         row("GET", "health/node/<node>", health::node, "reads filter", "`service:read` and `node:read`†", "guide/services.md#checks",
@@ -95,21 +89,16 @@ pub(crate) static SUBJECTS: Table = &[
             "Lists the names of all datacenters: the local datacenter first, then the others by increasing round-trip \
              time."),
         row("PUT", "catalog/register", catalog::register, "dc", "`service:write` and `node:write`†", "guide/services.md",
-            "Registers a node directly in the catalog, optionally with a service and checks. Use it for machines that \
-             run no agent. Body: `{\"Node\": \"db1\", \"Address\": \"10.0.0.9\", \"Service\": {\"Service\": \"db\", \
-             \"Port\": 5432}}`."),
+            "Registers a [node](#catalog-fields) that runs no agent, optionally with a service and checks."),
         row("PUT", "catalog/deregister", catalog::deregister, "dc", "`node:write`†. To remove only a service or its check, `service:write` is also sufficient.", "guide/services.md",
             "Removes a node with its services and checks. Body: `{\"Node\": \"db1\"}`. If the body has a `ServiceID` \
              or `CheckID`, only that service or check is removed."),
     ]),
     ("Agent services and checks", &[
         row("PUT", "agent/service/register", service::register, "replace-existing-checks", "`service:write`", "guide/services.md#registration",
-            "Registers or updates a service on this agent. Body: `{\"Name\": \"web\", \"Port\": 80, \"Check\": \
-             {\"HTTP\": \"http://localhost/\", \"Interval\": \"10s\"}}`. Optional fields include `ID`, `Tags`, \
-             `Address`, `Meta` and `Checks`."),
+            "Registers or updates a [service](#service-fields) on this agent."),
         row("PUT", "agent/service/deregister/<ID>", service::deregister, "", "`service:write`†", "guide/services.md#registration",
-            "Removes a service and its checks. A service's ID is its name, unless it was registered with a different \
-             `ID`."),
+            "Removes a service and its checks."),
         row("PUT", "agent/service/maintenance/<ID>", service::maintain, "enable reason", "`service:write`†", "guide/services.md#checks",
             "`?enable=true` puts the service into maintenance mode by adding a critical check. `?enable=false` removes \
              that check."),
@@ -125,20 +114,17 @@ pub(crate) static SUBJECTS: Table = &[
              determines the HTTP status."),
         row("GET", "agent/services", service::list, "filter", "`service:read`†", "guide/services.md",
             "Returns the agent's services, keyed by ID."),
-        row("PUT", "agent/check/pass/<ID>", check::pass, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
-            "Sets a TTL check to `passing`. A TTL check becomes `critical` unless it is updated within its time to \
-             live (TTL), so repeat the request regularly."),
-        row("PUT", "agent/check/warn/<ID>", check::warn, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
+        row("PUT", "agent/check/pass/<ID>", check::pass, "note", "`service:write`† or `node:write`†", "guide/services.md#checks",
+            "Sets a TTL check to `passing`."),
+        row("PUT", "agent/check/warn/<ID>", check::warn, "note", "`service:write`† or `node:write`†", "guide/services.md#checks",
             "Sets a TTL check to `warning`."),
-        row("PUT", "agent/check/fail/<ID>", check::fail, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
+        row("PUT", "agent/check/fail/<ID>", check::fail, "note", "`service:write`† or `node:write`†", "guide/services.md#checks",
             "Sets a TTL check to `critical`."),
-        row("PUT", "agent/check/update/<ID>", check::update, "", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
+        row("PUT", "agent/check/update/<ID>", check::update, "", "`service:write`† or `node:write`†", "guide/services.md#checks",
             "Sets the status and output of a TTL check. Body: `{\"Status\": \"passing\", \"Output\": \"all is well\"}`."),
-        row("PUT", "agent/check/register", check::register, "", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
-            "Adds a check to the node, or to a service if the body has a `ServiceID`. Body: `{\"Name\": \"disk\", \
-             \"TTL\": \"1m\"}`. For a check that the agent runs periodically, replace `TTL` with `Interval` and add \
-             one of `HTTP`, `TCP`, `GRPC` or `Args`."),
-        row("PUT", "agent/check/deregister/<ID>", check::deregister, "", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
+        row("PUT", "agent/check/register", check::register, "", "`service:write`† or `node:write`†", "guide/services.md#checks",
+            "Adds a [check](#check-fields) to the node or to a service."),
+        row("PUT", "agent/check/deregister/<ID>", check::deregister, "", "`service:write`† or `node:write`†", "guide/services.md#checks",
             "Removes a check."),
         row("GET", "agent/checks", check::list, "filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Returns the agent's checks, keyed by ID."),
@@ -146,10 +132,8 @@ pub(crate) static SUBJECTS: Table = &[
     ("Agent", &[
         row("GET", "agent/self", agent::own, "", "`agent:read`†", "guide/monitoring.md",
             "Returns the agent's configuration and statistics."),
-        row("GET", agent::ready::PATH, agent::ready::refuse, "", "", "guide/containers.md#readiness",
-            "Returns 200 if the agent is ready, and otherwise 503 with the reason as text. A server is ready when it \
-             is a caught-up voter and the server that it replaces has been removed. A client agent is ready when it \
-             knows a live server."),
+        row("GET", agent::ready::PATH, agent::ready::refuse, "", "", "guide/operating.md#readiness",
+            "Returns 200 if the agent is ready, and otherwise 503 with the reason as text."),
         row("GET", "agent/metrics", server_tasks::metrics, "format", "`agent:read`†", "guide/monitoring.md",
             "Returns the agent's metrics as JSON, or in the Prometheus text format with `?format=prometheus`."),
         row("GET", "agent/host", server_tasks::host, "", "`operator:read`", "guide/operating.md",
@@ -158,8 +142,8 @@ pub(crate) static SUBJECTS: Table = &[
             "Returns the agent's version as `HumanVersion` and its commit as `SHA`. Fields that were not set at build \
              time are empty strings."),
         row("GET", "agent/members", agent::members, "wan all-tags", "`node:read`†", "internals/gossip.md",
-            "Lists the members of the gossip pool. By default, the members are the agents of this datacenter. A \
-             member's `Status` is 1 if it is alive, 3 if it has left, and 4 if it has failed."),
+            "Lists the members of the gossip pool. A member's `Status` is 1 if it is alive, 3 if it has left, and 4 \
+             if it has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",
             "Makes this agent join a cluster. `<address>` is the address of any agent in that cluster."),
         row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write` if `acl.enabled` is `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
@@ -176,30 +160,29 @@ pub(crate) static SUBJECTS: Table = &[
             "Streams the agent's log as text until the client closes the connection."),
     ]),
     ("Change streams", &[
-        row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "internals/changes.md",
+        row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "guide/changes.md",
             "Sends the current state of the selected keys, prefixes and services, and then streams their changes. \
              With `POST`, the body can select more keys, prefixes and services: `{\"Keys\": [\"a\"], \
              \"Prefixes\": [\"app/\"], \"Services\": [\"web\"]}`."),
     ]),
     ("Key history", &[
-        row("GET", "history/prefixes", history::prefixes, "dc stale consistent", "`key:read` or `operator:read`", "guide/history.md",
+        row("GET", "history/prefixes", history::prefixes, "dc stale consistent", "`key:read` or `operator:read`", "guide/keys.md#history",
             "Lists the prefixes for which history is enabled, with their retention limits and their current size."),
-        row("PUT", "history/prefix/<prefix>", history::enable, "dc", "`operator:write` and `key:write`", "guide/history.md",
+        row("PUT", "history/prefix/<prefix>", history::enable, "dc", "`operator:write` and `key:write`", "guide/keys.md#history",
             "Enables history for a prefix, or replaces its retention limits. The optional body sets the limits. The \
              defaults are `{\"MaxVersions\": 20, \"MaxAge\": \"720h\", \"MaxBytes\": 67108864}`."),
-        row("DELETE", "history/prefix/<prefix>", history::disable, "dc", "`operator:write` and `key:write`", "guide/history.md",
+        row("DELETE", "history/prefix/<prefix>", history::disable, "dc", "`operator:write` and `key:write`", "guide/keys.md#history",
             "Disables history for a prefix and discards the earlier versions of its keys. Returns `false` if the \
              prefix had no history."),
-        row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. Seeing the writer's `AccessorID` also needs `acl:read`.", "guide/history.md",
-            "Lists the versions of a key, newest first. A version's `AccessorID` identifies the token that wrote it. \
-             With `?recurse`, lists the versions of all keys under the prefix `<key>`, omitting keys with no recorded \
-             change."),
-        row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/history.md",
+        row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. Seeing the writer's `AccessorID` also needs `acl:read`.", "guide/keys.md#history",
+            "Lists the versions of a key, newest first. With `?recurse`, lists the versions of all keys under the \
+             prefix `<key>`, omitting keys with no recorded change."),
+        row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/keys.md#history",
             "Discards the earlier versions of a key or prefix. With `?delete`, also deletes the keys themselves, in \
              the same atomic write."),
-        row("GET", "history/diff/<key>", history::diff, "dc stale consistent recurse from to limit cursor", "`key:read`", "guide/history.md",
+        row("GET", "history/diff/<key>", history::diff, "dc stale consistent recurse from to limit cursor", "`key:read`", "guide/keys.md#history",
             "Lists the keys whose existence, value or flags differ between the indexes `?from` and `?to`."),
-        row("PUT", "history/rollback/<key>", history::rollback, "dc recurse to cas", "`key:write` for each key that changes", "guide/history.md",
+        row("PUT", "history/rollback/<key>", history::rollback, "dc recurse to cas", "`key:write` for each key that changes", "guide/keys.md#history",
             "Rolls back a key or prefix to its state at the index `?to`, in one atomic write. If any selected key has \
              changed after the index given in `?cas`, nothing is written, and the response's `Applied` field is \
              `false`."),
@@ -212,25 +195,25 @@ pub(crate) static SUBJECTS: Table = &[
             "Lists the latest events that the agent has received, up to 256."),
     ]),
     ("Remote execution", &[
-        row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md#get-v1exec",
+        row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md",
             "Lists the last 64 finished jobs that were started through this agent. A job is one run of a command on a \
              set of nodes."),
-        row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`, `key:write` for the prefix `_rexec`, and `event:write` for the event `_rexec`", "guide/exec.md#put-v1exec",
+        row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`, `key:write` for the prefix `_rexec`, and `event:write` for the event `_rexec`", "guide/exec.md",
             "Starts a job that runs a command on many nodes. Each of these nodes must have \
              `\"disable_remote_exec\": false` in its configuration. Body: \
              `{\"Command\": \"uptime\", \"Node\": \"^web\"}`, where `Node` is a regular expression for the node \
              names. The response is a stream with one JSON object for each progress event and each line of output."),
-        row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
+        row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/features.md",
             "Closes a job's output stream. The three `exec/output` endpoints are only for programs that coordinate a \
              job themselves, as `lictor exec` does. Such a program opens a stream with `PUT`, reads the nodes' output \
              with `POST`, and closes the stream with `DELETE`. `<session>` is the ID of the session that the program \
              created for the job."),
-        row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/exec.md#the-direct-stream",
+        row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/features.md",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
              \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. In this example, the \
              caller has received all chunks of `web1` before number 25 (`Have`), and has finished processing those \
              before number 20 (`Taken`)."),
-        row("PUT", "exec/output/<session>", exec::output::open, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
+        row("PUT", "exec/output/<session>", exec::output::open, "prefix", "`key:write`", "internals/features.md",
             "Opens a stream over which a job's nodes send the command's output to this agent. Returns the address to \
              which the nodes must send their output."),
     ]),
@@ -238,13 +221,12 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "query", query::list, "reads", "`query:read`", "guide/services.md#prepared-queries",
             "Lists all prepared queries."),
         row("POST", "query", query::create, "dc", "`query:write`", "guide/services.md#prepared-queries",
-            "Creates a prepared query (a stored service lookup) and returns its `ID`. Body: `{\"Name\": \"db\", \
-             \"Service\": {\"Service\": \"db\", \"OnlyPassing\": true, \"Failover\": {\"NearestN\": 2}}}`."),
+            "Creates a [prepared query](#query-fields) and returns its `ID`."),
         row("GET", "query/<name>/execute", query::execute, "dc stale consistent cached limit near", "`service:read` and `node:read`†", "guide/services.md#prepared-queries",
             "Executes the query with this name or ID and returns the matching service instances."),
         row("GET", "query/<name>/explain", query::explain, "dc stale consistent", "`query:read`", "guide/services.md#prepared-queries",
-            "Returns the definition of the prepared query that matches this name. If the query is a template (it \
-             matches all names with a given prefix), its variables are filled in for this name."),
+            "Returns the definition of the prepared query that matches this name. If the query is a template, its \
+             variables are filled in for this name."),
         row("GET", "query/<ID>", query::read, "reads", "`query:read`", "guide/services.md#prepared-queries",
             "Returns the query as a one-element list, or 404 if it does not exist."),
         row("PUT", "query/<ID>", query::update, "dc", "`query:write`", "guide/services.md#prepared-queries",
@@ -253,14 +235,14 @@ pub(crate) static SUBJECTS: Table = &[
             "Deletes a query."),
     ]),
     ("Network coordinates", &[
-        row("GET", "coordinate/datacenters", coordinate::of_datacenters, "", "", "internals/gossip.md#how-it-works",
+        row("GET", "coordinate/datacenters", coordinate::of_datacenters, "", "", "internals/gossip.md",
             "Returns the network coordinates of the servers in all datacenters. The distance between two coordinates \
              estimates the round-trip time in seconds."),
         row("GET", "coordinate/node/<node>", coordinate::of_node, "reads", "`node:read`†", "internals/gossip.md",
             "Returns the node's coordinate as a one-element list, or 404 if the node has no coordinate."),
         row("PUT", "coordinate/update", coordinate::update, "dc", "`node:write`†", "internals/gossip.md",
             "Sets the coordinate of a node that has no agent. Body: `{\"Node\": \"db1\", \"Coord\": {\"Vec\": […]}}`."),
-        row("GET", "coordinate/nodes", coordinate::of_nodes, "reads", "`node:read`†", "internals/gossip.md#how-it-works",
+        row("GET", "coordinate/nodes", coordinate::of_nodes, "reads", "`node:read`†", "internals/gossip.md",
             "Returns the coordinates of all nodes."),
     ]),
     ("Servers", &[
@@ -273,19 +255,18 @@ pub(crate) static SUBJECTS: Table = &[
         row("DELETE", "operator/raft/peer", operator::remove_peer, "dc address id", "`operator:write`", "internals/raft.md#membership-changes",
             "Removes a permanently failed server from the raft configuration. Identify the server with `?address` or \
              `?id`."),
-        row("POST, PUT", "operator/raft/transfer-leader", operator::transfer_leader, "dc id", "`operator:write`", "internals/raft.md#leadership-transfer",
+        row("POST, PUT", "operator/raft/transfer-leader", operator::transfer_leader, "dc id", "`operator:write`", "guide/operating.md#leadership-transfer",
             "Transfers leadership to another server. `?id` selects the new leader."),
-        row("GET", "operator/autopilot/configuration", operator::autopilot, "dc stale consistent", "`operator:read`", "internals/raft.md#autopilot",
-            "Returns the autopilot configuration. Autopilot runs on the leader, where it promotes healthy servers to \
-             voters and removes dead servers."),
-        row("PUT", "operator/autopilot/configuration", operator::set_autopilot, "dc cas", "`operator:write`", "internals/raft.md#autopilot",
+        row("GET", "operator/autopilot/configuration", operator::autopilot, "dc stale consistent", "`operator:read`", "guide/operating.md#autopilot",
+            "Returns the autopilot configuration."),
+        row("PUT", "operator/autopilot/configuration", operator::set_autopilot, "dc cas", "`operator:write`", "guide/operating.md#autopilot",
             "Replaces the autopilot configuration. Body: `{\"CleanupDeadServers\": true}`. Omitted fields are reset to \
              their defaults."),
         row("GET", "operator/usage", operator::usage, "dc stale consistent", "`operator:read`", "guide/operating.md",
             "Returns the number of nodes, services and service instances."),
         row("GET", "operator/autopilot/state", operator::state, "dc", "`operator:read`", "guide/operating.md",
             "Returns the health of the servers, keyed by ID. The HTTP status is 200 even if a server is unhealthy."),
-        row("GET", "operator/autopilot/health", operator::health, "dc", "`operator:read`", "internals/raft.md#autopilot",
+        row("GET", "operator/autopilot/health", operator::health, "dc", "`operator:read`", "guide/operating.md#autopilot",
             "Reports which servers are healthy and how many server failures the cluster can tolerate. The HTTP status \
              is 429 if any server is unhealthy."),
         row("GET", "operator/keyring", keyring::parse, "", "`keyring:read`", "guide/security.md#replacing-a-key",
@@ -297,37 +278,31 @@ pub(crate) static SUBJECTS: Table = &[
              same as for `POST /v1/operator/keyring`."),
         row("DELETE", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
             "Removes a gossip encryption key from all nodes. The body is the same as for `POST /v1/operator/keyring`."),
-        row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/operating.md#backup-and-restore",
+        row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/recovery.md#backup-and-restore",
             "Returns a snapshot of the servers' state as an archive."),
-        row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation", "`acl:write`", "guide/operating.md#backup-and-restore",
+        row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation", "`acl:write`", "guide/recovery.md#backup-and-restore",
             "Replaces the servers' state with the snapshot archive in the body."),
     ]),
     ("Access control", &[
         row("PUT", "acl/bootstrap", records::bootstrap, "", "", "guide/acl.md#the-first-token",
             "Creates the first management token, which has all permissions. This request succeeds only once."),
         row("PUT", "acl/token", records::create_token, "dc", "`acl:write`", "guide/acl.md#tokens",
-            "Creates a token. Body: `{\"Description\": \"app\", \"Policies\": [{\"Name\": \"app\"}]}`. The other \
-             fields are `Roles`, `ServiceIdentities`, `NodeIdentities`, `Local`, `ExpirationTTL`, `ExpirationTime`, \
-             `AccessorID` and `SecretID`."),
+            "Creates a [token](#acl-fields)."),
         row("GET", "acl/token/self", records::own_token, "dc stale consistent index wait", "", "guide/acl.md#tokens",
             "Returns the details of the token that was sent with the request."),
         row("GET", "acl/token/<accessor>", records::read_token, "dc stale consistent index wait", "`acl:read`", "guide/acl.md#tokens",
-            "Returns a token, or 403 if it does not exist. `<accessor>` is the token's `AccessorID`, a public ID that \
-             is separate from its secret. The response includes the token's secret only if the caller has the \
-             `acl:write` permission."),
+            "Returns a token, or 403 if it does not exist. The response includes the token's secret only if the \
+             caller has the `acl:write` permission."),
         row("PUT", "acl/token/<accessor>/clone", records::clone_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Creates a token with the same permissions as the given token. The body may contain a `Description`."),
         row("PUT", "acl/token/<accessor>", records::update_token, "dc", "`acl:write`", "guide/acl.md#tokens",
-            "Replaces a token's description, policies, roles, identities and inline rules. An identity grants the \
-             predefined rules for one service or node. Inline rules are stored in the token itself instead of in a \
-             policy."),
+            "Replaces a token's description, policies, roles, identities and inline rules."),
         row("DELETE", "acl/token/<accessor>", records::delete_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Deletes a token."),
         row("GET", "acl/tokens", records::tokens, "dc stale consistent index wait policy role authmethod", "`acl:read`", "guide/acl.md#tokens",
             "Lists all tokens, without their secrets."),
         row("PUT", "acl/policy", records::set_policy, "", "`acl:write`", "guide/acl.md#policies-roles-and-identities",
-            "Creates a policy. Body: `{\"Name\": \"app\", \"Rules\": \"…\"}`. The other fields are `Description` and \
-             `Datacenters`."),
+            "Creates a [policy](#acl-fields)."),
         row("GET", "acl/policy/name/<name>", records::read_policy, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
             "Returns a policy by its name."),
         row("GET", "acl/policy/<ID>", records::read_policy, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
@@ -339,8 +314,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/policies", records::policies, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
             "Lists all policies."),
         row("PUT", "acl/role", records::set_role, "", "`acl:write`", "guide/acl.md#policies-roles-and-identities",
-            "Creates a role. Body: `{\"Name\": \"team\", \"Policies\": [{\"Name\": \"app\"}]}`. The other fields are \
-             `Description`, `ServiceIdentities` and `NodeIdentities`."),
+            "Creates a [role](#acl-fields)."),
         row("GET", "acl/role/name/<name>", records::read_role, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
             "Returns a role by its name."),
         row("GET", "acl/role/<ID>", records::read_role, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
@@ -402,8 +376,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/list", acl::list, "stale consistent index wait", "`acl:write`", "guide/acl.md",
             "Lists all tokens with their rules."),
         row("GET", "acl/replication", acl::replication, "dc", "", "guide/datacenters.md#tokens",
-            "Returns the status of token replication, which copies tokens from the primary datacenter (the one that \
-             stores them) to this datacenter."),
+            "Returns the status of token replication."),
     ]),
     ("Unsupported features", &[
         row("GET", "health/connect/<name>", mesh::mesh_health, "reads", "", "guide/consul.md#missing",

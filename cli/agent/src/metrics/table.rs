@@ -62,8 +62,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "lictor.raft.has_leader", "", |r| maybe(r.agent.raft.map(|raft| raft.leader.is_some())),
             "1 if this server knows the current leader, otherwise 0."),
         row(Gauge, "consul.autopilot.healthy", "", |r| maybe(r.agent.health.as_ref().map(|health| health.healthy)),
-            "1 if autopilot, the leader's monitor of server health, considers all servers healthy, otherwise 0. \
-             Reported only by the leader."),
+            "1 if autopilot considers all servers healthy, otherwise 0. Reported only by the leader."),
         row(Gauge, "consul.autopilot.failure_tolerance", "", |r| maybe(r.agent.health.as_ref().map(|health| health.failure_tolerance)),
             "Number of additional voters that can fail while the cluster still accepts writes. Reported only by the \
              leader."),
@@ -134,7 +133,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("State store (servers only)", &[
         row(Gauge, "consul.state.nodes", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.nodes)),
-            "Number of nodes (machines) in the catalog, the cluster's registry of nodes, services and health checks."),
+            "Number of nodes in the catalog."),
         row(Gauge, "consul.state.services", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.services)),
             "Number of distinct service names in the catalog."),
         row(Gauge, "consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
@@ -150,17 +149,15 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.state.kv_entries", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.keys)),
             "Number of keys in the key-value store."),
         row(Gauge, "lictor.store.tombstones", "", |r| maybe(r.catalog.map(|all| all.tombstones)),
-            "Number of tombstones. A tombstone records the raft index of a deletion. Without tombstones, a query's \
-             index (`X-Consul-Index`) would decrease when the newest entry in its result is deleted."),
+            "Number of tombstones, which record the indexes of deletions."),
         row(Gauge, "lictor.store.sessions", "", |r| maybe(r.catalog.map(|all| all.sessions)),
-            "Number of sessions. Applications use sessions to hold locks."),
+            "Number of sessions."),
         row(Gauge, "consul.session_ttl.active", "", |r| maybe(r.agent.health.as_ref().and(r.catalog).map(|all| all.sessions_with_ttl)),
             "Number of sessions that have a TTL. Reported only by the leader."),
         row(Gauge, "lictor.store.tokens", "", |r| maybe(r.catalog.map(|all| all.tokens)),
             "Number of ACL tokens."),
         row(Counter, "lictor.acl.replication_failures_total", "", |r| one(r.agent.totals.replication_failures),
-            "Number of times that this server, as the leader, failed to copy ACL tokens from the primary datacenter, \
-             where the tokens are managed."),
+            "Number of times that this server, as the leader, failed to copy ACL tokens from the primary datacenter."),
     ]),
     ("Local services and checks", &[
         row(Gauge, "lictor.services", "", |r| one(r.agent.services),
@@ -176,21 +173,17 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.members.clients", "datacenter", |r| of_datacenter(r, Some(r.agent.lan.members[0] - r.agent.lan.live_servers)),
             "Number of live client agents in this datacenter."),
         row(Gauge, "lictor.gossip.members", "pool state", |r| pools(r, |pool| by(MEMBER_STATES, pool.members)),
-            "Number of members (agents that monitor each other by gossip), by pool and state. The `lan` pool contains \
-             the agents of this datacenter, and the `wan` pool contains the servers of all datacenters. The state is \
-             `alive`, `leaving`, `left` or `failed`."),
+            "Number of members, by pool (`lan` or `wan`) and state (`alive`, `leaving`, `left` or `failed`)."),
         row(Counter, "consul.serf.member.join", "", |r| one(r.agent.totals.members_joined),
             "Number of times that a member joined or rejoined."),
         row(Counter, "consul.serf.member.update", "", |r| one(r.agent.totals.members_updated),
-            "Number of times that a member changed its address or its tags (the metadata that it announces by \
-             gossip)."),
+            "Number of times that a member changed its address or its tags."),
         row(Counter, "consul.serf.member.failed", "", |r| one(r.agent.totals.members_failed),
             "Number of times that a member failed."),
         row(Counter, "consul.serf.member.left", "", |r| one(r.agent.totals.members_left),
             "Number of times that a member left."),
         row(Counter, "consul.serf.events", "", |r| one(r.agent.totals.user_events),
-            "Number of user events that this agent has received. A user event is a message that an application \
-             broadcasts to the agents."),
+            "Number of user events that this agent has received."),
         row(Gauge, "consul.memberlist.health.score", "", |r| one(u64::from(r.agent.lan.health)),
             "This agent's estimate of its own health, based on gossip. 0 is healthy. A higher score suggests that \
              this agent is slow or has network problems."),
@@ -198,7 +191,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of times that another member reported this agent as suspect or failed, and this agent responded \
              by announcing that it is alive."),
         row(Counter, "lictor.gossip.failed_probes_total", "pool", |r| pools(r, |pool| one(pool.counters.probes_failed)),
-            "Number of unanswered probes. This agent sends probes to check that other members are alive."),
+            "Number of unanswered probes."),
         row(Gauge, "lictor.gossip.queued_broadcasts", "pool", |r| pools(r, |pool| one(pool.queued)),
             "Number of messages that are waiting to be broadcast. Only user events, join announcements and leave \
              announcements are counted."),
@@ -215,11 +208,11 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of completed requests. The `path` label names the endpoint, such as `v1_kv_` for `/v1/kv/<key>`. \
              The label is `other` for the web UI and for unknown paths."),
         row(Summary, "consul.api.http", "method path", |r| each(r.requests.durations.clone()),
-            "Time from receiving a request until its response headers are ready. For a blocking query (a read that \
-             waits for a change), this includes the wait."),
+            "Time from receiving a request until its response headers are ready. For a blocking query, this includes \
+             the wait."),
         row(Histogram, "lictor.http.request_duration_seconds", "method path", |r| each(r.requests.durations.clone()),
-            "Time from receiving a request until its response headers are ready. For a blocking query (a read that \
-             waits for a change), this includes the wait."),
+            "Time from receiving a request until its response headers are ready. For a blocking query, this includes \
+             the wait."),
         row(Counter, "lictor.http.refusals_total", "reason", refusals,
             "Number of rejected requests, by reason: `denied` (missing permission), `unknown_token`, `too_large`, \
              `overloaded`, `no_leader`, `disk_full`, `not_upgraded` (a feature requires newer servers), or \
@@ -276,8 +269,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),
             "Number of DNS queries, by response code and kind. The kind is `node`, `service`, `query` (a prepared \
-             query, which is a stored service lookup), `reverse` (reverse lookup), `domain` (the agent's DNS domain \
-             itself, such as `consul`), `elsewhere` (a name outside that domain), or `malformed`."),
+             query), `reverse` (reverse lookup), `domain` (the agent's DNS domain itself, such as `consul`), \
+             `elsewhere` (a name outside that domain), or `malformed`."),
         row(Summary, "consul.dns.domain_query", "node", |r| of_node(r, r.dns.own.read()),
             "Time to answer a query for a name in the agent's DNS domain. The `node` label is this agent's name."),
         row(Summary, "consul.dns.ptr_query", "node", |r| of_node(r, r.dns.reverse.read()),
@@ -528,16 +521,12 @@ pub(super) mod tests {
     fn reference_has_all_metrics() {
         let mut tables = String::new();
         for (subject, metrics) in SUBJECTS {
-            write!(
-                tables,
-                "\n## {subject}\n\n| Prometheus | JSON, statsd | kind | labels | meaning |\n|---|---|---|---|---|\n"
-            )
-            .unwrap();
+            write!(tables, "\n## {subject}\n\n| name | kind | labels | meaning |\n|---|---|---|---|\n").unwrap();
             for metric @ Metric { kind, name, help, .. } in *metrics {
-                let dotted = if *kind == Histogram { String::new() } else { format!("`{name}`") };
+                let dotted = if *kind == Histogram { String::new() } else { format!("<br>`{name}`") };
                 let labels = metric.labels().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
                 let (name, kind) = (scrape::name(name), format!("{kind:?}").to_lowercase());
-                writeln!(tables, "| `{name}` | {dotted} | {kind} | {labels} | {help} |").unwrap();
+                writeln!(tables, "| `{name}`{dotted} | {kind} | {labels} | {help} |").unwrap();
             }
         }
         let path = docs("reference/metrics.md");

@@ -90,7 +90,7 @@ settings! {
     "Audit log" {
         /// Records every write that this agent receives through the HTTP API or the web UI.
         audit_enabled as "audit.enabled": bool = false;
-        /// Path, permissions and rotation of the [audit log file](../guide/audit.md#the-file). An example is
+        /// Path, permissions and rotation of the [audit log file](#audit-sinks). An example is
         /// `{"main": {"path": "/var/log/audit.json"}}`, where `main` is a name of your choice. The default file is
         /// `audit.json` in the data directory.
         audit_sink as "audit.sink": BTreeMap<String, AuditSink>;
@@ -180,8 +180,7 @@ settings! {
         https_addr as "addresses.https": AddressTemplate, default "`client_addr`";
         /// IP addresses on which the agent serves DNS. Overrides `client_addr`.
         dns_addr as "addresses.dns": AddressTemplate, default "`client_addr`";
-        /// IP address on which the agent listens for gossip, the protocol that agents use to discover each other and
-        /// detect failures.
+        /// IP address on which the agent listens for gossip.
         serf_lan_bind as "serf_lan" | "serf_lan_bind": AddressTemplate, default "`bind_addr`", "-serf-lan-bind=<address>";
         /// IP address and port that other agents use to reach this server's `ports.server`. Set it if the server is
         /// behind NAT.
@@ -245,11 +244,9 @@ settings! {
         /// How a server handles requests that exceed `read_rate` or `write_rate`: `enforcing` rejects them,
         /// `permissive` serves them but counts them in a metric, and `disabled` ignores the limits.
         request_limits_mode as "limits.request_limits.mode": String = "disabled".into(), on reload;
-        /// Average number of reads per second that a server accepts. A burst may contain ten times as many. For
-        /// example, a rate of 100 lets an idle server accept 1,000 requests at once.
+        /// Average number of reads per second that a server accepts. A burst may contain ten times as many.
         read_rate as "limits.request_limits.read_rate": Decimal, default "no limit", on reload;
-        /// Average number of writes per second that a server accepts. A burst may contain ten times as many. For
-        /// example, a rate of 100 lets an idle server accept 1,000 requests at once.
+        /// Average number of writes per second that a server accepts. A burst may contain ten times as many.
         write_rate as "limits.request_limits.write_rate": Decimal, default "no limit", on reload;
     }
     "DNS" {
@@ -315,8 +312,7 @@ settings! {
         /// Allows `lictor exec` to run only the commands in `exec.commands` on this node, and no other commands or
         /// scripts.
         exec_only_named_commands as "exec.only_named_commands": bool = false, on reload;
-        /// Shortest time to live (TTL) that a session may have. Applications use sessions to hold locks. 0s selects the
-        /// default.
+        /// Shortest time to live (TTL) that a session may have. 0s selects the default.
         session_ttl_min: Duration = Duration::from_secs(10), in ..=24 * HOUR;
     }
     "Access control" {
@@ -353,11 +349,10 @@ settings! {
         acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
         /// How long an agent caches the permissions of a token.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
-        /// How long an agent caches a policy (a named set of rules). A token is cached together with its policies and
-        /// roles, so they all expire after the shortest of `acl_ttl`, `acl.policy_ttl` and `acl.role_ttl`.
+        /// How long an agent caches a policy. A token is cached together with its policies and roles, so they all
+        /// expire after the shortest of `acl_ttl`, `acl.policy_ttl` and `acl.role_ttl`.
         acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
-        /// How long an agent caches a role (a named set of policies). A token is cached together with its policies and
-        /// roles, so they all expire after the shortest of `acl_ttl`, `acl.policy_ttl` and `acl.role_ttl`.
+        /// How long an agent caches a role. See `acl.policy_ttl`.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
         /// Makes `lictor acl set-agent-token` save tokens in the agent's data directory, so that they survive a
         /// restart. Saved tokens override the tokens in the configuration.
@@ -374,7 +369,7 @@ settings! {
         ca_file | "tls.defaults.ca_file": String, on reload;
         /// Directory with the certificates of several trusted CAs.
         ca_path | "tls.defaults.ca_path": String, on reload;
-        /// File with this agent's certificate.
+        /// File with this agent's certificate, followed by any intermediate certificates.
         cert_file | "tls.defaults.cert_file": String, on reload;
         /// File with the private key for `cert_file`. The key must not have a passphrase.
         key_file | "tls.defaults.key_file": String, on reload;
@@ -399,11 +394,12 @@ settings! {
         /// Lifetime of the certificates that a server issues. Client agents renew them before they expire.
         auto_encrypt_cert_ttl as "auto_encrypt.cert_ttl": Duration = Duration::from_hours(72), in CERTIFICATE_LIFETIMES;
         /// Makes a client agent get its certificate from the servers. Requires `ca_file` or `ca_path`, and implies
-        /// `verify_server_hostname`.
+        /// `verify_server_hostname`. `cert_file` takes precedence.
         auto_encrypt_tls as "auto_encrypt.tls": bool = false;
-        /// Additional DNS names in the certificate that a client agent requests.
+        /// Additional DNS names in a client agent's certificate, besides `localhost` and
+        /// `client.<datacenter>.<domain>`. Wildcards and server names are refused.
         auto_encrypt_dns_san as "auto_encrypt.dns_san": Vec<String>;
-        /// Additional IP addresses in the certificate that a client agent requests.
+        /// Additional IP addresses in a client agent's certificate, besides 127.0.0.1 and ::1.
         auto_encrypt_ip_san as "auto_encrypt.ip_san": Vec<AddressTemplate>;
     }
     "Certificates for HTTPS only" {

@@ -26,10 +26,12 @@ fn code<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
 
 fn setting(setting: &Setting) -> String {
     let option = setting.option.as_ref().map(|option| option.text);
-    let reload = if setting.is_reloaded { "yes" } else { "no" };
+    let reload = if setting.is_reloaded { " *Reloadable.*" } else { "" };
     let (default, bounds) = ((setting.default)(), (setting.bounds)());
-    let keys = code(setting.keys.iter().copied());
-    row(&[&keys, &code(option), setting.kind, &default, &bounds, reload, setting.description.trim()])
+    let names = code(setting.keys.iter().copied().chain(option));
+    let kind = setting.kind.replace("true or false", "boolean");
+    let kind = if bounds.is_empty() { kind } else { format!("{kind}, {bounds}") };
+    row(&[&names, &kind, &default, &format!("{}{reload}", setting.description.trim())])
 }
 
 fn tables() -> String {
@@ -50,16 +52,16 @@ fn tables() -> String {
     for one in SETTINGS {
         if one.subject != subject {
             subject = one.subject;
-            text += &heading(subject, &["key", "option", "type", "default", "allowed", "reload", "meaning"]);
+            text += &heading(subject, &["setting", "type", "default", "meaning"]);
         }
         text += &setting(one);
     }
-    text += &heading("Ignored settings", &["key", "option", "reason"]);
+    text += &heading("Ignored settings", &["setting", "reason"]);
     for some in WITHOUT_EFFECT {
         let options =
             some.options.iter().map(|option| format!("-{}", option.trim_end_matches('='))).collect::<Vec<_>>();
-        let options = code(options.iter().map(String::as_str));
-        text += &row(&[&code(some.keys.iter().copied()), &options, some.why]);
+        let names = code(some.keys.iter().copied().chain(options.iter().map(String::as_str)));
+        text += &row(&[&names, some.why]);
     }
     text += &heading("Rejected settings", &["key", "advice"]);
     for feature in UNSUPPORTED_FEATURES {
