@@ -141,7 +141,8 @@ pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) 
     let subject = parsed(certificate).map(|parsed| parsed.subject().to_string()).unwrap_or_default();
     Some(format!(
         "the certificate of \"{subject}\" {why}. Create a new one with `lictor tls cert create -ca=<CA certificate> \
-         -key=<CA key>`, adding -server for a server, -client for a client agent, or -cli for an API client"
+         -key=<CA key>`, adding -server for a server, -client for a client agent, or -cli for an API client. A service \
+         that a health check calls needs a certificate from its own CA instead, or TLSSkipVerify on the check"
     ))
 }
 
