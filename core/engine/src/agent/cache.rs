@@ -324,8 +324,8 @@ impl ReadCache {
         let before = self.entries.get(&id).and_then(|entry| entry.copy.as_ref());
         let unchanged_since = before.filter(|copy| copy.has_same_result(&response)).map(|copy| copy.index);
         self.drop_response(id);
-        let Some(key_bytes) = self.entries.get(&id).map(|entry| entry.key.len()) else { return Vec::new() };
-        let bytes = wire::size(&response) + 2 * key_bytes;
+        let Some(entry) = self.entries.get(&id) else { return Vec::new() };
+        let bytes = wire::size(&response) + 2 * entry.key.len() + entry.call.request.compiled_size();
         let index = response.meta_mut().map(|meta| meta.index).unwrap_or_default();
         let response = Arc::new(response);
         let miss = || Outcome::Reply(Ok(Response::Cached(Answer { response: Arc::clone(&response), age: None })));

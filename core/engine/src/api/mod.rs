@@ -14,6 +14,7 @@ pub mod coordinate;
 pub mod event;
 pub mod exec;
 pub mod filter;
+mod footprint;
 pub mod health;
 pub mod history;
 pub mod keyring;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use footprint::footprint;
 pub(crate) use kind::{Kind, Source};
 
 pub use crate::error::{Error, EventFilter};

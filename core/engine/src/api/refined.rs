@@ -100,6 +100,11 @@ impl Refinement {
         Some(Box::new(Self { filter, max_stale, datacenter, is_refetched: false }))
     }
 
+    /// Returns the estimated memory of the filter once it is compiled.
+    pub(crate) fn memory_size(&self) -> usize {
+        self.filter.as_ref().map_or(0, |filter| super::footprint(&filter.criteria) + filter.compiled_size())
+    }
+
     pub(crate) const fn has_filter(&self) -> bool {
         self.filter.is_some()
     }

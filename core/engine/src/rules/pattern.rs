@@ -18,6 +18,10 @@ use regex::bytes::{Regex, RegexBuilder};
 /// The maximum size of a compiled regular expression, in bytes. The filters of user events are short, so they can
 /// approach this limit only through nested repetitions.
 const MAX_COMPILED_BYTES: usize = 1 << 20;
+/// The maximum number of Unicode classes. The parser expands each class to kilobytes before the size limit applies.
+const MAX_CLASSES: usize = 1024;
+/// The maximum number of capture groups. A search needs memory for each group in each state.
+const MAX_GROUPS: usize = 64;
 /// The maximum count of a repetition.
 const MAX_REPEATS: u32 = 1000;
 
@@ -54,7 +58,7 @@ const TOO_LARGE: &str = "expression too large";
 /// Fails if the expression is invalid in Go's syntax, or too large.
 pub fn compile(expression: &str) -> Result<Regex, Invalid> {
     let written = translate(expression, "(?:")?;
-    build(&written).ok_or_else(|| Invalid::new(TOO_LARGE, expression))
+    build(expression, &written).ok_or_else(|| Invalid::new(TOO_LARGE, expression))
 }
 
 /// Compiles an expression with capture groups. As in Go, named groups are numbered too.
@@ -63,11 +67,35 @@ pub fn compile(expression: &str) -> Result<Regex, Invalid> {
 /// Fails in the same cases as [`compile`].
 pub fn compile_with_groups(expression: &str) -> Result<Regex, Invalid> {
     let written = translate(expression, "(")?;
-    build(&written).ok_or_else(|| Invalid::new(TOO_LARGE, expression))
+    build(expression, &written)
+        .filter(|regex| regex.captures_len() <= 1 + MAX_GROUPS)
+        .ok_or_else(|| Invalid::new(TOO_LARGE, expression))
 }
 
-fn build(written: &str) -> Option<Regex> {
-    RegexBuilder::new(written).size_limit(MAX_COMPILED_BYTES).dfa_size_limit(MAX_COMPILED_BYTES).build().ok()
+fn build(expression: &str, written: &str) -> Option<Regex> {
+    RegexBuilder::new(written).size_limit(MAX_COMPILED_BYTES).dfa_size_limit(automaton_size(expression)).build().ok()
+}
+
+/// Returns the estimated memory of a compiled expression: the automata for both directions, and the cache of a search.
+pub(crate) fn memory_size(expression: &str) -> usize {
+    3 * automaton_size(expression)
+}
+
+/// Estimates the size of one automaton from the expression's text. Every counted repetition is assumed to repeat the
+/// whole expression.
+fn automaton_size(expression: &str) -> usize {
+    // These can match characters of any length in UTF-8.
+    let wide = expression.matches(['.', '[', '\\']).count();
+    let once = 32 * expression.len() + 512 * wide + (64 << 10) * classes(expression);
+    let counts = expression
+        .split('{')
+        .skip(1)
+        .filter_map(|rest| rest.split('}').next()?.split(',').filter_map(|count| count.parse::<usize>().ok()).max());
+    counts.fold(once, |size, count| size.saturating_mul(count.max(1))).clamp(8 << 10, MAX_COMPILED_BYTES)
+}
+
+fn classes(expression: &str) -> usize {
+    expression.matches(r"\p").count() + expression.matches(r"\P").count()
 }
 
 /// Translates an expression from Go's syntax to that of the `regex` crate. `group` is `(` to keep capture groups, or
@@ -76,6 +104,9 @@ fn build(written: &str) -> Option<Regex> {
 /// # Errors
 /// Fails if the expression is invalid in Go's syntax.
 fn translate(expression: &str, group: &'static str) -> Result<String, Invalid> {
+    if classes(expression) > MAX_CLASSES {
+        return Err(Invalid::new(TOO_LARGE, expression));
+    }
     let mut reader = Reader { whole: expression, rest: expression, out: String::new(), last: 0, open: 0, group };
     // `repeatable` is true if a repetition operator at this position would have an operand. If the previous token was a
     // repetition operator, `repetition` holds the input starting at that token.
@@ -345,7 +376,7 @@ impl<'a> Reader<'a> {
         let letter = if negated == (letter == 'p') { 'P' } else { 'p' };
         let class = format!("\\{letter}{{{name}}}");
         let is_name = !name.is_empty() && name.chars().all(|c| c == '_' || c.is_ascii_alphanumeric());
-        if !is_name || build(&class).is_none() {
+        if !is_name || build(&class, &class).is_none() {
             return Err(Invalid::new(CHAR_RANGE, consumed(before, self.rest)));
         }
         Ok(Some(class))

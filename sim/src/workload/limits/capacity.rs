@@ -3,7 +3,9 @@
 use lictor_core::agent::Operation;
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::txn::Verb;
-use lictor_core::api::{Call, Error, ReadOptions, Request, Response, agent, catalog, event, kv, operator, refined};
+use lictor_core::api::{
+    Call, Error, ReadOptions, Request, Response, agent, catalog, event, health, kv, operator, refined,
+};
 use lictor_core::error::Busy;
 use lictor_core::id::CallId;
 use lictor_core::io::Input;
@@ -91,6 +93,51 @@ pub(super) fn open_calls(rng: &mut Rng) -> CheckOutcome {
     same!("shutdown/log-mark", lab.agents[0].has_marked(write), true, "whether a durable write is marked");
     let reply = lab.must(0, agent::Request::StepDown)?;
     same!("shutdown/step-down", reply, Response::Done(false), "the only server's reply to a step-down");
+    Ok(())
+}
+
+/// Checks that large blocking queries from any agent fill a server's memory budget, that anonymous queries leave the
+/// budget of valid tokens untouched, and that an answered query frees its memory.
+pub(super) fn read_memory(rng: &mut Rng) -> CheckOutcome {
+    let mut lab = Lab::start(rng, Shape::of(1, 1), |config| {
+        config.acl.datacenter = Some("dc1".to_owned());
+        config.acl.master_token = Some("root".to_owned());
+    })?;
+    let read = ReadOptions::default();
+    let instances = health::Request::Service {
+        name: "none".to_owned(),
+        tag: None,
+        passing: false,
+        filter: Default::default(),
+        read,
+    };
+    let mut criteria = Criteria::default();
+    // Each of these patterns is charged 3 MiB.
+    criteria.expression = [r"Node.Node matches `\pL{16}`"; 5].join(" or ");
+    for _ in 0..2 {
+        let index = index_of(lab.must(0, instances.clone())?);
+        let query = blocking(instances.clone().into(), index, Some(millis(2000)));
+        let query = refined::Request::new(query).with_filter(criteria.clone());
+        let mut admitted = Vec::new();
+        for (token, limit) in [(None, 4), (Some("root"), 12)] {
+            for number in 0..=limit {
+                let host = lab.any_host(rng);
+                let id = lab.send(host, Call { token: token.map(str::to_owned), ..Call::new(query.clone()) });
+                let expected = (number == limit).then_some(Err(Error::Busy { what: Busy::BlockedQueries, limit }));
+                same!(
+                    "limits/open-calls",
+                    lab.take(id).map(|(_, reply)| reply),
+                    expected,
+                    "the reply to a large query"
+                );
+                admitted.extend(expected.is_none().then_some(id));
+            }
+        }
+        lab.run(millis(3000));
+        for id in admitted {
+            same!("limits/accepted", lab.take(id).map(|(_, reply)| reply.is_ok()), Some(true), "an admitted query");
+        }
+    }
     Ok(())
 }
 

@@ -71,6 +71,7 @@ const DRILLS: [(&str, Drill); 88] = [
     ("rate exemptions", rates::internal_calls),
     ("sizes", sizes::boundaries),
     ("open calls", capacity::open_calls),
+    ("memory of reads", capacity::read_memory),
     ("uncommitted bytes", capacity::uncommitted_bytes),
     ("long reads", capacity::long_reads),
     ("wait times", blocking::wait_times),

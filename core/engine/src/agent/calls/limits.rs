@@ -1,10 +1,12 @@
-//! Limits on the size of requests, checked before a call is routed. `rate.rs` limits the rate of requests.
+//! Limits on the size of requests, checked before a call is routed. `rate.rs` limits the rate of requests, and
+//! `memory.rs` limits the memory of open reads.
 
+pub(super) mod memory;
 pub(super) mod rate;
 
 use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;
-use crate::api::{Error, Request, catalog, kv, snapshot, txn};
+use crate::api::{Error, Request, agent, catalog, footprint, kv, snapshot, txn};
 use crate::config::Limits;
 use crate::peers::wire;
 
@@ -17,6 +19,32 @@ const REGISTRATION_BYTES: usize = 512 << 10;
 fn check_registration(request: &Request) -> Result<(), Error> {
     if wire::size(request) > REGISTRATION_BYTES {
         return Err(Error::RegistrationTooLarge { limit: REGISTRATION_BYTES });
+    }
+    Ok(())
+}
+
+/// The maximum memory of the copies that one registration causes.
+const COPIED_BYTES: usize = 32 << 20;
+
+/// Rejects a registration that would expand too far. Each check gets a copy of the names of its node and service, and
+/// of the service's tags.
+#[inline]
+pub(in crate::agent) fn check_copies(request: &Request) -> Result<(), Error> {
+    let (checks, copied) = match request {
+        Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
+            let service = what.service.as_ref().map_or(0, |service| service.name.len() + footprint(&service.tags));
+            (what.checks.len(), what.node.name.len() + service)
+        }
+        Request::Agent(agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) => {
+            (service.checks.len(), service.id.len() + service.name.len() + footprint(&service.tags))
+        }
+        _ => return Ok(()),
+    };
+    if checks.saturating_mul(copied) > COPIED_BYTES {
+        return Err(Error::BadDefinition(format!(
+            "the registration's {checks} checks each repeat {copied} bytes of names and tags, but the limit is \
+             {COPIED_BYTES} bytes in total: use fewer checks or tags"
+        )));
     }
     Ok(())
 }

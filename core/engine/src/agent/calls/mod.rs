@@ -3,7 +3,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `target.rs` | where a request runs: on this agent, on any server, or on the leader |
-//! | `limits.rs` | size limits, which are checked before routing; `limits/rate.rs` has the rate limits |
+//! | `limits.rs` | size limits, which are checked before routing; `limits/` has the limits on rates and memory |
 //! | `write/` | the final checks before a write enters the log, and its conversion to a command |
 //! | `failover.rs` | failover of prepared queries to other datacenters |
 //! | `shared.rs` | sharing the result of an expensive read between identical requests |
@@ -38,6 +38,8 @@ use activity::Activity;
 use dedup::Deduplication;
 use failover::Failover;
 use internal::InternalCalls;
+pub(super) use limits::check_copies;
+pub(super) use limits::memory::{Charge, SMALL_READ_BYTES};
 use permissions::PermissionWatches;
 use resend::Attempt;
 use tokens::KnownTokens;
@@ -160,6 +162,8 @@ pub(super) struct OpenCall {
     pub(super) asked_in: Option<Term>,
     /// The index in the ACL reset file, once the file has been read for this call.
     pub(super) reset_index: Option<Index>,
+    /// The memory that is charged for a large read until the call is closed.
+    pub(super) charge: Option<Charge>,
 }
 
 impl OpenCall {
@@ -198,6 +202,7 @@ pub(super) struct Calls {
     pub(super) permissions: PermissionWatches,
     pub(super) activity: Activity,
     rates: limits::rate::Buckets,
+    pub(super) memory: limits::memory::ReadMemory,
     last: Ticket,
     /// The open calls by ticket. They are boxed, because the map moves its values on most insertions and removals.
     open: BTreeMap<Ticket, Box<OpenCall>>,
@@ -261,6 +266,7 @@ impl Calls {
             authority: None,
             asked_in,
             reset_index: None,
+            charge: None,
         };
         self.open.insert(ticket, Box::new(open));
         ticket
@@ -503,6 +509,9 @@ impl Calls {
         self.permissions.remove(ticket);
         let open = self.open.remove(&ticket)?;
         self.by_caller.remove(&open.caller);
+        if let Some(charge) = open.charge {
+            self.memory.release(charge);
+        }
         self.deadlines.clear(&ticket);
         self.list(ticket, &open.stage, false);
         Some(open)

@@ -6,7 +6,7 @@ use super::resolution::{Relay, is_about_one_token};
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
-use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::agent::calls::{Caller, OpenCall, Stage, check_copies};
 use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
@@ -94,7 +94,11 @@ impl Agent {
             return self.calls.reply_to(caller, Err(busy));
         }
         let deadline = self.leader_deadline();
+        let is_read = call.request.read_options().is_some();
         let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), asked_in);
+        if is_read && let Err(busy) = self.charge_read(ticket) {
+            return self.calls.reply(ticket, Err(busy));
+        }
         self.advance(ticket);
     }
 
@@ -130,6 +134,8 @@ impl Agent {
                 self.direct_to_primary(ticket);
                 self.restart(ticket);
             }
+            // A server that is behind a stream's cursor may not know the stream's token or its policies yet.
+            Step::Fail(Error::UnknownToken | Error::Lacks { .. }) if self.reroute_if_behind_stream(ticket) => {}
             Step::Fail(error) => self.calls.reply(ticket, Err(error)),
             Step::Local(authority) => self.serve_local(ticket, &authority),
             Step::Cached(authority) => {
@@ -334,6 +340,9 @@ impl Agent {
     /// Returns a reply if the call can be answered at once, without being tracked as an open call. This applies to
     /// calls that the agent's local `View` can answer, and to calls that every agent would reject as invalid.
     fn answer_immediately(&self, caller: Caller, call: &Call) -> Option<Reply> {
+        if let Err(error) = check_copies(&call.request) {
+            return Some(Err(error));
+        }
         let config = &self.cx.config;
         if let Some(datacenter) = self.remote_datacenter(call) {
             // A call is forwarded between datacenters at most once. A request about an agent is never forwarded.

@@ -31,15 +31,10 @@ impl Agent {
         let (now, index) = (self.cx.now, self.store.visible_index());
         let until = self.block_until(ticket).unwrap_or(now);
         let has_turn = self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Queued(_)));
-        let Some(request) = self.changes_request(ticket) else { return };
-        if request.read.consistency == Consistency::Stale
-            && request.position.as_ref().is_some_and(|at| at.index > index)
-        {
-            // The client is ahead of this server, and only the leader knows whether the client's position exists. Hold
-            // the call with a deadline of now, so that it is routed again immediately.
-            request.read.consistency = Consistency::Default;
-            return self.calls.hold(ticket, now);
+        if self.reroute_if_behind_stream(ticket) {
+            return;
         }
+        let Some(request) = self.changes_request(ticket) else { return };
         let selection = Arc::clone(&request.selection);
         if let Err(error) = self.check_stream(&selection, authority) {
             return self.calls.reply(ticket, Err(error));
@@ -49,6 +44,21 @@ impl Agent {
         if !self.calls.is_offloaded(ticket) {
             self.settle_changes(ticket, batch, index, meta, Some(authority));
         }
+    }
+
+    /// Sends a stale read of a stream to the leader if the client is ahead of this server, because only the leader
+    /// knows whether the client's position exists. Returns whether the call is such a read.
+    pub(super) fn reroute_if_behind_stream(&mut self, ticket: Ticket) -> bool {
+        let index = self.store.visible_index();
+        let Some(request) = self.changes_request(ticket) else { return false };
+        let is_behind = request.read.consistency == Consistency::Stale
+            && request.position.as_ref().is_some_and(|at| at.index > index);
+        if is_behind {
+            request.read.consistency = Consistency::Default;
+            // With a deadline of now, the call is routed again immediately.
+            self.calls.hold(ticket, self.cx.now);
+        }
+        is_behind
     }
 
     /// Decides what to do with an evaluated read of a change stream: answer it, let it block, or queue it.

@@ -6,6 +6,7 @@
 //! | `wake.rs` | wakes calls on a deadline, a store change, a leader change, a quorum or a resolved token |
 //! | `retry.rs` | handles the outcome of a forwarded call: an answer, a timeout or a lost server |
 //! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
+//! | `budget.rs` | charges large reads to a memory budget |
 //! | `cached.rs` | serves cached reads |
 //! | `local.rs` | serves requests about this agent |
 //! | `read.rs` | answers or blocks reads |
@@ -21,6 +22,7 @@
 
 mod advance;
 mod authorization;
+mod budget;
 mod cached;
 mod changes;
 mod forward;

@@ -155,6 +155,18 @@ impl Filter {
         self.expression().map(drop)
     }
 
+    /// Returns the estimated memory of the compiled expression, without compiling its regular expressions.
+    pub(crate) fn compiled_size(&self) -> usize {
+        let mut size = 0;
+        // A malformed expression is rejected when it is compiled.
+        let _ = parser::parse(&self.criteria.expression, &mut |Condition { selector, operator, negated, value }| {
+            let operand = if operator == Operator::Matches { pattern::memory_size(&value) } else { value.len() };
+            size += super::footprint(&selector) + operand;
+            Ok(Test { path: Vec::new(), key_at: None, operator, negated, operand: Operand::None })
+        });
+        size
+    }
+
     fn expression(&self) -> Result<&Expression, Error> {
         let compiled = self.compiled.get_or_init(|| match self.records {
             Some(records) if !self.criteria.expression.is_empty() => parse(records.fields(), &self.criteria.expression),

@@ -22,7 +22,7 @@ const JOURNAL_BYTES: usize = 16 << 20;
 /// The estimated size of a record without its key and value.
 const RECORD_BYTES: usize = 256;
 /// The estimated memory use of one catalog version. It counts only the tree nodes that are not shared with the next
-/// version.
+/// version. The rows that the next version replaces are counted separately.
 const CATALOG_BYTES: usize = 32 << 10;
 /// How long the journal is kept after its last read. A client that reconnects within this time still receives the
 /// missed changes one by one.
@@ -114,7 +114,7 @@ impl Journal {
                 let mut size = name.as_str().len();
                 if let Some(step) = self.catalog.as_mut().filter(|step| step.index != index) {
                     *step = CatalogStep { index, before: Arc::clone(&step.after), after: store.catalog_version() };
-                    size += CATALOG_BYTES;
+                    size += CATALOG_BYTES + step.before.size_beyond(&step.after);
                 }
                 (Change::Service(name.clone(), self.catalog.clone()), size)
             }

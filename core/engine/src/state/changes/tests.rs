@@ -288,3 +288,17 @@ fn rebuilt_cluster_resets_the_client_once_it_has_an_id() {
         assert_eq!(bench.read_kinds(), expected, "{id:?}");
     }
 }
+
+#[test]
+fn journal_counts_the_catalog_rows_that_it_keeps_alive() {
+    let mut bench = Bench::new();
+    bench.read();
+    let start = bench.store.index();
+    for port in 1..50 {
+        let Command::Register(mut registration) = register("a", "web", port) else { unreachable!() };
+        registration.service.as_mut().unwrap().tags = Some(vec!["x".repeat(400 << 10)]);
+        bench.apply(Command::Register(registration));
+        assert!(port > 30 || bench.journal.after(start).is_some(), "{port}");
+    }
+    assert!(bench.journal.after(start).is_none());
+}

@@ -8,11 +8,16 @@
 //! - `${match(N)}` is capture group N of the template's regular expression. Group 0 is the whole match.
 //! - `$${` is a literal `${`.
 
+use std::cell::Cell;
+
 use crate::api::prepared::Query;
 use crate::rules::pattern;
 
 /// The only supported template type.
 const NAME_PREFIX_MATCH: &str = "name_prefix_match";
+
+/// The maximum total size of the values that replace the variables of one template.
+const SUBSTITUTED_BYTES: usize = 1 << 20;
 
 /// Validates a template.
 ///
@@ -62,6 +67,8 @@ struct Names<'a> {
     prefix: &'a str,
     suffix: &'a str,
     groups: Vec<String>,
+    /// The total size of the values that were substituted so far.
+    substituted: Cell<usize>,
 }
 
 impl<'a> Names<'a> {
@@ -80,7 +87,7 @@ impl<'a> Names<'a> {
                 captures.iter().flat_map(|found| found.iter().map(|group| group.map(text).unwrap_or_default())),
             );
         }
-        Ok(Self { full, prefix, suffix, groups })
+        Ok(Self { full, prefix, suffix, groups, substituted: Cell::new(0) })
     }
 
     /// Substitutes all variables in `text`. `path` returns the name of the field, for error messages.
@@ -103,7 +110,12 @@ impl<'a> Names<'a> {
             }
             filled.push_str(before);
             let end = after.find('}').ok_or("expected closing brace, but found the end of the string")?;
-            filled.push_str(self.part(after[..end].trim())?);
+            let value = self.part(after[..end].trim())?;
+            self.substituted.set(self.substituted.get() + value.len());
+            if self.substituted.get() > SUBSTITUTED_BYTES {
+                return Err(format!("the variables expand to more than {SUBSTITUTED_BYTES} bytes: use a shorter name"));
+            }
+            filled.push_str(value);
             rest = &after[end + 1..];
         }
         filled.push_str(rest);

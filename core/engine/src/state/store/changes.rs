@@ -43,6 +43,11 @@ impl CatalogVersion {
         self.0.has_rows(&CatalogTopic::Health(name.clone()), LONG_QUERY)
     }
 
+    /// Returns the estimated memory of the rows that this version does not share with the `next` one.
+    pub(crate) fn size_beyond(&self, next: &Self) -> usize {
+        self.0.size_beyond(&next.0)
+    }
+
     /// Returns the instances of a service with their nodes and checks.
     pub(crate) fn instances(&self, name: &str) -> Vec<health::Instance> {
         let (name, filter, read) = (name.to_owned(), Filter::default(), ReadOptions::default());

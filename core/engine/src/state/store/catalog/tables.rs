@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use imbl::ordmap::Entry;
+use imbl::ordmap::{DiffItem, Entry};
 use imbl::{OrdMap, OrdSet};
 
 use super::{Catalog, Name, Path};
 use crate::api::catalog::{Check, Node, Service};
+use crate::api::footprint;
 
 /// A node with its services and checks. Invariant: `by_service` holds a (service ID, check ID) pair for every check.
 /// The service ID is empty for node checks.
@@ -36,6 +37,22 @@ impl Row {
 }
 
 impl Catalog {
+    /// Returns the estimated memory of the nodes, services and checks that `next` has replaced or removed. Shared
+    /// subtrees are skipped, so the cost depends on the change and not on the catalog.
+    pub(in crate::state::store) fn size_beyond(&self, next: &Self) -> usize {
+        let mut size = 0;
+        for (old, new) in replaced(&self.nodes, &next.nodes) {
+            let removed = Row::new(Arc::default());
+            let new = new.map_or(&removed, |row| &**row);
+            if !Arc::ptr_eq(&old.node, &new.node) {
+                size += footprint(&old.node);
+            }
+            size += replaced(&old.services, &new.services).map(|(service, _)| footprint(service)).sum::<usize>();
+            size += replaced(&old.checks, &new.checks).map(|(check, _)| footprint(check)).sum::<usize>();
+        }
+        size
+    }
+
     /// Adds a service to an existing node, and returns the replaced service, if any.
     pub(super) fn insert_service(&mut self, path: Path, service: Service) -> Option<Arc<Service>> {
         let name = Name::of(&service.name);
@@ -97,6 +114,18 @@ impl Catalog {
         }
         Some(check)
     }
+}
+
+/// Returns the values of `old` that differ in `new`, each with its replacement if there is one.
+fn replaced<'a, V: PartialEq>(
+    old: &'a OrdMap<Name, V>,
+    new: &'a OrdMap<Name, V>,
+) -> impl Iterator<Item = (&'a V, Option<&'a V>)> {
+    old.diff(new).filter_map(|item| match item {
+        DiffItem::Add(..) => None,
+        DiffItem::Update { old, new } => Some((old.1, Some(new.1))),
+        DiffItem::Remove(_, old) => Some((old, None)),
+    })
 }
 
 fn insert_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, key: K, path: Path) {

@@ -1,0 +1,58 @@
+//! Limits the memory of the reads that are open on a server.
+//!
+//! A read can wait for minutes, and all client agents forward their reads to the same few servers. The limits of one
+//! agent's HTTP server therefore do not protect a server. Writes have the limit on uncommitted bytes instead.
+
+use crate::api::Error;
+use crate::error::Busy;
+
+/// The size up to which a read is not charged. The limit on blocked queries bounds the memory of such reads.
+pub(in crate::agent) const SMALL_READ_BYTES: usize = 2 << 10;
+
+/// The budgets of callers with and without a valid token.
+const TOKEN_BYTES: usize = 192 << 20;
+const ANONYMOUS_BYTES: usize = 64 << 20;
+
+/// The memory that is charged for one read.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::agent) struct Charge {
+    pub(in crate::agent) bytes: usize,
+    pub(in crate::agent) is_anonymous: bool,
+}
+
+/// The memory of all large open reads.
+#[derive(Debug, Default)]
+pub(in crate::agent) struct ReadMemory {
+    with_token: Usage,
+    anonymous: Usage,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    reads: u64,
+    bytes: usize,
+}
+
+impl ReadMemory {
+    /// Charges a read to its caller's budget. Fails if the budget has no room, with the number of reads that fill it.
+    pub(in crate::agent) fn take(&mut self, charge: Charge) -> Result<(), Error> {
+        let limit = if charge.is_anonymous { ANONYMOUS_BYTES } else { TOKEN_BYTES };
+        let usage = self.usage(charge);
+        if usage.reads > 0 && usage.bytes + charge.bytes > limit {
+            return Err(Error::Busy { what: Busy::BlockedQueries, limit: usage.reads });
+        }
+        usage.reads += 1;
+        usage.bytes += charge.bytes;
+        Ok(())
+    }
+
+    pub(in crate::agent) fn release(&mut self, charge: Charge) {
+        let usage = self.usage(charge);
+        usage.reads -= 1;
+        usage.bytes -= charge.bytes;
+    }
+
+    const fn usage(&mut self, charge: Charge) -> &mut Usage {
+        if charge.is_anonymous { &mut self.anonymous } else { &mut self.with_token }
+    }
+}
