@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lictor_core::api::{Call, Error, Reply, Request, Response};
+use lictor_core::id::Index;
 
-use crate::body_writer::Room;
+use crate::body_writer::{LongBody, Room};
 use crate::endpoints::changes;
 use crate::question::Question;
 use crate::response::{self, HttpResponse};
@@ -65,9 +66,7 @@ impl ChangeStream {
     /// # Errors
     /// Returns the HTTP error response if the first call failed. A later failure is sent as the stream's last event.
     pub fn handle_reply(&mut self, reply: Reply) -> Result<Bytes, Box<HttpResponse>> {
-        if let (Ok(Response::Changes(read)), Request::Changes(request)) = (&reply, &mut self.question.call.request) {
-            request.continue_after(&read.value, request.read.wait.unwrap_or(changes::HEARTBEAT));
-            (self.has_started, self.refusals) = (true, 0);
+        if self.advance(&reply) {
             return Ok(self.question.convert(&reply, Room::Any).into_body());
         }
         let error = reply.err().unwrap_or(Error::NoAnswer);
@@ -81,6 +80,35 @@ impl ChangeStream {
         } else {
             Err(Box::new(response::failed(&error)))
         }
+    }
+
+    /// Handles a batch of changes like [`handle_reply`](Self::handle_reply), but within a memory limit. If the events
+    /// do not fit, the stream stays at its position, and the next call fetches them again.
+    pub fn handle_batch(&mut self, reply: &Reply, room: Room<'_>) -> LongBody {
+        let mut response = self.question.convert(reply, room);
+        let body = response.extensions_mut().remove().unwrap_or_else(|| LongBody::Written(vec![response.into_body()]));
+        if let LongBody::Written(_) = body {
+            self.advance(reply);
+        }
+        body
+    }
+
+    /// Makes the next call return at once, even if there are no changes.
+    pub fn stop_blocking(&mut self) {
+        if let Request::Changes(request) = &mut self.question.call.request {
+            request.read.index = Index(0);
+        }
+    }
+
+    /// Moves the stream past a batch. Returns `false` if the reply is not a batch.
+    fn advance(&mut self, reply: &Reply) -> bool {
+        let (Ok(Response::Changes(read)), Request::Changes(request)) = (reply, &mut self.question.call.request) else {
+            return false;
+        };
+        request.continue_after(&read.value, request.read.wait.unwrap_or(changes::HEARTBEAT));
+        self.has_started = true;
+        self.refusals = 0;
+        true
     }
 
     /// Returns how long to wait before the next call.

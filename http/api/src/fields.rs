@@ -2,13 +2,19 @@
 //! unknown fields are ignored, and `null` counts as absent. Every value must have the right type. All errors are
 //! collected and reported together, in Consul's wording.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Map, Value};
 
 use lictor_core::duration;
+
+/// The maximum number of type errors that one error message lists.
+const LISTED_ERRORS: usize = 64;
+
+/// The maximum length of a key in the path of a value. The path is repeated for each value below the key.
+const PATH_KEY_BYTES: usize = 256;
 
 /// Decodes an object with `read`, treating `null` as an empty object. The error lists every value that has the wrong
 /// type.
@@ -87,11 +93,16 @@ struct DecodeErrors {
     /// Consul, which checks durations first and stops at the first invalid one.
     first: RefCell<Option<DecodeError>>,
     others: RefCell<Vec<String>>,
+    /// The number of other errors, including those that are not listed.
+    count: Cell<usize>,
 }
 
 impl DecodeErrors {
     fn add(&self, fault: String) {
-        self.others.borrow_mut().push(fault);
+        self.count.set(self.count.get() + 1);
+        if self.count.get() <= LISTED_ERRORS {
+            self.others.borrow_mut().push(fault);
+        }
     }
 
     fn into_result(self) -> Result<(), DecodeError> {
@@ -103,7 +114,7 @@ impl DecodeErrors {
             return Ok(());
         }
         errors.sort();
-        Err(format!("{} error(s) decoding:\n\n* {}", errors.len(), errors.join("\n* ")).into())
+        Err(format!("{} error(s) decoding:\n\n* {}", self.count.get(), errors.join("\n* ")).into())
     }
 }
 
@@ -254,7 +265,7 @@ impl Fields<'_> {
             self.not_a_map(value, &path);
             return None;
         };
-        Some(map.iter().map(|(key, value)| (key.clone(), read(value, &format!("{path}[{key}]")))).collect())
+        Some(map.iter().map(|(key, value)| (key.clone(), read(value, &format!("{path}[{}]", in_path(key))))).collect())
     }
 
     /// Reads an object, or returns `None` if the field is absent.
@@ -296,7 +307,7 @@ impl Fields<'_> {
     }
 
     fn written_path_of(&self, name: &str) -> String {
-        let key = self.entry(name).map_or(name, |(key, _)| key);
+        let key = self.entry(name).map_or(name, |(key, _)| in_path(key));
         if self.written.is_empty() { key.to_owned() } else { format!("{}: {key}", self.written) }
     }
 
@@ -352,6 +363,11 @@ impl Fields<'_> {
     fn not_a_map(&self, value: &Value, path: &str) {
         self.errors.add(format!("'{path}' expected a map, got '{}'", kind(value)));
     }
+}
+
+/// Returns the part of a key that a path shows.
+fn in_path(key: &str) -> &str {
+    &key[..key.floor_char_boundary(PATH_KEY_BYTES)]
 }
 
 /// Converts a number to an integer, truncating any fraction.

@@ -9,6 +9,7 @@ use http::{HeaderMap, Method};
 use lictor_core::api::acl::Permission;
 use lictor_core::api::{self, Reply};
 
+use crate::json_limits::check_json_limits;
 use crate::params::Params;
 use crate::response::{HttpResponse, Refusal, Target};
 use crate::{fields, go_json};
@@ -110,9 +111,16 @@ impl Form<'_> {
         }
     }
 
+    /// Takes a JSON body like [`raw_body`](Self::raw_body). Fails if the body has too many values to be parsed.
+    pub(crate) fn body(&self) -> Result<Bytes, Unparsed> {
+        let body = self.raw_body()?;
+        check_json_limits(&body)?;
+        Ok(body)
+    }
+
     /// Takes the body. If the body has not been read yet, fails with `NeedsBody`. The caller then reads the body and
     /// runs the parser again. Parsers should therefore take the body only after the checks that do not need it.
-    pub(crate) fn body(&self) -> Result<Bytes, Unparsed> {
+    pub(crate) fn raw_body(&self) -> Result<Bytes, Unparsed> {
         self.body.take().ok_or(Unparsed::NeedsBody)
     }
 

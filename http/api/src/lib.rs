@@ -30,7 +30,7 @@
 //! | [`restrictions`] | blocked endpoints, and the addresses that may write |
 //! | `form`, [`params`], [`path`] | the parts of a request that are passed to the parsers |
 //! | [`kv_export`] | the format of `lictor kv export` |
-//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies with Consul's lenient rules |
+//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`], `json_limits` | decoding of JSON bodies with Consul's lenient rules |
 //! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
 
 pub mod audit;
@@ -44,6 +44,7 @@ mod fields;
 mod form;
 pub mod go_json;
 mod headers;
+mod json_limits;
 mod json_writer;
 pub mod kv_export;
 mod options;
@@ -64,6 +65,7 @@ pub use change_stream::ChangeStream;
 pub use endpoints::acl::records::translate_rules;
 pub use endpoints::exec;
 pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};
+pub use json_limits::check_json_limits;
 pub use options::{Options, Process, TlsSettings};
 pub use question::{Question, ReadHeaders};
 pub use reference::reference;

@@ -55,7 +55,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         Response::SessionCreated(id) => response::json(&session::created(*id), target),
         Response::Renewed(renewed) => response::json(&session::sessions(std::slice::from_ref(renewed)), target),
         Response::Sessions(read) => response::read(&read.meta, &session::sessions(&read.value), target),
-        Response::Changes(read) => crate::endpoints::changes::response(read, shape, datacenter),
+        Response::Changes(read) => crate::endpoints::changes::response(read, shape, datacenter, target.room),
         Response::Done(done) => response::json(done, target),
         Response::KvEntries(read) => kv::entries(read, target),
         Response::KvKeys(read) => kv::keys(read, target),

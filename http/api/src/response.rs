@@ -71,12 +71,22 @@ impl Refusal {
 
     /// Converts the refusal into an HTTP response.
     pub fn into_response<B: From<Bytes>>(self) -> http::Response<B> {
-        let mut response = plain(self.status, self.text);
+        let mut response = plain(self.status, abridged(self.text));
         if let Some(allowed) = self.allowed.and_then(|allowed| HeaderValue::try_from(allowed).ok()) {
             response.headers_mut().insert(ALLOW, allowed);
         }
         response
     }
+}
+
+/// Omits the middle of a very long error message. Errors can quote the request, and are not charged to a budget.
+fn abridged(text: Cow<'static, str>) -> Cow<'static, str> {
+    const END_BYTES: usize = 8 << 10;
+    if text.len() <= 2 * END_BYTES {
+        return text;
+    }
+    let start = &text[..text.floor_char_boundary(END_BYTES)];
+    format!("{start}…{}", &text[text.ceil_char_boundary(text.len() - END_BYTES)..]).into()
 }
 
 /// The formatting options for a successful response.
@@ -165,7 +175,7 @@ pub fn is_transient(error: &Error) -> bool {
 /// Returns the response to a failed call.
 pub fn failed<B: From<Bytes>>(error: &Error) -> http::Response<B> {
     let status = status_of(error);
-    let mut response = plain(status, error.to_string());
+    let mut response = plain(status, abridged(error.to_string().into()));
     response.extensions_mut().insert(Reason(error.clone()));
     if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));

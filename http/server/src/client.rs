@@ -13,6 +13,8 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use crate::long_heads::HeadBuffer;
+use crate::memory::Pool;
 use crate::request_line::RequestLines;
 
 /// The state of one client connection.
@@ -136,9 +138,10 @@ const HALF_CLOSED: Duration = Duration::from_secs(2);
 /// grows to hundreds of kilobytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// A wrapper around a client's stream. The wrapper has three jobs:
+/// A wrapper around a client's stream. The wrapper has four jobs:
 ///
 /// - It fails a write if the client leaves a large response unread for too long.
+/// - It charges long request heads to their memory limit.
 /// - It delays EOF while a request is in progress.
 /// - It percent-encodes the URLs in request lines.
 pub(crate) struct ClientStream<S> {
@@ -151,11 +154,20 @@ pub(crate) struct ClientStream<S> {
     /// The timer that delays EOF after the client has closed its half of the connection.
     end: Option<Pin<Box<Sleep>>>,
     lines: RequestLines,
+    head: HeadBuffer,
 }
 
 impl<S> ClientStream<S> {
-    pub(crate) fn new(stream: S, client: Arc<Client>, stall: Duration) -> Self {
-        Self { stream, client, stall, deadline: None, end: None, lines: RequestLines::default() }
+    pub(crate) fn new(stream: S, client: Arc<Client>, stall: Duration, heads: Pool) -> Self {
+        Self {
+            stream,
+            client,
+            stall,
+            deadline: None,
+            end: None,
+            lines: RequestLines::default(),
+            head: HeadBuffer::new(heads),
+        }
     }
 
     /// Returns the result of a write, or a timeout error if a large response has been blocked for too long.
@@ -188,6 +200,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         let has_ended = buffer.filled().len() == before && buffer.remaining() > 0;
         if !is_answering {
             let requests = self.client.requests.load(Ordering::Relaxed);
+            self.head.add(requests, buffer.filled().len() - before)?;
             self.lines.escape(buffer, before, requests);
         }
         if has_ended && is_answering {
@@ -250,7 +263,7 @@ mod tests {
             if is_large {
                 client.note_large_answer();
             }
-            let mut stream = ClientStream::new(stream, client, stall);
+            let mut stream = ClientStream::new(stream, client, stall, Pool::new(0));
             let writing = tokio::time::timeout(stall * 4, stream.write_all(&[0; 64])).await;
             assert_eq!(writing.ok().map(|written| written.unwrap_err().kind()), outcome);
         }

@@ -12,38 +12,36 @@
 //!   free.
 
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt as _, stream};
 use lictor_api::body_writer::{LongBody, Room};
 use lictor_api::{Question, ReadHeaders};
 use lictor_core::api::kv::Entries;
 use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
 use lictor_core::id::Index;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 use warp::Reply as _;
 use warp::http::header::{CONTENT_LENGTH, HeaderValue};
 use warp::http::{HeaderMap, StatusCode};
 
 use crate::backend::Backend;
+use crate::budgets::Share;
 use crate::client::Client;
 use crate::memory::{Memory, WAIT, busy};
 use crate::response::{self, HttpResponse};
-use crate::watchers::{WatcherResponses, convert_short};
+use crate::watchers::{WatcherResponses, convert_short, may_keep};
 
 /// How long a response stays cached after its last use.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The maximum number of cached responses. Once the cache is full, requests for other responses are not coalesced.
 const MAX_CACHED: usize = 64;
-
-/// The maximum number of large agent replies in memory at the same time. Each reply takes about as much memory as its
-/// JSON, unless the reply shares its rows with the store.
-const MAX_HELD: usize = 4;
 
 /// The maximum number of attempts to serialize a response. Several attempts may be needed, because the response can
 /// grow while the request waits for memory.
@@ -74,9 +72,7 @@ fn stop_blocking(call: &mut Call) {
 /// Sends requests to the agent, and coalesces identical requests that have large responses.
 pub(crate) struct Coalescer {
     call: Backend,
-    memory: Memory,
     cache: Arc<Cache>,
-    held: Arc<Semaphore>,
     watchers: WatcherResponses,
 }
 
@@ -200,20 +196,19 @@ impl CacheEntry {
 }
 
 impl Coalescer {
-    pub(crate) fn new(call: Backend, memory: Memory) -> Self {
-        let held = Arc::new(Semaphore::new(MAX_HELD));
-        Self { call, memory, cache: Arc::default(), held, watchers: WatcherResponses::default() }
+    pub(crate) fn new(call: Backend) -> Self {
+        Self { call, cache: Arc::default(), watchers: WatcherResponses::default() }
     }
 
     /// Calls the agent and converts its reply to a response. The future for a large response is boxed, so that the
     /// futures of other requests stay small.
-    pub(crate) async fn answer(&self, mut question: Question, client: &Client) -> HttpResponse {
+    pub(crate) async fn answer(&self, mut question: Question, client: &Client, share: &Share<'_>) -> HttpResponse {
         let arrived = Instant::now();
         let call = if is_repeatable(&question.call) {
             if self.cache.has_entries.load(Ordering::Relaxed)
                 && let Some((list, headers)) = self.find_shared(&mut question)
             {
-                let mut response = Box::pin(self.answer_long(list, arrived, None, client)).await;
+                let mut response = Box::pin(self.answer_long(list, arrived, None, client, share)).await;
                 headers.add_to(response.headers_mut());
                 return response;
             }
@@ -235,7 +230,7 @@ impl Coalescer {
                 stop_blocking(&mut question.call);
                 let list =
                     if is_repeatable(&question.call) { self.list_of(question) } else { CacheEntry::new(question) };
-                Box::pin(self.answer_long(list, arrived, Some(reply), client)).await
+                Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await
             }
         };
         headers.add_to(response.headers_mut());
@@ -267,7 +262,7 @@ impl Coalescer {
         }
         let list = CacheEntry::new(question);
         let mut lists = self.cache.lock();
-        if lists.len() >= MAX_CACHED {
+        if lists.len() >= MAX_CACHED || !may_keep(&list.question) {
             return list;
         }
         lists.push(Arc::clone(&list));
@@ -295,8 +290,17 @@ impl Coalescer {
         arrived: Instant,
         mut reply: Option<Reply>,
         client: &Client,
+        share: &Share<'_>,
     ) -> HttpResponse {
         let is_repeatable = is_repeatable(&list.question.call);
+        let mut choosing = pin!(share.memory());
+        let memory = match choosing.as_mut().now_or_never() {
+            Some(memory) => memory,
+            None => {
+                reply = reply.filter(|_| !is_repeatable);
+                choosing.await
+            }
+        };
         let deadline = Instant::now() + WAIT;
         *list.used() = Instant::now();
         let mut latest = match list.latest.try_lock() {
@@ -312,11 +316,11 @@ impl Coalescer {
         }
         let mut reserved = None;
         for _ in 0..ATTEMPTS {
-            let held = match Arc::clone(&self.held).try_acquire_owned() {
+            let held = match Arc::clone(&memory.replies).try_acquire_owned() {
                 Ok(held) => held,
                 Err(_) => {
                     reply = reply.filter(|_| !is_repeatable);
-                    let Ok(Ok(held)) = timeout_at(deadline, Arc::clone(&self.held).acquire_owned()).await else {
+                    let Ok(Ok(held)) = timeout_at(deadline, Arc::clone(&memory.replies).acquire_owned()).await else {
                         return busy();
                     };
                     held
@@ -332,8 +336,9 @@ impl Coalescer {
                 }
             };
             let attempt = Attempt { list: Arc::clone(&list), asked, reply: given, before: latest.take(), held };
-            let (memory, reserved_before) = (self.memory.clone(), reserved.take());
-            let making = self.memory.convert_by(deadline, move || attempt.make(&memory, reserved_before));
+            let pools = memory.clone();
+            let reserved_before = reserved.take();
+            let making = memory.convert_by(deadline, move || attempt.make(&pools, reserved_before));
             let made = match making.await {
                 Ok(made) => made,
                 Err(response) => return response,
@@ -350,7 +355,7 @@ impl Coalescer {
                 AttemptResult::NoRoom(length, kept) => {
                     reply = kept;
                     self.evict_unused();
-                    let Some(room) = self.memory.reserve(length, deadline).await else { return busy() };
+                    let Some(room) = memory.reserve(length, deadline).await else { return busy() };
                     reserved = Some(room);
                 }
             }
@@ -421,17 +426,26 @@ mod tests {
     use http_body_util::BodyExt as _;
     use lictor_core::api::Read;
     use lictor_core::api::catalog::Node;
+    use tokio::sync::Semaphore;
 
     use super::*;
     use crate::backend::backend;
+    use crate::budgets::Budgets;
 
     /// A fake agent that returns a long list of nodes and counts its calls. The agent replies only while `may_answer`
     /// has a permit.
     struct Agent {
         lists: Coalescer,
         memory: Memory,
+        budgets: Arc<Budgets>,
         asked: Arc<AtomicUsize>,
         may_answer: Arc<Semaphore>,
+    }
+
+    impl Agent {
+        async fn answer(&self, question: Question, client: &Client) -> HttpResponse {
+            self.lists.answer(question, client, &self.budgets.share("", None)).await
+        }
     }
 
     fn agent() -> Agent {
@@ -447,8 +461,9 @@ mod tests {
                 Ok(Response::Nodes(Read { meta: ReadMeta { index: Index(7), ..ReadMeta::default() }, value }))
             }
         });
-        let memory = Memory::new();
-        Agent { lists: Coalescer::new(call, memory.clone()), memory, asked, may_answer }
+        let budgets = Budgets::new(None);
+        let memory = budgets.share("", None).memory().now_or_never().unwrap().clone();
+        Agent { lists: Coalescer::new(call), memory, budgets, asked, may_answer }
     }
 
     fn question(index: u64) -> Question {
@@ -471,12 +486,12 @@ mod tests {
     #[tokio::test]
     async fn identical_requests_share_one_response() {
         let agent = agent();
-        let unread = agent.lists.answer(question(0), &client()).await;
+        let unread = agent.answer(question(0), &client()).await;
         let free = agent.memory.free_for_answers();
         assert_eq!(agent.asked.load(Ordering::SeqCst), 1);
         agent.may_answer.forget_permits(1);
         let clients: Vec<Client> = (0..50).map(|_| client()).collect();
-        let mut asking = Box::pin(join_all(clients.iter().map(|client| agent.lists.answer(question(0), client))));
+        let mut asking = Box::pin(join_all(clients.iter().map(|client| agent.answer(question(0), client))));
         // All requests arrive before the agent replies to the first.
         std::future::poll_fn(|cx| {
             assert!(asking.as_mut().poll(cx).is_pending());
@@ -498,7 +513,7 @@ mod tests {
     async fn cached_response_is_evicted_after_its_last_use() {
         let agent = agent();
         let all = agent.memory.free_for_answers();
-        let response = agent.lists.answer(question(3), &client()).await;
+        let response = agent.answer(question(3), &client()).await;
         assert!(agent.memory.free_for_answers() < all);
         drop(response);
         while agent.memory.free_for_answers() < all || agent.lists.cache.has_entries.load(Ordering::Relaxed) {
@@ -510,8 +525,8 @@ mod tests {
     async fn request_fails_with_503_if_memory_stays_exhausted() {
         let agent = agent();
         let all = agent.memory.reserve(usize::MAX, Instant::now() + WAIT).await.unwrap();
-        assert_eq!(agent.lists.answer(question(0), &client()).await.status(), 503);
+        assert_eq!(agent.answer(question(0), &client()).await.status(), 503);
         drop(all);
-        assert_eq!(agent.lists.answer(question(0), &client()).await.status(), 200);
+        assert_eq!(agent.answer(question(0), &client()).await.status(), 200);
     }
 }

@@ -10,18 +10,18 @@ use lictor_core::api::acl::Permission;
 use lictor_core::api::{self, Call, Response};
 
 use crate::backend::Backend;
+use crate::budgets::{Budgets, Share};
 use crate::client::Client;
 use crate::hooks::Hooks;
-use crate::memory::{Memory, Share};
 use crate::request_body::{self, Announced, Body};
-use crate::response::HttpResponse;
+use crate::response::{HttpResponse, Refusal};
 use crate::revocation;
 
 /// The server state shared by all requests.
 pub(crate) struct Context {
     pub(crate) call: Backend,
     pub(crate) hooks: Hooks,
-    pub(crate) memory: Memory,
+    pub(crate) budgets: Arc<Budgets>,
     /// The default limits for request bodies. KV values and transactions have separate limits.
     pub(crate) limits: request_body::Limits,
     pub(crate) has_acl: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Exchange<'e> {
     pub(crate) announced: Announced,
     pub(crate) body: Body<'e>,
     /// The memory charged to the request body.
-    pub(crate) memory: &'e Share,
+    pub(crate) memory: &'e Share<'e>,
 }
 
 impl Exchange<'_> {
@@ -70,6 +70,8 @@ impl Exchange<'_> {
 
     /// Reads the whole request body.
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, HttpResponse> {
-        request_body::read(self.body.as_mut(), self.announced, self.context.limits, self.memory).await
+        let body = request_body::read(self.body.as_mut(), self.announced, self.context.limits, self.memory).await?;
+        lictor_api::check_json_limits(&body).map_err(Refusal::into_response)?;
+        Ok(body)
     }
 }

@@ -21,12 +21,12 @@ use warp::http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 
 use crate::audit::{self, Auditor};
 use crate::backend::Backend;
+use crate::budgets::{Budgets, SMALL_REQUEST_BYTES, Share};
 use crate::client::Client;
 use crate::coalesce::Coalescer;
 use crate::endpoints::{Endpoints, changes};
 use crate::exchange::{Context, Exchange};
 use crate::hooks::Hooks;
-use crate::memory::{Memory, Share};
 use crate::options::Options;
 use crate::request_body::{self, Announced, Body};
 use crate::request_log::{Logged, RequestLog};
@@ -38,13 +38,14 @@ use crate::warnings::Remarks;
 /// The maximum size of a request body. KV values, transactions and snapshots have separate limits.
 const BODY_BYTES: usize = 512 << 10;
 
+/// The size up to which a JSON body is parsed without taking one of the limited parsers.
+const SMALL_BODY_BYTES: usize = 1 << 10;
+
 /// A request without its body.
 struct Arrival {
     head: Head,
     announced: Announced,
     client: Arc<Client>,
-    /// The memory charged to the request body.
-    memory: Share,
 }
 
 /// The state for handling requests, shared by all connections.
@@ -84,7 +85,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
 impl Handler {
     pub(crate) fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
         let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
-        let memory = Memory::new();
+        let budgets = Budgets::new(options.acl_datacenter.is_some().then(|| Arc::clone(&call)));
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
             let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
             if header.is_none() {
@@ -100,9 +101,9 @@ impl Handler {
         Self {
             auditor,
             api: Api::new(api_options(options, &hooks)),
-            lists: Coalescer::new(api_call, memory.clone()),
-            ui: Ui::new(&ui_call, &memory, options),
-            context: Context { call, hooks, memory, limits, has_acl: options.acl_datacenter.is_some() },
+            lists: Coalescer::new(api_call),
+            ui: Ui::new(&ui_call, options),
+            context: Context { call, hooks, budgets, limits, has_acl: options.acl_datacenter.is_some() },
             endpoints: Endpoints::new(options),
             refused,
             value_limits: request_body::Limits { bytes: options.value_bytes, ..limits },
@@ -138,7 +139,7 @@ impl Handler {
             expects_continue: text(&EXPECT).is_some_and(|expect| expect.eq_ignore_ascii_case("100-continue")),
         };
         let head = self.api.head(parts, Peer::new(client.ip, client.is_local));
-        Arrival { head, announced, client, memory: self.context.memory.share() }
+        Arrival { head, announced, client }
     }
 
     /// Handles a request, logs it with tokens redacted, and drains any unread part of its body.
@@ -187,19 +188,28 @@ impl Handler {
         mut body: Body<'_>,
         found: &mut Option<&'static Route>,
     ) -> Result<HttpResponse, HttpResponse> {
-        let Arrival { head, announced, client, memory } = arrival;
+        let Arrival { head, announced, client } = arrival;
+        let memory = &self.context.budgets.share(head.query(), head.token.as_deref());
+        let head_bytes = parsed_size(head);
+        if head_bytes > SMALL_REQUEST_BYTES {
+            memory.hold(head_bytes).await?;
+        }
         let path = self.api.path(head).map_err(|response| response::of(*response))?;
         if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_ui_request(&path, &head.headers)) {
-            return Box::pin(visit(ui, arrival, &path, body)).await;
+            return Box::pin(visit(ui, arrival, &path, body, memory)).await;
         }
         let routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
         *found = Some(routed.route);
         if let Some(response) = self.api.probe(&routed) {
             return Ok(response::of(response));
         }
-        let mut read = None;
+        let mut read: Option<Bytes> = None;
         let question = loop {
+            let is_large =
+                read.as_ref().is_some_and(|body| body.len() > SMALL_BODY_BYTES && routed.route.path() != "kv/");
+            let parser = if is_large { Some(memory.memory().await.parsers.acquire().await) } else { None };
             let parsed = self.api.parse(&routed, read.take(), &|remarks| self.remarks.log(remarks));
+            drop(parser);
             let limits = match parsed {
                 Ok(Parsed::Call(call)) => break self.api.question(&routed, call).map_err(Refusal::into_response)?,
                 Ok(Parsed::Server(permission, task)) => {
@@ -232,35 +242,57 @@ impl Handler {
                 Err(failure) => return Err(failure),
             };
         };
+        let call_bytes = question.call.memory_size();
+        if call_bytes > SMALL_REQUEST_BYTES {
+            match question.call.request.unwrapped().read_options() {
+                Some(_) => memory.hold(call_bytes).await?,
+                None => memory.hold_write(call_bytes).await?,
+            }
+        }
         if self.auditor.is_some() {
             audit::note(|entry| entry.note_call(&question.call));
             Box::pin(audit::admit()).await?;
         }
         if let Some(serving) =
-            ChangeStream::new(&question).map(|it| Box::pin(changes::serve(it, &self.context, client)))
+            ChangeStream::new(&question).map(|it| Box::pin(changes::serve(it, &self.context, client, memory)))
         {
             return serving.await;
         }
         if question.has_expression() {
-            Box::pin(self.validate(question.clone())).await?;
+            Box::pin(validate(question.clone(), memory)).await?;
         }
-        Ok(self.lists.answer(question, client).await)
-    }
-
-    /// Validates the request's filter expression by compiling it on a blocking thread.
-    async fn validate(&self, question: Question) -> Result<(), HttpResponse> {
-        self.context.memory.convert(move || question.validate()).await?.map_err(Refusal::into_response)
+        Ok(self.lists.answer(question, client, memory).await)
     }
 }
 
+/// Validates the request's filter expression by compiling it on a blocking thread.
+async fn validate(question: Question, share: &Share<'_>) -> Result<(), HttpResponse> {
+    share.memory().await.convert(move || question.validate()).await?.map_err(Refusal::into_response)
+}
+
+/// Returns the estimated memory of a request's head: its tables of headers and parameters, and the decoded copies of
+/// its URL and token.
+#[inline]
+fn parsed_size(head: &Head) -> usize {
+    let url = head.uri.path_and_query().map_or("", |url| url.as_str());
+    let params = if url.len() > 128 { url.matches('&').count() } else { 0 };
+    128 * (head.headers.len() + params) + 4 * (url.len() + head.token.as_ref().map_or(0, String::len))
+}
+
 /// Passes a request to the web UI. `path` is the percent-decoded request path.
-async fn visit(ui: &Ui, arrival: &Arrival, path: &[u8], body: Body<'_>) -> Result<HttpResponse, HttpResponse> {
-    let Arrival { head, announced, client, memory } = arrival;
+async fn visit(
+    ui: &Ui,
+    arrival: &Arrival,
+    path: &[u8],
+    body: Body<'_>,
+    share: &Share<'_>,
+) -> Result<HttpResponse, HttpResponse> {
+    let Arrival { head, announced, client } = arrival;
     let Head { method, headers, token, .. } = head;
     let form = match *method {
-        Method::POST => request_body::read(body, *announced, ui.form_limits, memory).await?,
+        Method::POST => request_body::read(body, *announced, ui.form_limits, share).await?,
         _ => Bytes::new(),
     };
     let (raw_path, query, token) = (head.uri.path(), head.query(), token.as_deref());
-    Ok(ui.serve(Visit { method, path, raw_path, query, headers, token, client, form: &form }).await)
+    Ok(ui.serve(Visit { method, path, raw_path, query, headers, token, client, form: &form, share }).await)
 }

@@ -14,15 +14,17 @@
 //! | `endpoints`, `exchange` | endpoints that need a stream, a file or the host process: snapshots, jobs, logs and metrics |
 //! | [`exec`] | the driver for remote execution, which the CLI also uses |
 //! | `coalesce` | serializing a large response once for all clients that sent the same request |
-//! | `request_body`, `memory` | request bodies, and the memory limits across all connections |
+//! | `request_body`, `budgets` | request bodies, and the memory that is charged to a request |
 //! | `request_log`, `unknown_tokens`, `warnings` | logging about requests |
 //! | `revocation` | closing a stream when its token loses the required permission |
 //! | `hooks`, `served`, `backend`, `options` | the interface to the host process and the agent |
 //! | `audit` | writing audit log records |
-//! | `client`, `request_line`, `response` | per-connection I/O, and responses in warp's body type |
+//! | `client`, `request_line`, `long_heads` | per-connection I/O |
+//! | `memory`, `response` | the memory pools, and responses in warp's body type |
 
 mod audit;
 mod backend;
+mod budgets;
 mod client;
 mod coalesce;
 mod connection_limit;
@@ -33,6 +35,7 @@ mod handler;
 mod header_timer;
 mod hooks;
 pub mod listener;
+mod long_heads;
 mod memory;
 mod options;
 mod request_body;

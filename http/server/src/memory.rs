@@ -1,18 +1,21 @@
-//! Memory limits for request bodies and unsent responses, shared by all connections.
+//! The memory pools of one class of clients, shared by all their connections. [`crate::budgets`] chooses the class.
 //!
-//! A request body counts towards the limit as its bytes arrive, regardless of `Content-Length`. A response chunk counts
-//! until it has been sent to every client that shares the chunk. A body or response that fits in one chunk does not
-//! count, because the connection limit already bounds how many can exist.
+//! A request body counts as its bytes arrive, regardless of `Content-Length`. A parsed request counts until it is
+//! answered. A response chunk counts until it has been sent to every client that shares the chunk. Small requests and
+//! responses do not count, because the connection limit already bounds how many can exist.
+//!
+//! A request waits only for memory that it does not use yet. If a pool has no room for something that already exists,
+//! the request drops it or fails at once.
 
 use std::cell::RefCell;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
 use lictor_api::body_writer::{Budget, CHUNK_BYTES, Lease};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use warp::http::StatusCode;
 use warp::http::header::{HeaderValue, RETRY_AFTER};
 
@@ -22,6 +25,18 @@ use crate::response::{self, HttpResponse};
 /// connection buffers. Including those buffers, requests use at most 128 MiB.
 const BODIES: usize = 112 << 20;
 const ANSWERS: usize = 96 << 20;
+
+/// The memory limits for parsed requests (`REQUESTS`), and for the forms that the web UI is processing (`FORMS`).
+const REQUESTS: usize = 96 << 20;
+const FORMS: usize = 64 << 20;
+
+/// The maximum number of large JSON bodies that are parsed concurrently. [`lictor_api::check_json_limits`] bounds the
+/// memory of each.
+const PARSERS: usize = 4;
+
+/// The maximum number of large agent replies in memory at the same time. Each reply takes about as much memory as its
+/// JSON, unless the reply shares its rows with the store.
+const REPLIES: usize = 4;
 
 /// The number of bytes per permit. A permit covers more than one byte because a semaphore can grant at most `u32::MAX`
 /// permits at once.
@@ -33,19 +48,64 @@ const CONVERSIONS: usize = 4;
 /// The timeout for a request that waits for memory.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
 
-/// The memory pools that all requests share.
+/// The memory pools of one class of clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
-    bodies: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
+    pub(crate) bodies: Pool,
+    pub(crate) requests: Pool,
+    pub(crate) forms: Pool,
+    answers: Pool,
+    pub(crate) parsers: Arc<Semaphore>,
+    pub(crate) replies: Arc<Semaphore>,
     conversions: Arc<Semaphore>,
 }
 
-/// The memory charged to one request body. It is released on drop.
-#[derive(Debug)]
-pub(crate) struct Share {
-    bodies: Arc<Semaphore>,
-    held: Mutex<Option<OwnedSemaphorePermit>>,
+/// A limited amount of memory. Anything that is larger than the pool takes the whole pool.
+#[derive(Clone, Debug)]
+pub(crate) struct Pool {
+    free: Arc<Semaphore>,
+    pub(crate) bytes: usize,
+}
+
+/// Memory from one [`Pool`]. It is released on drop.
+#[derive(Debug, Default)]
+pub(crate) struct Held(Option<OwnedSemaphorePermit>);
+
+impl Held {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |held| held.num_permits() * UNIT)
+    }
+
+    pub(crate) fn add(&mut self, more: OwnedSemaphorePermit) {
+        match &mut self.0 {
+            Some(held) => held.merge(more),
+            none => *none = Some(more),
+        }
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(bytes / UNIT)), bytes }
+    }
+
+    pub(crate) fn free_bytes(&self) -> usize {
+        self.free.available_permits() * UNIT
+    }
+
+    /// Takes memory, or returns `None` if it is not available by the deadline.
+    pub(crate) async fn take(&self, bytes: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        timeout_at(deadline, Arc::clone(&self.free).acquire_many_owned(self.units(bytes))).await.ok()?.ok()
+    }
+
+    /// Takes memory, or returns `None` if it is not available now.
+    pub(crate) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_many_owned(self.units(bytes)).ok()
+    }
+
+    fn units(&self, bytes: usize) -> u32 {
+        bytes.min(self.bytes).div_ceil(UNIT) as u32
+    }
 }
 
 /// The memory budget for one response body.
@@ -68,21 +128,29 @@ impl Budget for ResponseBudget {
 }
 
 impl Memory {
+    /// Creates the pools for clients with a valid token, or for all clients if access control is disabled.
     pub(crate) fn new() -> Self {
-        let semaphore = |bytes| Arc::new(Semaphore::new(bytes / UNIT));
+        Self::divided_by(1)
+    }
+
+    /// Creates the pools for clients without a valid token.
+    pub(crate) fn anonymous() -> Self {
+        Self::divided_by(2)
+    }
+
+    fn divided_by(divisor: usize) -> Self {
         // Leave one processor free for small requests.
         let processors = available_parallelism().map_or(1, usize::from);
         let conversions = processors.saturating_sub(1).clamp(1, CONVERSIONS);
         Self {
-            bodies: semaphore(BODIES),
-            answers: semaphore(ANSWERS),
+            bodies: Pool::new(BODIES / divisor),
+            requests: Pool::new(REQUESTS / divisor),
+            forms: Pool::new(FORMS / divisor),
+            answers: Pool::new(ANSWERS / divisor),
+            parsers: Arc::new(Semaphore::new(PARSERS / divisor)),
+            replies: Arc::new(Semaphore::new(REPLIES / divisor)),
             conversions: Arc::new(Semaphore::new(conversions)),
         }
-    }
-
-    /// Returns an empty memory reservation for a new request's body.
-    pub(crate) fn share(&self) -> Share {
-        Share { bodies: Arc::clone(&self.bodies), held: Mutex::default() }
     }
 
     /// Runs a slow task, such as serializing a response, on a blocking thread. Only a few such tasks run concurrently.
@@ -115,44 +183,19 @@ impl Memory {
     /// is larger than the pool reserves the whole pool. Returns `None` if the deadline passes first.
     pub(crate) async fn reserve(&self, length: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         // A partial chunk is charged as a full one.
-        let units = (length.div_ceil(CHUNK_BYTES) * (CHUNK_BYTES / UNIT)).min(ANSWERS / UNIT) as u32;
-        timeout_at(deadline, Arc::clone(&self.answers).acquire_many_owned(units)).await.ok()?.ok()
+        self.answers.take(length.next_multiple_of(CHUNK_BYTES), deadline).await
     }
 
     /// Returns the number of free bytes in the response pool.
     #[cfg(test)]
     pub(crate) fn free_for_answers(&self) -> usize {
-        self.answers.available_permits() * UNIT
+        self.answers.free_bytes()
     }
 
     /// Returns the budget for a response: its reservation, plus any free memory in the pool.
     pub(crate) fn room(&self, reserved: Option<OwnedSemaphorePermit>) -> ResponseBudget {
-        let has_all = reserved.as_ref().is_some_and(|reserved| reserved.num_permits() >= ANSWERS / UNIT);
-        ResponseBudget { memory: Arc::clone(&self.answers), reserved: RefCell::new(reserved), has_all }
-    }
-}
-
-impl Share {
-    /// Grows this request's memory reservation to a total of `bytes`.
-    ///
-    /// # Errors
-    /// Fails with status 503 if the memory is not available within `WAIT`.
-    pub(crate) async fn grow(&self, bytes: usize) -> Result<(), HttpResponse> {
-        let held =
-            self.held.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |held| held.num_permits());
-        let missing = bytes.div_ceil(UNIT).min(BODIES / UNIT).saturating_sub(held);
-        if missing == 0 {
-            return Ok(());
-        }
-        let more = missing as u32;
-        let Ok(Ok(permit)) = timeout(WAIT, Arc::clone(&self.bodies).acquire_many_owned(more)).await else {
-            return Err(busy());
-        };
-        match &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(held) => held.merge(permit),
-            none => *none = Some(permit),
-        }
-        Ok(())
+        let has_all = reserved.as_ref().is_some_and(|reserved| reserved.num_permits() >= self.answers.bytes / UNIT);
+        ResponseBudget { memory: Arc::clone(&self.answers.free), reserved: RefCell::new(reserved), has_all }
     }
 }
 
@@ -181,21 +224,7 @@ mod tests {
         let all = memory.reserve(10 * ANSWERS, soon()).await.unwrap();
         assert!(memory.reserve(1, soon()).await.is_none());
         drop(memory.room(Some(all)));
-        assert_eq!(memory.answers.available_permits(), ANSWERS / UNIT);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn request_bodies_are_charged_as_they_arrive() {
-        let memory = Memory::new();
-        let (slow, large, late) = (memory.share(), memory.share(), memory.share());
-        slow.grow(2).await.unwrap();
-        assert_eq!(memory.bodies.available_permits(), BODIES / UNIT - 1);
-        drop(slow);
-        large.grow(BODIES / 2).await.unwrap();
-        large.grow(BODIES).await.unwrap();
-        assert_eq!(late.grow(1).await.unwrap_err().status(), 503);
-        drop(large);
-        late.grow(1).await.unwrap();
+        assert_eq!(memory.answers.free_bytes(), ANSWERS);
     }
 
     fn write(room: Room<'_>, length: usize) -> Option<LongBody> {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use warp::http::StatusCode;
 use warp::http::header::{CONNECTION, HeaderValue};
 
-use crate::memory::Share;
+use crate::budgets::Share;
 use crate::response::{self, HttpResponse, Refusal};
 
 /// The limit for draining an oversized body, as a multiple of the body size limit. The server reads and discards this
@@ -56,7 +56,7 @@ pub(crate) async fn read(
     mut body: Body<'_>,
     announced: Announced,
     limits: Limits,
-    memory: &Share,
+    memory: &Share<'_>,
 ) -> Result<Bytes, HttpResponse> {
     let limit = limits.bytes as u64;
     let too_large = || response::failed(&Error::ValueTooLarge { limit: limits.bytes });
@@ -103,7 +103,7 @@ struct BodyBuffer {
 
 impl BodyBuffer {
     /// Appends a chunk, waiting for memory if necessary.
-    async fn add(&mut self, chunk: Bytes, memory: &Share) -> Result<(), HttpResponse> {
+    async fn add(&mut self, chunk: Bytes, memory: &Share<'_>) -> Result<(), HttpResponse> {
         if self.blocks.is_empty() {
             if self.only.is_empty() {
                 self.only = chunk;
@@ -116,7 +116,7 @@ impl BodyBuffer {
         self.copy(chunk, memory).await
     }
 
-    async fn copy(&mut self, mut chunk: Bytes, memory: &Share) -> Result<(), HttpResponse> {
+    async fn copy(&mut self, mut chunk: Bytes, memory: &Share<'_>) -> Result<(), HttpResponse> {
         while !chunk.is_empty() {
             let room = self.blocks.last().map_or(0, |block| block.capacity() - block.len());
             if room == 0 {
@@ -200,13 +200,13 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::memory::Memory;
+    use crate::budgets::Budgets;
 
     const LIMITS: Limits = Limits { bytes: 8, stall: Duration::from_secs(5) };
 
     async fn read_chunks(pieces: &[&'static str], announced: Announced) -> Result<Bytes, u16> {
         let body = stream::iter(pieces.iter().map(|chunk| Ok(Bytes::from_static(chunk.as_bytes()))));
-        read(pin!(body.fuse()), announced, LIMITS, &Memory::new().share())
+        read(pin!(body.fuse()), announced, LIMITS, &Budgets::new(None).share("", None))
             .await
             .map_err(|response| response.status().as_u16())
     }
@@ -230,7 +230,7 @@ mod tests {
             Announced { length: Some(8 * DISCARD_FACTOR + 1), expects_continue: false },
         ] {
             assert_eq!(
-                read(pin!(never().fuse()), announced, LIMITS, &Memory::new().share())
+                read(pin!(never().fuse()), announced, LIMITS, &Budgets::new(None).share("", None))
                     .await
                     .unwrap_err()
                     .status()
@@ -259,7 +259,8 @@ mod tests {
     async fn stalled_body_times_out() {
         let body = stream::iter([Ok(Bytes::from_static(b"a"))]).chain(stream::pending());
         let announced = Announced { length: Some(2), expects_continue: false };
-        let response = read(pin!(body.fuse()), announced, LIMITS, &Memory::new().share()).await.unwrap_err();
+        let response =
+            read(pin!(body.fuse()), announced, LIMITS, &Budgets::new(None).share("", None)).await.unwrap_err();
         assert_eq!(response.status(), StatusCode::REQUEST_TIMEOUT);
     }
 }

@@ -26,6 +26,8 @@ use crate::handler::Handler;
 use crate::header_timer::HeaderTimer;
 use crate::hooks::Hooks;
 use crate::listener::{Accepted, Handshake, Listener};
+use crate::long_heads::HEAD_BYTES;
+use crate::memory::Pool;
 use crate::options::Options;
 
 /// The delay after a failed accept. The most likely cause is that the process ran out of file descriptors.
@@ -70,13 +72,15 @@ impl Server {
             .title_case_headers(true);
         let builder = Arc::new(builder);
         let stall = options.body_stall;
+        let heads = Pool::new(HEAD_BYTES);
         let room = ConnectionSlots::new(options);
         let stop = watch::Sender::new(false);
         let mut running = JoinSet::new();
         for listener in listeners {
             let (handler, builder) = (Arc::clone(&handler), Arc::clone(&builder));
+            let heads = heads.clone();
             let connection = move |stream: Accepted, client: Arc<Client>, stop| {
-                let stream = ClientStream::new(stream, Arc::clone(&client), stall);
+                let stream = ClientStream::new(stream, Arc::clone(&client), stall, heads.clone());
                 let handler = Arc::clone(&handler);
                 let service = service_fn(move |request: Request<Incoming>| {
                     let served = client.served();

@@ -51,7 +51,9 @@ impl WatcherResponses {
         }
         let response = convert_short(question, reply);
         let short = response.clone().map(|response| (source.clone(), response));
-        self.insert(Serialized { question: question.clone(), index: meta.index, short });
+        if may_keep(question) {
+            self.insert(Serialized { question: question.clone(), index: meta.index, short });
+        }
         response
     }
 
@@ -70,6 +72,11 @@ impl WatcherResponses {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Serialized>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether a request is small enough to stay in a cache after its own memory has been released.
+pub(crate) fn may_keep(question: &Question) -> bool {
+    question.call.memory_size() <= 256 << 10
 }
 
 /// Converts a reply into an HTTP response on the current task. Returns `None` if the response is large.

@@ -42,6 +42,7 @@ mod locks;
 mod log_loss;
 mod login;
 mod logs;
+mod memory;
 mod metrics;
 mod netns;
 mod operator;

@@ -1,5 +1,6 @@
 //! `/v1/changes`: parses the request for a change stream and encodes the stream's events.
 
+use std::io::{self, Write as _};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use lictor_core::id::Index;
 use lictor_core::{duration, text_file};
 use serde::Deserialize;
 
+use crate::body_writer::{BodyWriter, Room};
 use crate::endpoints::{health, kv};
 use crate::form::{Form, Parsing, Shape, text};
 use crate::json_writer;
@@ -136,48 +138,49 @@ pub(crate) const fn content_type(shape: Shape) -> &'static str {
 }
 
 /// Returns a complete, non-streaming response with the events of one batch.
-pub(crate) fn response(read: &Read<Box<Batch>>, shape: Shape, datacenter: &str) -> HttpResponse {
-    let mut response = HttpResponse::new(events(read, shape, datacenter));
+pub(crate) fn response(read: &Read<Box<Batch>>, shape: Shape, datacenter: &str, room: Room<'_>) -> HttpResponse {
+    let mut out = BodyWriter::new(room);
+    // The error can be ignored: `into_response` records that the body did not fit.
+    let _ = events(&mut out, read, shape, datacenter);
+    let mut response = out.into_response();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type(shape)));
     response::set_meta(&mut response, &read.meta);
     response
 }
 
 /// Encodes the events of a batch, or a heartbeat if it has none.
-fn events(Read { meta, value: batch }: &Read<Box<Batch>>, shape: Shape, datacenter: &str) -> Bytes {
-    let mut out = Vec::new();
+fn events(out: &mut BodyWriter<'_>, read: &Read<Box<Batch>>, shape: Shape, datacenter: &str) -> io::Result<()> {
+    let Read { meta, value: batch } = read;
     if batch.events.is_empty() {
         let heartbeat = ChangeEventJson::new(ChangeEvent::HEARTBEAT, Some(&batch.position));
-        write(&mut out, &ChangeEventJson { known_leader: Some(meta.known_leader), ..heartbeat }, shape);
+        write(out, &ChangeEventJson { known_leader: Some(meta.known_leader), ..heartbeat }, shape)?;
     }
-    for event in &batch.events {
-        write(&mut out, &event_json(event, &batch.position, datacenter), shape);
-    }
-    out.into()
+    batch.events.iter().try_for_each(|event| write(out, &event_json(event, &batch.position, datacenter), shape))
 }
 
 /// Encodes the error event that ends a failed stream.
 pub(crate) fn failure(error: &Error, shape: Shape) -> Bytes {
     let Refusal { status, text, .. } = Refusal::of(error);
     let (status, error) = (Some(status.as_u16()), text.into_owned());
-    let mut out = Vec::new();
-    write(&mut out, &ChangeEventJson { status, error, ..ChangeEventJson::new(ChangeEvent::ERROR, None) }, shape);
-    out.into()
+    let mut out = BodyWriter::new(Room::Any);
+    // Writing without a limit cannot fail.
+    let _ =
+        write(&mut out, &ChangeEventJson { status, error, ..ChangeEventJson::new(ChangeEvent::ERROR, None) }, shape);
+    out.into_response().into_body()
 }
 
 /// Appends one event to `out`, as a JSON line or a server-sent event. A server-sent event is written without an
 /// `event:` name, because browsers pass unnamed events to `onmessage`.
-fn write(out: &mut Vec<u8>, event: &ChangeEventJson<'_>, shape: Shape) {
+fn write(out: &mut BodyWriter<'_>, event: &ChangeEventJson<'_>, shape: Shape) -> io::Result<()> {
     let is_sse = shape == Shape::EventStream;
     if is_sse {
         if let Some(cursor) = &event.cursor {
-            out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
+            writeln!(out, "id: {cursor}")?;
         }
-        out.extend_from_slice(b"data: ");
+        out.write_all(b"data: ")?;
     }
-    // Writing to a `Vec` cannot fail.
-    let _ = json_writer::write(event, false, out);
-    out.extend_from_slice(if is_sse { b"\n\n" } else { b"\n" });
+    json_writer::write(event, false, out)?;
+    out.write_all(if is_sse { b"\n\n" } else { b"\n" })
 }
 
 fn event_json<'e>(event: &'e Event, position: &Position, datacenter: &'e str) -> ChangeEventJson<'e> {

@@ -15,7 +15,7 @@ pub(crate) fn fire(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let event = Event {
         name: required(form.name, "Missing name")?,
-        payload: form.body()?,
+        payload: form.raw_body()?,
         node_filter: filter(form.params, "node"),
         service_filter: filter(form.params, "service"),
         tag_filter: filter(form.params, "tag"),

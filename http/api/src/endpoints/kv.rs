@@ -88,7 +88,7 @@ pub(crate) fn put(form: Form<'_>) -> Parsing {
     params.exclusive(&["cas", "acquire", "release"])?;
     let (flags, cas) = (params.number("flags")?.unwrap_or(0), params.number("cas")?);
     let ttl = params.first("ttl").map(|ttl| parse_ttl(&text(ttl))).transpose().map_err(|error| Refusal::of(&error))?;
-    let value = form.body()?;
+    let value = form.raw_body()?;
     let mode = if let Some(index) = cas {
         PutMode::Cas(Index(index))
     } else if let Some(session) = params.first("acquire") {

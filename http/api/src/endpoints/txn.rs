@@ -5,15 +5,19 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use http::StatusCode;
+use lictor_core::api::Error;
 use lictor_core::api::catalog::{Check, Node, Service};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, OpError, OpResult, Outcome, Record, Request, Verb};
+use lictor_core::config::Limits;
 use lictor_core::id::Index;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::endpoints::catalog;
 use crate::fields::{self, Fields};
 use crate::form::{Form, Parsing, Shape, Unparsed};
 use crate::go_json;
+use crate::json_limits::check_json_limits;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{EntryJson, NodeJson, TxnErrorJson, TxnOutcomeJson, TxnResultJson};
 
@@ -28,6 +32,7 @@ pub(crate) fn apply(form: Form<'_>) -> Parsing {
         return Err(Refusal::bad_request(NO_TTL).into());
     }
     let body = form.body.take().ok_or(Unparsed::NeedsTransaction)?;
+    check_json_limits(&body).map_err(|refusal| too_many_ops(&body).unwrap_or(refusal))?;
     let ops = go_json::value(&body).and_then(|value| ops(&value));
     let ops = ops.map_err(|why| Refusal::bad_request(format!("Failed to parse body: {why}")))?;
     let mut request = Request { ops, read: Default::default() };
@@ -35,6 +40,13 @@ pub(crate) fn apply(form: Form<'_>) -> Parsing {
         request.read = form.params.read_at_once()?;
     }
     form.call(request, Shape::Json)
+}
+
+/// Returns Consul's error if a body has too many operations. The operations are counted without being stored.
+fn too_many_ops(body: &[u8]) -> Option<Refusal> {
+    let count = serde_json::from_slice::<Vec<IgnoredAny>>(body).ok()?.len();
+    let limit = Limits::default().txn_ops;
+    (count > limit).then(|| Refusal::of(&Error::TxnTooLong { count, limit }))
 }
 
 /// Decodes a transaction's operations from the request body. As in Consul, all KV values are validated before any other

@@ -9,44 +9,56 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use lictor_api::ChangeStream;
-use tokio::sync::OwnedSemaphorePermit;
+use lictor_api::body_writer::{CHUNK_BYTES, LongBody, Room};
+use lictor_core::api::Response;
 use tokio::time::Instant;
 use warp::Reply as _;
 use warp::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 
 use crate::backend::Backend;
+use crate::budgets::Share;
 use crate::client::Client;
 use crate::exchange::Context;
-use crate::memory::{Memory, WAIT, busy};
+use crate::memory::{Held, Memory, WAIT, busy};
 use crate::response::{self, HttpResponse};
 
-/// The estimated size of a full batch of events, in bytes of JSON.
-const LONG_BATCH_BYTES: usize = 2 << 20;
+/// The size from which a batch is encoded on a blocking thread, so that it does not delay other clients.
+const LONG_BATCH_BYTES: usize = 256 << 10;
+
+/// What an open stream holds between its reads.
+struct Driver {
+    call: Backend,
+    memory: Memory,
+    /// The charge for the stream's selection.
+    _selection: Held,
+}
 
 /// Starts streaming changes. If the first call fails, returns the error response instead.
 pub(crate) async fn serve(
     changes: ChangeStream,
     context: &Context,
     client: &Client,
+    share: &Share<'_>,
 ) -> Result<HttpResponse, HttpResponse> {
     let content_type = HeaderValue::from_static(changes.content_type());
-    let (call, memory) = (Arc::clone(&context.call), context.memory.clone());
-    let (first, changes) = next_events(changes, &call, &memory).await?;
+    let memory = share.memory().await.clone();
+    let driver = Driver { call: Arc::clone(&context.call), memory, _selection: share.take_parsed() };
+    let (first, changes) = next_events(changes, &driver).await?;
     // Enable the write timeout, so that a client that stops reading is disconnected.
     client.note_large_answer();
 
-    let rest = stream::unfold((changes, call, memory), |(changes, call, memory)| async move {
+    let rest = stream::unfold((changes, driver), |(changes, driver)| async move {
         if changes.is_finished() {
             return None;
         }
         if !changes.pause().is_zero() {
             tokio::time::sleep(changes.pause()).await;
         }
-        let (events, changes) = next_events(changes, &call, &memory).await.ok()?;
-        Some((events, (changes, call, memory)))
+        let (events, changes) = next_events(changes, &driver).await.ok()?;
+        Some((events, (changes, driver)))
     });
     // The mutex only makes the stream `Sync`.
-    let mut events = Mutex::new(stream::iter([first]).chain(rest).boxed());
+    let mut events = Mutex::new(stream::iter([first]).chain(rest).flat_map(stream::iter).boxed());
     let body = stream::poll_fn(move |context| {
         events.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
     });
@@ -62,31 +74,42 @@ pub(crate) async fn serve(
 }
 
 /// Fetches the next batch of changes from the agent. Returns the encoded events and the updated stream.
-async fn next_events(
-    mut changes: ChangeStream,
-    call: &Backend,
-    memory: &Memory,
-) -> Result<(Bytes, ChangeStream), HttpResponse> {
-    let reply = call(changes.call()).await;
-    let is_long = reply.as_ref().is_ok_and(lictor_core::api::Response::is_long);
-    let encode = move || changes.handle_reply(reply).map(|events| (events, changes));
-    let refused = |refusal: Box<_>| response::of(*refusal);
-    if !is_long {
-        return encode().map_err(refused);
-    }
-    let permit = memory.reserve(LONG_BATCH_BYTES, Instant::now() + WAIT).await.ok_or_else(busy)?;
-    let (events, changes) = memory.convert(encode).await?.map_err(refused)?;
-    Ok((Bytes::from_owner(Reserved { events, _permit: permit }), changes))
-}
-
-/// Encoded events. Until they are sent, they count toward the memory limit for responses.
-struct Reserved {
-    events: Bytes,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Reserved {
-    fn as_ref(&self) -> &[u8] {
-        &self.events
+///
+/// A stream never holds a large batch while it waits for memory. It drops the batch, and fetches the changes again
+/// once it has the memory.
+async fn next_events(mut changes: ChangeStream, driver: &Driver) -> Result<(Vec<Bytes>, ChangeStream), HttpResponse> {
+    let Driver { call, memory, .. } = driver;
+    let mut reserved = None;
+    loop {
+        let reply = call(changes.call()).await;
+        let Ok(Response::Changes(batch)) = &reply else {
+            let events = changes.handle_reply(reply).map_err(|refusal| response::of(*refusal))?;
+            return Ok((vec![events], changes));
+        };
+        let size = batch.value.memory_size();
+        if size <= CHUNK_BYTES
+            && let LongBody::Written(events) = changes.handle_batch(&reply, Room::OneChunk)
+        {
+            return Ok((events, changes));
+        }
+        // The reservation covers both the batch and its JSON. What the JSON does not use is released after encoding.
+        let mut needed = 2 * size;
+        if reserved.is_none() {
+            reserved = memory.reserve(needed, Instant::now()).await;
+        }
+        if reserved.is_some() {
+            let room = memory.room(reserved.take());
+            let encode = move || (changes.handle_batch(&reply, Room::Shared(&room)), changes);
+            let body;
+            (body, changes) = if size < LONG_BATCH_BYTES { encode() } else { memory.convert(encode).await? };
+            match body {
+                LongBody::Written(events) => return Ok((events, changes)),
+                LongBody::NoRoom(length) => needed = size + length.unwrap_or(needed),
+            }
+        } else {
+            drop(reply);
+        }
+        changes.stop_blocking();
+        reserved = Some(memory.reserve(needed, Instant::now() + WAIT).await.ok_or_else(busy)?);
     }
 }

@@ -10,7 +10,7 @@ use crate::exchange::Exchange;
 use crate::response::{self, HttpResponse};
 
 pub(super) async fn answer(exchange: Exchange<'_>) -> Result<HttpResponse, HttpResponse> {
-    Ok(response::json(&exchange.context.memory.convert(describe).await?, exchange.params.layout()))
+    Ok(response::json(&exchange.memory.memory().await.convert(describe).await?, exchange.params.layout()))
 }
 
 /// Collects the host information. A value that cannot be read is `null` or empty, and failed reads are listed under `Errors`.

@@ -18,7 +18,7 @@ use super::place::{KeyTool, Page, Place};
 use super::reader::{Failure, Reader, Visitor};
 use super::widgets::{Content, Search, confirmed, count, fact, link, moment};
 use crate::response::Refusal;
-pub(super) use transfer::export;
+pub(super) use transfer::{IMPORT_NAME_BYTES, export};
 
 /// The maximum number of folders in the breadcrumbs.
 const CRUMBS: usize = 16;

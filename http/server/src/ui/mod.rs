@@ -50,12 +50,14 @@ mod widgets;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use warp::http::header::ACCEPT;
 use warp::http::{HeaderMap, Method, StatusCode};
 
 use crate::backend::Backend;
+use crate::budgets::Share;
 use crate::client::Client;
-use crate::memory::Memory;
+use crate::memory::{WAIT, busy};
 use crate::options::{Options, UiOptions};
 use crate::request_body;
 use crate::response::{HttpResponse, Refusal};
@@ -87,7 +89,7 @@ const FORM_FIELDS: usize = 64 << 10;
 /// The web UI of an agent.
 pub(crate) struct Ui {
     call: Backend,
-    memory: Memory,
+
     options: UiOptions,
     datacenter: String,
     has_access_control: bool,
@@ -116,6 +118,7 @@ pub(crate) struct Visit<'v> {
     pub(crate) client: &'v Client,
     /// The body of a POST request.
     pub(crate) form: &'v [u8],
+    pub(crate) share: &'v Share<'v>,
 }
 
 /// Returns whether a request is for the UI. A request for `/` is for the UI only if its `Accept` header starts with `text/html`.
@@ -124,9 +127,15 @@ pub(crate) fn is_ui_request(path: &[u8], headers: &HeaderMap) -> bool {
     path == b"/ui" || path.starts_with(b"/ui/") || path == b"/" && wants_page()
 }
 
+/// Returns the memory that processing a form of `bytes` bytes can take. The page may repeat the form's text, escaped
+/// and in several copies, and an import repeats its prefix in each key.
+fn form_size(bytes: usize) -> usize {
+    (32 * bytes + (bytes.saturating_mul(bytes) / 32).min(keys::IMPORT_NAME_BYTES)).max(1 << 20)
+}
+
 impl Ui {
     /// Returns the UI, or `None` if it is disabled. Must be called within a tokio runtime.
-    pub(crate) fn new(call: &Backend, memory: &Memory, options: &Options) -> Option<Self> {
+    pub(crate) fn new(call: &Backend, options: &Options) -> Option<Self> {
         let own = options.ui.clone()?;
         let clock = Arc::new(Clock::default());
         // A client agent delays starting the clock until the first request, because thousands of agents may have a UI
@@ -138,7 +147,7 @@ impl Ui {
         let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
         Some(Self {
             call: blocked::restrict(call, &options.restrictions),
-            memory: memory.clone(),
+
             options: own,
             datacenter: options.datacenter.clone(),
             has_access_control: options.acl_datacenter.is_some(),
@@ -170,7 +179,15 @@ impl Ui {
         let params = Params::parse(visit.query);
         let place = Place::parse(visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
         let place = place.unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
-        let visitor = Visitor { ui: self, place: &place, token: visit.token.unwrap_or_default() };
+        let memory = visit.share.memory().await;
+        let _form_memory = match is_post {
+            true => match memory.forms.take(form_size(visit.form.len()), Instant::now() + WAIT).await {
+                None => return busy(),
+                held => held,
+            },
+            false => None,
+        };
+        let visitor = Visitor { ui: self, place: &place, memory, token: visit.token.unwrap_or_default() };
         // Consul's UI omits the trailing slash from a folder's URL.
         if let Page::Key(key) = &place.page
             && !is_post
@@ -184,7 +201,7 @@ impl Ui {
         }
         if !is_post && let Some(seen) = Cursor::of(visit.headers) {
             return match live::follow(visitor, seen).await {
-                Some(update) => send::page(StatusCode::OK, update, &self.memory, visit.client).await,
+                Some(update) => send::page(StatusCode::OK, update, memory, visit.client).await,
                 None => send::unchanged(),
             };
         }
@@ -203,6 +220,6 @@ impl Ui {
         let page = render::render(visitor, draft).await;
         let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);
         let document = frame::document(self, &page, &banner, flash.as_ref(), Cursor::new(&banner, &page));
-        send::page(status, document, &self.memory, visit.client).await
+        send::page(status, document, memory, visit.client).await
     }
 }

@@ -29,6 +29,7 @@ use warp::http::StatusCode;
 use super::Ui;
 use super::clock::Moment;
 use super::place::Place;
+use crate::memory::Memory;
 
 /// The polling interval for data that has no blocking query.
 pub(super) const POLL: Duration = Duration::from_secs(2);
@@ -48,6 +49,8 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub(super) struct Visitor<'v> {
     pub(super) ui: &'v Ui,
+    /// The memory of the visitor's class of clients.
+    pub(super) memory: &'v Memory,
     pub(super) place: &'v Place,
     /// The request's token, or an empty string to use the agent's default token.
     pub(super) token: &'v str,
@@ -248,12 +251,7 @@ impl<'r> Reader<'r> {
         if !is_long {
             return Ok(filter_rows());
         }
-        self.visitor
-            .ui
-            .memory
-            .convert(filter_rows)
-            .await
-            .map_err(|_| self.note(Failure::unavailable("the agent is busy")))
+        self.visitor.memory.convert(filter_rows).await.map_err(|_| self.note(Failure::unavailable("the agent is busy")))
     }
 
     /// Returns the names of all services with their tags.

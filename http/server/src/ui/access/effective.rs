@@ -48,7 +48,7 @@ pub(super) async fn render(reader: &Reader<'_>, grants: &Grants, own: Option<Rul
         rules.datacenters.is_empty()
             || rules.datacenters.iter().any(|only| only.eq_ignore_ascii_case(&place.datacenter))
     });
-    let merging = reader.visitor.ui.memory.convert(move || (merge(&sources), sources));
+    let merging = reader.visitor.memory.convert(move || (merge(&sources), sources));
     let (rules, sources) = merging.await.map_err(|_| reader.note(Failure::unavailable("the agent is busy")))?;
     Ok(html! {
         h2 { "Effective permissions in " (place.datacenter) }

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_api::kv_export::{self, Exported};
-use lictor_api::{path, text};
+use lictor_api::{check_json_limits, path, text};
 use lictor_core::api::kv::{self, Entries, Key};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
 use lictor_core::api::{ReadOptions, Response};
 use lictor_core::id::Index;
+use lictor_core::text_file;
 use maud::{Markup, PreEscaped, html};
 use serde::Serialize as _;
 use serde_json::ser::{PrettyFormatter, Serializer};
@@ -33,6 +34,9 @@ const EXPORT_BYTES: usize = 16 << 20;
 /// The maximum number of keys in an import.
 const IMPORT_KEYS: usize = 10_000;
 
+/// The maximum total size of an import's key names, each including the prefix.
+pub(in crate::ui) const IMPORT_NAME_BYTES: usize = 8 << 20;
+
 /// The maximum number of keys and bytes in each transaction of an import. A transaction that has only one key may
 /// exceed the byte limit.
 const BATCH_KEYS: usize = 128;
@@ -51,12 +55,12 @@ pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &C
     let ui = visitor.ui;
     let _turn = ui.renderings.acquire().await;
     let entries = current(visitor, prefix.clone()).await;
-    let json = match ui.memory.convert(move || serialize(&entries?)).await {
+    let json = match visitor.memory.convert(move || serialize(&entries?)).await {
         Ok(Ok(json)) => json,
         Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
         Err(busy) => return busy,
     };
-    let mut file = send::page(StatusCode::OK, PreEscaped(json), &ui.memory, client).await;
+    let mut file = send::page(StatusCode::OK, PreEscaped(json), visitor.memory, client).await;
     if file.status() == StatusCode::OK {
         file.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         file.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
@@ -93,27 +97,39 @@ fn serialize(entries: &Entries) -> Result<String, Failure> {
     Ok(text(&json) + "\n")
 }
 
-/// Parses exported data into check-and-set operations, sorted by key. Each operation initially requires that its key
-/// does not exist. If a key appears more than once, its last entry wins. Such duplicate keys are returned in a second
-/// list.
-fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
+/// Parses exported data, and checks the number of keys and the size that their names will have below `prefix`.
+fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, Failure> {
+    let too_large = |limit: String| {
+        invalid(format!("the import exceeds the web UI's limit of {limit}: use the lictor kv import command"))
+    };
+    let too_many = || too_large(format!("{} keys", number(IMPORT_KEYS)));
+    // The limits apply to the text that the parser sees.
+    let decoded = text_file::decode(data.as_bytes());
+    check_json_limits(decoded.as_deref().unwrap_or(data).as_bytes()).map_err(|_| too_many())?;
     let entries =
         kv_export::parse(data.as_bytes()).map_err(|why| invalid(format!("the data cannot be imported: {why}")))?;
     if entries.len() > IMPORT_KEYS {
-        return Err(invalid(format!(
-            "the import exceeds the web UI's limit of {} keys: use the lictor kv import command",
-            number(IMPORT_KEYS)
-        )));
+        return Err(too_many());
     }
+    if entries.iter().any(|entry| entry.key.is_empty()) {
+        return Err(invalid("an entry has an empty key name: add a name or remove the entry"));
+    }
+    if entries.iter().map(|entry| prefix.len() + entry.key.len()).sum::<usize>() > IMPORT_NAME_BYTES {
+        return Err(too_large(format!("{} for all key names with their prefix", size(IMPORT_NAME_BYTES))));
+    }
+    Ok(entries)
+}
+
+/// Converts entries into check-and-set operations, sorted by key. Each operation initially requires that its key
+/// does not exist. If a key appears more than once, its last entry wins. Such duplicate keys are returned in a second
+/// list.
+fn expand(entries: Vec<Exported>, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     let (mut ops, mut repeated) = (BTreeMap::new(), Vec::new());
     for entry in entries {
-        if entry.key.is_empty() {
-            return Err(invalid("an entry has an empty key name: add a name or remove the entry"));
-        }
         let value = entry
             .decoded_value()
             .map_err(|why| invalid(format!("the value of {:?} is not base64: {why}", name(&entry.key))))?;
-        let key = Key::from(entry.key_below(prefix.trim().trim_start_matches('/')));
+        let key = Key::from(entry.key_below(prefix));
         let (value, flags, session) = (Bytes::from(value), entry.flags, String::new());
         let earlier = ops.insert(key.clone(), KvOp { verb: Verb::Cas, key, value, flags, index: Index(0), session });
         repeated.extend(earlier.map(|op| op.key));
@@ -134,7 +150,15 @@ struct Plan {
 
 impl Plan {
     async fn new(visitor: Visitor<'_>, data: &str, prefix: &str) -> Result<Self, Failure> {
-        let (mut writes, repeated) = parse(data, prefix)?;
+        let prefix = prefix.trim().trim_start_matches('/');
+        let entries = parse(data, prefix)?;
+        if let Some(first) = entries.first() {
+            // A token that may not even read the first key cannot import it, so its import is not expanded.
+            visitor
+                .send(kv::Request::Get { key: first.key_below(prefix).into(), read: ReadOptions::default() }.into())
+                .await?;
+        }
+        let (mut writes, repeated) = expand(entries, prefix)?;
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
             return Err(invalid("there is nothing to import: the JSON array is empty"));
         };
@@ -313,6 +337,10 @@ pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Sub
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
+        expand(super::parse(data, prefix)?, prefix)
+    }
 
     #[test]
     fn import_accepts_saved_files_and_explains_errors() {
