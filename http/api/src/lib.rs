@@ -44,6 +44,8 @@ mod fields;
 mod form;
 pub mod go_json;
 mod headers;
+#[cfg(test)]
+mod hidden_objects_tests;
 mod json_limits;
 mod json_writer;
 pub mod kv_export;

@@ -182,7 +182,7 @@ pub(crate) static SUBJECTS: Table = &[
              the same atomic write."),
         row("GET", "history/diff/<key>", history::diff, "dc stale consistent recurse from to limit cursor", "`key:read`", "guide/keys.md#history",
             "Lists the keys whose existence, value or flags differ between the indexes `?from` and `?to`."),
-        row("PUT", "history/rollback/<key>", history::rollback, "dc recurse to cas", "`key:write` for each key that changes", "guide/keys.md#history",
+        row("PUT", "history/rollback/<key>", history::rollback, "dc recurse to cas", "`key:read` for every key under the prefix, and `key:write` for each key that changes", "guide/keys.md#history",
             "Rolls back a key or prefix to its state at the index `?to`, in one atomic write. If any selected key has \
              changed after the index given in `?cas`, nothing is written, and the response's `Applied` field is \
              `false`."),

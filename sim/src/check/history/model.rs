@@ -136,19 +136,20 @@ impl Model {
     }
 
     /// Returns the number of keys that have events, and the history's size in bytes. The byte limit applies to this
-    /// size.
-    pub(super) fn usage(&self) -> (usize, u64) {
+    /// size. The `hidden` key is not counted.
+    pub(super) fn usage(&self, hidden: Option<&str>) -> (usize, u64) {
         let Some(retained) = &self.retained else { return (0, 0) };
-        let changes = retained.events.iter().filter(|event| event.kind == Kind::Change);
+        let events = retained.events.iter().filter(|event| hidden.is_none_or(|hidden| event.key != hidden));
+        let changes = events.clone().filter(|event| event.kind == Kind::Change);
         let sizes = changes.map(|change| change.key.len() + self.replaced_by(change).map_or(0, |old| old.value.len()));
-        let keys = retained.keys();
+        let keys: BTreeSet<&Key> = events.map(|event| &event.key).collect();
         let bytes: usize = sizes.chain(keys.iter().map(|key| key.len())).map(|size| size + OVERHEAD_BYTES).sum();
         (keys.len(), bytes as u64)
     }
 
     fn enforce_bounds(&mut self) {
         self.retained.iter_mut().for_each(Retained::enforce_versions);
-        while self.retained.as_ref().is_some_and(|retained| self.usage().1 > retained.settings.max_bytes) {
+        while self.retained.as_ref().is_some_and(|retained| self.usage(None).1 > retained.settings.max_bytes) {
             self.retained.iter_mut().for_each(Retained::discard_oldest);
         }
     }

@@ -90,7 +90,7 @@ fn page_of<T>(mut items: impl Iterator<Item = T>, page: &Page, cursor: impl Fn(&
 fn is_forbidden(request: &Request) -> bool {
     match request {
         Request::Enable { .. } | Request::Disable { .. } => true,
-        Request::Purge { scope, .. } => scope.contains(HIDDEN_KEY.as_bytes()),
+        Request::Rollback { scope, .. } | Request::Purge { scope, .. } => scope.contains(HIDDEN_KEY.as_bytes()),
         _ => request.scope() == Some(&Scope::Key(HIDDEN_KEY.into())),
     }
 }
@@ -135,8 +135,7 @@ fn expected(model: &Model, current: Index, request: &Request, is_narrow: bool) -
         }
         Request::Rollback { scope, to, cas } => {
             let steps = model.select(scope, None)?.rollback(current, past(*to)?, *cas)?;
-            let is_denied = is_narrow && steps.iter().flatten().any(|(key, ..)| *key == HIDDEN_KEY);
-            if is_denied { Shown::Denied } else { Shown::of_rollback(steps.as_deref()) }
+            Shown::of_rollback(steps.as_deref())
         }
         Request::Enable { prefix, settings } if model.accepts(prefix, *settings) => Shown::Done(true),
         Request::Enable { .. } | Request::Purge { scope: Scope::Prefix(_), cas: Some(_), .. } => {
@@ -145,7 +144,7 @@ fn expected(model: &Model, current: Index, request: &Request, is_narrow: bool) -
         Request::Disable { prefix } => Shown::Done(model.clone().disable(prefix)),
         Request::Purge { scope, cas, .. } => Shown::Done(model.allows_purge(scope, *cas)),
         _ => {
-            let own = model.retained.iter().map(|it| (Key::from(PREFIX), it.settings, it.since, model.usage()));
+            let own = model.retained.iter().map(|it| (Key::from(PREFIX), it.settings, it.since, model.usage(hidden)));
             let others = model.others.iter().filter(|_| !is_narrow);
             let others = others.map(|(prefix, (settings, since))| (prefix.clone(), *settings, *since, (0, 0)));
             let mut all: Vec<_> = own.chain(others).collect();

@@ -89,7 +89,7 @@ fn write_right_after_enabling_history_records_its_time_and_writer() {
 }
 
 #[test]
-fn a_rollback_needs_write_access_to_exactly_the_keys_that_it_changes() {
+fn a_rollback_needs_to_read_all_keys_and_to_write_those_that_it_changes() {
     let mut cluster = cluster(2);
     assert_eq!(cluster.ask_as(CLIENT, ROOT, enable(Settings::default())), DONE);
     let before_hidden = write(&mut cluster, APP, "a/k", "good");
@@ -99,6 +99,10 @@ fn a_rollback_needs_write_access_to_exactly_the_keys_that_it_changes() {
 
     let error = cluster.ask_as(CLIENT, APP, rollback(before_hidden)).unwrap_err();
     assert!(error.is_permission_denied() && !error.to_string().contains("hidden"), "{error}");
+    assert_eq!(cluster.ask_as(CLIENT, APP, rollback(after_hidden)), Err(error));
+
+    set_token(&mut cluster, APP, &APP_RULES.replace("deny", "read"));
+    assert!(cluster.ask_as(CLIENT, APP, rollback(before_hidden)).unwrap_err().is_permission_denied());
     let applied = Answer::Rollback { is_applied: true, written: vec!["a/k".into()], deleted: Vec::new() };
     assert_eq!(answer(cluster.ask_as(CLIENT, APP, rollback(after_hidden))), applied);
 
@@ -108,7 +112,7 @@ fn a_rollback_needs_write_access_to_exactly_the_keys_that_it_changes() {
     let refused = answer(cluster.ask_as(leader, APP, rollback(after_hidden)));
     assert!(matches!(refused, Answer::Rollback { is_applied: false, .. }), "{refused:?}");
     assert_eq!(cluster.wait_for_reply(racing), DONE);
-    assert_eq!(versions(&mut cluster, APP)[0].index, last);
+    assert_eq!(versions(&mut cluster, APP)[1].index, last);
 }
 
 #[test]

@@ -21,9 +21,8 @@ impl Agent {
             }
             Request::Rollback { scope, to, cas } => {
                 let verdict = match self.store.plan_rollback(&scope, to, cas, None) {
-                    Ok(Some(steps)) if !steps.is_empty() => authorize::check_rollback(authority, &scope, &steps),
-                    // Any token is allowed to request a rollback that has no effect, so keep such rollbacks out of the
-                    // log.
+                    Ok(Some(steps)) if !steps.is_empty() => authorize::check_rollback(authority, &steps),
+                    // A rollback without effect needs no write access, so keep it out of the log.
                     plan => {
                         return ControlFlow::Break(plan.map(|steps| self.store.rollback_response(steps.as_deref())));
                     }

@@ -3,7 +3,8 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use super::commands::{NAMED_EVENT_PREFIX, command_of_job_key, command_of_key};
+use super::commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, command_of_job_key, command_of_key};
+use super::key_range::{KeyRange, Readable};
 use super::policy::{Access, Policy, Prefixes, stricter, without_case};
 use crate::time::Duration;
 
@@ -145,6 +146,33 @@ impl Authority {
             }
             Kind::Everything | Kind::Limited { .. } => true,
         }
+    }
+
+    /// Returns the ranges in which the caller may read keys with this prefix, in key order.
+    pub(crate) fn readable_keys(&self, prefix: &[u8]) -> Vec<Readable> {
+        let whole = KeyRange::of_prefix(prefix);
+        let policies = match &self.kind {
+            Kind::Limited { policies, .. } if !self.may_read_keys_below(prefix) => policies,
+            _ => return vec![Readable::All(whole)],
+        };
+        let has_commands =
+            self.acl_access() == Access::Write || policies.iter().any(|policy| !policy.commands.is_empty());
+        let jobs = has_commands.then(|| KeyRange::of_prefix(NAMED_KEY_PREFIX.as_bytes()));
+        let rules = policies.iter().flat_map(|policy| policy.keys.ranges_below(prefix));
+        // After the split, the same rules match all keys of a range.
+        let readable = whole.split(rules.chain(jobs.clone())).into_iter().filter_map(|range| {
+            if self.access(|policy| &policy.keys, &range.start) >= Access::Read {
+                return Some(Readable::All(range));
+            }
+            jobs.as_ref()?.contains(&range.start).then_some(Readable::PerKey(range))
+        });
+        readable.collect()
+    }
+
+    /// Returns whether the caller may read every possible key with this prefix.
+    pub(crate) fn may_read_keys_below(&self, prefix: &[u8]) -> bool {
+        self.grants_all(|policy| &policy.keys, prefix, Access::Read)
+            || self.grants_keys_of_command(prefix, Access::Read)
     }
 
     /// Returns whether the caller may write every possible key with this prefix.

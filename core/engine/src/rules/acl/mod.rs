@@ -18,6 +18,7 @@
 
 mod authority;
 mod commands;
+mod key_range;
 mod parse;
 mod policy;
 mod translate;
@@ -27,6 +28,7 @@ pub(crate) use authority::Holder;
 pub use authority::{Authority, Enforced};
 pub(crate) use commands::command_of_job_key;
 pub use commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
+pub(crate) use key_range::{KeyRange, Readable};
 pub use parse::{BadRules, MAX_RULES_BYTES, Syntax};
 pub(crate) use policy::without_case;
 pub use policy::{Access, Policy, Prefixes};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 
+use super::key_range::KeyRange;
 use super::parse::Syntax;
 use crate::rules::hcl;
 
@@ -119,6 +120,12 @@ impl Prefixes {
     /// Returns the access levels of all rules whose name or prefix starts with `prefix`.
     pub fn below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Access> + 'a {
         starting_with(&self.prefixes, prefix).chain(starting_with(&self.names, prefix)).map(|(_, access)| *access)
+    }
+
+    /// Returns the range of names that each rule matches, for the rules whose name or prefix starts with `prefix`.
+    pub(super) fn ranges_below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = KeyRange> {
+        let prefixes = starting_with(&self.prefixes, prefix).map(|(prefix, _)| KeyRange::of_prefix(prefix));
+        prefixes.chain(starting_with(&self.names, prefix).map(|(name, _)| KeyRange::of_key(name)))
     }
 
     /// Returns each rule as a tuple: its name or prefix, whether it is a prefix rule, and its access level.

@@ -1,8 +1,9 @@
-//! Authorization of key history. Reading a version requires read access to its key. A rollback requires write access to
-//! every key that it changes.
+//! Authorization of key history. No answer may depend on a key that the caller cannot read. A read therefore selects
+//! only the readable keys, and a write is allowed only if the caller's rules hide no key in its scope.
 
+use super::exec::rule_for_key;
 use super::lacks;
-use super::need::{Need, rule};
+use super::need::Need;
 use crate::api::history::{Answer, Difference, Request, Scope};
 use crate::api::{Error, ReadMeta, Reply};
 use crate::id::Index;
@@ -17,13 +18,13 @@ pub(super) fn need_of(request: &Request) -> Need<'_> {
         Request::Enable { prefix, .. } | Request::Disable { prefix } => Need::ConfigureHistory(prefix),
         Request::Versions { scope, .. } | Request::At { scope, .. } | Request::Diff { scope, .. } => match scope {
             Scope::Key(key) => Need::ReadKey(key),
-            Scope::Prefix(prefix) => Need::ListKeys(prefix),
+            Scope::Prefix(prefix) => Need::ReadAnyKeyBelow(prefix),
         },
         Request::Rollback { scope: Scope::Key(key), .. } | Request::Purge { scope: Scope::Key(key), .. } => {
             Need::WriteKey(key)
         }
-        // `check_rollback` checks each key that the rollback changes.
-        Request::Rollback { scope: Scope::Prefix(prefix), .. } => Need::ListKeys(prefix),
+        // The outcome depends on every key in the scope. `check_rollback` also checks each key that changes.
+        Request::Rollback { scope: Scope::Prefix(prefix), .. } => Need::ReadKeysBelow(prefix),
         Request::Purge { scope: Scope::Prefix(prefix), .. } => Need::WriteKeysBelow(prefix),
     }
 }
@@ -31,35 +32,28 @@ pub(super) fn need_of(request: &Request) -> Need<'_> {
 /// Checks that the caller may write each key that a rollback changes.
 ///
 /// # Errors
-/// Fails with the missing rule. The error names a key only if the caller may read that key.
-pub(crate) fn check_rollback(authority: &Authority, scope: &Scope, steps: &[Difference]) -> Result<(), Error> {
-    let missing = match steps.iter().find(|step| !authority.may_write_key(&step.key)) {
-        None => return Ok(()),
-        Some(step) if authority.may_read_key(&step.key) => rule("key", &step.key, "write"),
-        Some(_) => format!(
-            "write access to some keys that the rollback of the {scope} would change (they are not listed, because \
-             the token cannot read them)"
-        ),
-    };
-    Err(lacks(authority, missing))
+/// Fails with the missing rule.
+pub(crate) fn check_rollback(authority: &Authority, steps: &[Difference]) -> Result<(), Error> {
+    let denied = steps.iter().find(|step| !authority.may_write_key(&step.key));
+    denied.map_or(Ok(()), |step| Err(lacks(authority, rule_for_key(&step.key))))
 }
 
 /// Answers a history read with the results that the caller may see. Unreadable keys are skipped before pagination, so
 /// that a cursor cannot reveal them.
 pub(crate) fn read_history(authority: &Authority, store: &Store, request: &Request, meta: ReadMeta) -> Reply {
-    let is_visible = |key: &[u8]| authority.may_read_key(key);
     if let Need::ReadKey(key) = need_of(request)
-        && !is_visible(key)
+        && !authority.may_read_key(key)
     {
         // Read access has not been checked yet if the configuration has no `acl` object.
         return Err(Error::PermissionDenied);
     }
-    let select = |scope| store.history_of(scope, &is_visible);
+    let select = |scope| store.history_of(scope, authority);
     let mut answer = match request {
-        Request::Prefixes { .. } => {
-            let is_operator = authority.operator_access() >= Access::Read;
-            Answer::Prefixes(store.history_prefixes().filter(|it| is_operator || is_visible(&it.prefix)).collect())
+        // An operator needs the totals to choose the size limits.
+        Request::Prefixes { .. } if authority.operator_access() >= Access::Read => {
+            Answer::Prefixes(store.history_prefixes(&Authority::everything()))
         }
+        Request::Prefixes { .. } => Answer::Prefixes(store.history_prefixes(authority)),
         Request::Versions { scope, page, .. } => select(scope)?.versions(page),
         Request::At { scope, index, page, .. } => select(scope)?.entries_at(*index, page)?,
         Request::Diff { scope, from, to, page, .. } => select(scope)?.diff(*from, *to, page)?,

@@ -44,6 +44,10 @@ pub(crate) enum Need<'a> {
     WriteKeysBelow(&'a [u8]),
     /// Permission to list the keys with this prefix.
     ListKeys(&'a [u8]),
+    /// Permission to list the keys with this prefix, and to read at least one possible key among them.
+    ReadAnyKeyBelow(&'a [u8]),
+    /// Permission to list the keys with this prefix, and to read every possible key among them.
+    ReadKeysBelow(&'a [u8]),
     /// Permission to change the cluster's configuration, and to write every key with this prefix.
     ConfigureHistory(&'a [u8]),
     /// Permission to write all keys of this remote execution job.
@@ -179,6 +183,16 @@ impl<'a> Need<'a> {
             Self::ReadKey(key) => require(authority.may_read_key(key), || rule("key", key, "read")),
             Self::WriteKey(key) => require(authority.may_write_key(key), || rule_for_key(key)),
             Self::ListKeys(prefix) => require(authority.may_list_keys(prefix), || rule("key_prefix", prefix, "list")),
+            Self::ReadAnyKeyBelow(prefix) => {
+                Need::ListKeys(prefix).check(authority, store, here)?;
+                require(!authority.readable_keys(prefix).is_empty(), || rule("key_prefix", prefix, "read"))
+            }
+            Self::ReadKeysBelow(prefix) => {
+                Need::ListKeys(prefix).check(authority, store, here)?;
+                require(authority.may_read_keys_below(prefix), || {
+                    rule("key_prefix", prefix, "read") + " for every key under the prefix"
+                })
+            }
             Self::WriteKeysBelow(prefix) => require(authority.may_write_keys_below(prefix), || {
                 rule("key_prefix", prefix, "write") + " for every key under the prefix"
             }),

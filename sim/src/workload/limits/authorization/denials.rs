@@ -82,13 +82,18 @@ fn key_history(lab: &mut Lab, rng: &mut Rng) -> CheckOutcome {
     same!(RULE, is_listed, keys != "deny" || operator != "deny", "whether {rules} reveals a history prefix");
     let read =
         history::Request::Versions { scope: scope.clone(), page: Page::new(None, 10), read: ReadOptions::default() };
-    let writers: Vec<bool> = match read_history(lab, &secret, read)? {
-        Answer::Versions { versions, .. } => versions.iter().map(|version| version.accessor.is_some()).collect(),
-        _ => Vec::new(),
-    };
-    same!(RULE, writers, vec![acl != "deny"; usize::from(keys != "deny")], "the writers that {rules} reveals");
+    let unreadable = rule("key_prefix", "h/", "read");
+    if keys == "deny" {
+        expect(lab, &secret, read.into(), Some(&unreadable))?;
+    } else {
+        let writers: Vec<bool> = match read_history(lab, &secret, read)? {
+            Answer::Versions { versions, .. } => versions.iter().map(|version| version.accessor.is_some()).collect(),
+            _ => Vec::new(),
+        };
+        same!(RULE, writers, [acl != "deny"], "the writers that {rules} reveals");
+    }
 
-    let missing = (keys != "write").then_some(if keys == "read" { "key \"h/a\"" } else { "not listed" });
+    let missing = (keys != "write").then_some(if keys == "read" { "key \"h/a\"" } else { &unreadable });
     expect(lab, &secret, history::Request::Rollback { scope, to, cas: None }.into(), missing)?;
     let missing = if operator == "write" { missing.map(|_| "key_prefix \"h/\"") } else { Some("operator") };
     expect(lab, &secret, enable.into(), missing)

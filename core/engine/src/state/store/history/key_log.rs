@@ -1,5 +1,6 @@
 //! The retained changes of one key.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::command::Stamp;
@@ -8,7 +9,7 @@ use crate::api::history::Version;
 use crate::api::kv::{Entry, Key};
 use crate::id::Index;
 use crate::state::store::kv::Table;
-use crate::state::store::rows::OwnedRow;
+use crate::state::store::rows::{OwnedRow, Row};
 
 /// The fixed number of bytes charged for each recorded change, and once more for each key's change log. These bytes
 /// count towards the history size limit, along with the keys and values. All servers must use the same number, so
@@ -128,7 +129,7 @@ impl KeyLog {
 
     /// Returns the number of retained changes up to and including `index`. This count identifies the version that was
     /// current at `index`.
-    fn number_at(&self, index: Index) -> usize {
+    pub(super) fn number_at(&self, index: Index) -> usize {
         self.changes.partition_point(|change| change.event.index <= index)
     }
 
@@ -138,10 +139,21 @@ impl KeyLog {
     }
 
     fn entry_of(&self, table: &Table, number: usize) -> Option<Arc<Entry>> {
+        self.row_of(table, number).map(|row| Arc::new(row.entry()))
+    }
+
+    fn row_of<'a>(&'a self, table: &'a Table, number: usize) -> Option<Row<'a>> {
         match self.changes.get(number) {
-            Some(change) => change.previous.as_ref().map(|previous| Arc::new(previous.row().entry())),
-            None => table.entry(&self.key).map(|row| Arc::new(row.entry())),
+            Some(change) => change.previous.as_ref().map(OwnedRow::row),
+            None => table.entry(&self.key),
         }
+    }
+
+    /// Returns a range that contains every index at which [`entry_at`](Self::entry_at) finds an entry.
+    pub(super) fn lifetime(&self, table: &Table) -> Range<Index> {
+        let creation = self.changes.get(0).filter(|change| change.previous.is_none());
+        let end = if table.entry(&self.key).is_some() { Index(u64::MAX) } else { self.newest() };
+        creation.map_or(Index(0), |change| change.event.index)..end
     }
 
     /// Returns the index, time and author of the change that created version `number`, or `None` if they are unknown.
@@ -157,7 +169,7 @@ impl KeyLog {
     /// Returns `None` only for version 0, when the key does not exist in that version and no deletion is recorded.
     pub(super) fn index_of(&self, table: &Table, number: usize) -> Option<Index> {
         let known = self.event_of(number).map(|event| event.index);
-        known.or_else(|| self.entry_of(table, number).map(|entry| entry.modify_index))
+        known.or_else(|| self.row_of(table, number).map(|row| row.modify_index))
     }
 
     /// Returns the version with this number. `index` must be the version's [index](Self::index_of).

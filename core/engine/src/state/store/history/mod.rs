@@ -11,13 +11,19 @@
 //! | the queue that holds those changes | `queue.rs` |
 //! | the logs of one prefix, and their bounds | `tracked.rs` |
 //! | the list of prefixes, and the deferred recording of changes | `prefixes.rs` |
+//! | the tree of logs, and its summaries | `log_tree.rs` |
 //! | the keys of the trees that hold the logs | `tree_key.rs` |
 //! | recording the effect of a command | `record.rs` |
 //! | reads | `query.rs` |
+//! | the order of a list of versions | `listing.rs` |
 //! | rollback | `rollback.rs` |
 
 mod command;
 mod key_log;
+mod listing;
+mod log_tree;
+#[cfg(test)]
+mod paging_tests;
 mod prefixes;
 mod query;
 mod queue;

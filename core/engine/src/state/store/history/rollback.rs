@@ -4,6 +4,7 @@ use super::key_log::Event;
 use crate::api::history::{Answer, Difference, MAX_ROLLBACK_BYTES, MAX_ROLLBACK_KEYS, Problem, Scope, size_of_item};
 use crate::api::{Error, ReadMeta, Response};
 use crate::id::Index;
+use crate::rules::acl::Authority;
 use crate::state::store::kv::{Command, Mode};
 use crate::state::store::{Applied, Store};
 
@@ -22,9 +23,9 @@ impl Store {
         cas: Option<Index>,
         judged_at: Option<Index>,
     ) -> Result<Option<Vec<Difference>>, Error> {
-        let selection = self.history_of(scope, &|_| true)?;
+        let selection = self.history_of(scope, &Authority::everything())?;
         selection.check_covered(to)?;
-        let last_change = selection.logs(None).map(|log| log.newest()).max().unwrap_or_default();
+        let last_change = selection.last_event();
         // No caller can have seen the state at an index that does not exist yet.
         let unchanged = last_change.max(self.restored_at)..=self.visible_index();
         let is_unchanged_since = |index: Index| unchanged.contains(&index);

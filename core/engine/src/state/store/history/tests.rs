@@ -17,6 +17,7 @@ use crate::api::session::{Behavior, Session};
 use crate::api::snapshot::Step;
 use crate::id::SessionId;
 use crate::protocol::Protocol;
+use crate::rules::acl::Authority;
 use crate::state::store::image::{Decoder, Encoder};
 use crate::state::store::kv::{Mode, Sweeping};
 use crate::state::store::{Command as AnyCommand, expiry, txn};
@@ -25,7 +26,7 @@ const WRITER: Uuid = Uuid::from_u128(7);
 const SESSION: SessionId = SessionId(Uuid::from_u128(9));
 
 /// Returns a store with one node and without history.
-fn plain() -> Store {
+pub(super) fn plain() -> Store {
     let mut store = Store::default();
     apply(&mut store, AnyCommand::Upgrade { to: Protocol::V10 }).unwrap();
     let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
@@ -40,19 +41,19 @@ fn enabled(settings: Settings) -> Store {
     store
 }
 
-fn enable(store: &mut Store, prefix: &'static str, settings: Settings) -> Result<Response, Error> {
+pub(super) fn enable(store: &mut Store, prefix: &'static str, settings: Settings) -> Result<Response, Error> {
     apply(store, Command::Enable { prefix: prefix.into(), settings })
 }
 
 /// Adds a timestamp and an author to a command, and applies it after an encoding round trip. The command at log index
 /// `n` gets a timestamp of `n` seconds.
-fn apply(store: &mut Store, command: impl Into<AnyCommand>) -> Result<Response, Error> {
+pub(super) fn apply(store: &mut Store, command: impl Into<AnyCommand>) -> Result<Response, Error> {
     let index = store.index().next();
     let (bytes, needed) = command.into().stamped(Some(Duration::from_secs(index.0)), Some(WRITER)).encode();
     store.apply(index, AnyCommand::decode(&bytes, needed).unwrap()).response
 }
 
-fn set(key: impl Into<Key>, value: impl Into<Bytes>, mode: Mode) -> kv::Command {
+pub(super) fn set(key: impl Into<Key>, value: impl Into<Bytes>, mode: Mode) -> kv::Command {
     kv::Command::Put { key: key.into(), value: value.into(), flags: 0, mode }
 }
 
@@ -77,7 +78,7 @@ fn key(name: &'static str) -> Scope {
     Scope::Key(name.into())
 }
 
-fn prefix(name: &'static str) -> Scope {
+pub(super) fn prefix(name: &'static str) -> Scope {
     Scope::Prefix(name.into())
 }
 
@@ -90,7 +91,7 @@ fn problem(error: Error) -> Problem {
 
 /// Reads the entries at an index, in pages of two.
 fn entries_at(store: &Store, scope: &Scope, index: Index) -> Result<Vec<Entry>, Problem> {
-    let selection = store.history_of(scope, &|_| true).map_err(problem)?;
+    let selection = store.history_of(scope, &Authority::everything()).map_err(problem)?;
     let (mut all, mut page) = (Vec::new(), Page::new(None, 2));
     loop {
         let Answer::Entries { entries, next } = selection.entries_at(index, &page).map_err(problem)? else { panic!() };
@@ -110,7 +111,7 @@ fn values_at(store: &Store, scope: &Scope, index: Index) -> Result<String, Probl
 
 /// Lists all versions, in pages of two.
 fn versions(store: &Store, scope: &Scope) -> Vec<Version> {
-    let selection = store.history_of(scope, &|_| true).unwrap();
+    let selection = store.history_of(scope, &Authority::everything()).unwrap();
     let (mut all, mut page) = (Vec::new(), Page::new(None, 2));
     loop {
         let Answer::Versions { versions, next, .. } = selection.versions(&page) else { panic!() };
@@ -129,7 +130,7 @@ fn roll_back(store: &mut Store, scope: Scope, to: Index, cas: Option<Index>) -> 
     Ok(matches!(read.value, Answer::Rollback { is_applied: true, .. }))
 }
 
-fn reloaded(store: &Store) -> Store {
+pub(super) fn reloaded(store: &Store) -> Store {
     let mut decoder = Decoder::new();
     Encoder::new(Bytes::new(), store.clone(), 200).try_for_each(|piece| decoder.feed(&piece)).unwrap();
     decoder.finish().unwrap().1

@@ -1,15 +1,16 @@
 //! Stores the key history of one prefix, and enforces its retention limits.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 
 use super::key_log::{Change, Event, KeyLog};
+use super::log_tree::LogTree;
 use super::tree_key::TreeKey;
 use crate::api::history::{Prefix, Scope, Settings};
 use crate::api::kv::Key;
 use crate::id::Index;
+use crate::rules::acl::KeyRange;
 use crate::state::store::kv::Table;
 use crate::state::store::rows::OwnedRow;
 use crate::time::Duration;
@@ -57,7 +58,7 @@ pub(in crate::state::store) struct Tracked {
     pub(in crate::state::store) since: Index,
     /// The gaps left by restores, in order.
     pub(in crate::state::store) gaps: Vec<Gap>,
-    logs: OrdMap<TreeKey, Arc<KeyLog>>,
+    logs: LogTree,
     order: OrdSet<(EvictionRank, TreeKey)>,
     bytes: u64,
 }
@@ -65,17 +66,21 @@ pub(in crate::state::store) struct Tracked {
 impl Tracked {
     /// Creates a history that starts at the index `since`.
     pub(in crate::state::store) fn new(prefix: Key, settings: Settings, since: Index) -> Self {
-        Self { prefix, settings, since, gaps: Vec::new(), logs: OrdMap::new(), order: OrdSet::new(), bytes: 0 }
+        Self { prefix, settings, since, gaps: Vec::new(), logs: LogTree::default(), order: OrdSet::new(), bytes: 0 }
     }
 
     /// Returns the summary of this prefix that clients see.
     pub(super) fn summary(&self) -> Prefix {
         let Self { settings, since, bytes, .. } = *self;
-        Prefix { prefix: self.prefix.clone(), settings, since, keys: self.logs.len(), bytes }
+        Prefix { prefix: self.prefix.clone(), settings, since, keys: self.order.len(), bytes }
     }
 
     pub(super) fn log(&self, key: &[u8]) -> Option<&KeyLog> {
-        self.logs.get(key).map(|log| &**log)
+        self.logs.get(key)
+    }
+
+    pub(super) const fn logs(&self) -> &LogTree {
+        &self.logs
     }
 
     /// Returns the history of each key in key order, beginning at `start`.
@@ -83,18 +88,20 @@ impl Tracked {
         &'a self,
         start: Bound<&[u8]>,
     ) -> impl Iterator<Item = &'a KeyLog> + use<'a> {
-        self.logs.range::<_, [u8]>((start, Bound::Unbounded)).map(|(_, log)| &**log)
+        let start = match start {
+            Bound::Included(key) => key.to_vec(),
+            Bound::Excluded(key) => [key, &[0]].concat(),
+            Bound::Unbounded => Vec::new(),
+        };
+        self.logs.range(&KeyRange { start, end: None })
     }
 
-    /// Returns the change log of each key in `scope`. If `after` is set, skips all keys up to and including that key.
-    pub(super) fn logs_in<'a>(
-        &'a self,
-        scope: &'a Scope,
-        after: Option<&Key>,
-    ) -> impl Iterator<Item = &'a KeyLog> + use<'a> {
-        let after = after.filter(|after| *after >= scope.name());
-        let start = after.map_or(Bound::Included(&scope.name()[..]), |after| Bound::Excluded(&after[..]));
-        self.logs_from(start).take_while(move |log| scope.contains(&log.key))
+    /// Returns the change log of each key in `scope`.
+    pub(super) fn logs_in<'a>(&'a self, scope: &Scope) -> impl Iterator<Item = &'a KeyLog> + use<'a> {
+        self.logs.range(&match scope {
+            Scope::Key(key) => KeyRange::of_key(key),
+            Scope::Prefix(prefix) => KeyRange::of_prefix(prefix),
+        })
     }
 
     /// Records a change to a key, and enforces the version and size limits.
@@ -150,7 +157,7 @@ impl Tracked {
     /// Replaces the settings, and enforces the new version and size limits.
     pub(super) fn configure(&mut self, settings: Settings) {
         self.settings = settings;
-        let too_long = self.logs.values().filter(|log| log.len() >= settings.max_versions as usize);
+        let too_long = self.logs_from(Bound::Unbounded).filter(|log| log.len() >= settings.max_versions as usize);
         let keys: Vec<Key> = too_long.map(|log| log.key.clone()).collect();
         for key in keys {
             self.update(&key, |log| log.trim(settings.max_versions));
@@ -169,7 +176,7 @@ impl Tracked {
         if matches!(scope, Scope::Prefix(prefix) if self.prefix.starts_with(prefix)) {
             return self.restart(event.index);
         }
-        let keys: Vec<Key> = self.logs_in(scope, None).map(|log| log.key.clone()).collect();
+        let keys: Vec<Key> = self.logs_in(scope).map(|log| log.key.clone()).collect();
         for key in keys {
             self.update(&key, |log| log.purge(event));
         }
@@ -225,29 +232,21 @@ impl Tracked {
 
     /// Modifies the log of a key, and updates `order` and `bytes` to match. Creates or removes the log as needed.
     fn update(&mut self, key: &[u8], change: impl FnOnce(&mut KeyLog)) {
-        let (tree_key, log) = match self.logs.get_key_value_mut(key) {
-            Some(found) => found,
-            None => {
-                self.logs.insert(TreeKey::new(key), Arc::new(KeyLog::new(Key::copy_from_slice(key))));
-                self.logs.get_key_value_mut(key).expect("the log was just inserted")
+        self.logs.update(key, |tree_key, log| {
+            let (old_place, old_size) = (EvictionRank::of(log), log.size());
+            change(log);
+            self.bytes = self.bytes + log.size() - old_size;
+            let new_place = EvictionRank::of(log);
+            if new_place == old_place {
+                return;
             }
-        };
-        let log = Arc::make_mut(log);
-        let (old_place, old_size) = (EvictionRank::of(log), log.size());
-        change(log);
-        self.bytes = self.bytes + log.size() - old_size;
-        let new_place = EvictionRank::of(log);
-        if new_place == old_place {
-            return;
-        }
-        if let Some(place) = old_place {
-            self.order.remove(&(place, tree_key.clone()));
-        }
-        if let Some(place) = new_place {
-            self.order.insert((place, tree_key.clone()));
-        } else {
-            self.logs.remove(key);
-        }
+            if let Some(place) = old_place {
+                self.order.remove(&(place, tree_key.clone()));
+            }
+            if let Some(place) = new_place {
+                self.order.insert((place, tree_key.clone()));
+            }
+        });
     }
 
     /// Validates a prefix's history after it is loaded from a snapshot. `visible` is the snapshot's index. Returns

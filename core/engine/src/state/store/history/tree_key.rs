@@ -1,4 +1,4 @@
-//! The key type of the persistent trees in `tracked.rs`.
+//! The key type of the persistent trees in `tracked.rs` and `log_tree.rs`.
 //!
 //! Each write copies a path of those trees, and so clones dozens of keys. Cloning a reference-counted key costs an
 //! atomic operation and usually a cache miss, so short keys are stored in the tree's nodes instead.
