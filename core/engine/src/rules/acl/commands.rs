@@ -3,6 +3,11 @@
 //! A job that runs a named command uses ordinary keys, an ordinary event and an ordinary session. Their names all
 //! contain the command's name, so a server can authorize each request without reading the store.
 
+use crate::time::Duration;
+
+/// The TTL of a job's session. A `command` rule covers no session with a longer TTL.
+pub(crate) const JOB_SESSION_TTL: Duration = Duration::from_secs(15);
+
 /// The key prefix for the jobs of named commands. The prefix is followed by the command's name and a slash.
 pub const NAMED_KEY_PREFIX: &str = "_rexec/named/";
 
@@ -14,7 +19,7 @@ pub const NAMED_SESSION_PREFIX: &str = "Remote Exec command ";
 
 /// Extracts `NAME` from a key or key prefix that starts with `_rexec/named/NAME/`. Such keys belong to the named
 /// command `NAME`.
-pub(super) fn command_of_key(key: &[u8]) -> Option<&[u8]> {
+pub(crate) fn command_of_key(key: &[u8]) -> Option<&[u8]> {
     let rest = key.strip_prefix(NAMED_KEY_PREFIX.as_bytes())?;
     rest.iter().position(|byte| *byte == b'/').map(|end| &rest[..end])
 }

@@ -1,18 +1,22 @@
 //! Authorization of remote execution jobs that run named commands. `rules/acl/commands.rs` defines the names of their
 //! keys, events and sessions.
 
+use super::lacks;
 use super::need::rule;
 use crate::api::exec::{NAMED_EVENT_PREFIX, NAMED_SESSION_PREFIX};
 use crate::api::session::{Behavior, NewSession, Session};
-use crate::api::{Request, acl};
-use crate::rules::acl::{Authority, command_of_job_key};
+use crate::api::{Error, Request, acl};
+use crate::id::SessionId;
+use crate::rules::acl::{Authority, JOB_SESSION_TTL, command_of_job_key, command_of_key};
+use crate::state::store::Store;
 
 /// If `session` is being created to run a named command, returns the command's name.
 ///
-/// An ACL `command` rule covers only sessions that have both a TTL and the `delete` behavior, so any other session
-/// yields `None`.
+/// An ACL `command` rule covers only sessions that have the `delete` behavior and at most a job's TTL, so any
+/// other session yields `None`.
 pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
-    let is_ephemeral = session.ttl.duration().is_some() && Behavior::named(&session.behavior) == Some(Behavior::Delete);
+    let is_ephemeral = session.ttl.duration().is_some_and(|ttl| ttl <= JOB_SESSION_TTL)
+        && Behavior::named(&session.behavior) == Some(Behavior::Delete);
     session.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)
 }
 
@@ -20,6 +24,23 @@ pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
 /// is not for a named command.
 pub(super) fn runs_command_of(authority: &Authority, session: &Session) -> bool {
     session.name.strip_prefix(NAMED_SESSION_PREFIX).is_some_and(|command| authority.may_run_command(command.as_bytes()))
+}
+
+/// Checks that the caller may lock `key` with a session. The session of a named command can be created without a
+/// `session` rule, so the caller needs that rule to lock anything but the command's own keys.
+///
+/// # Errors
+/// Fails with the missing permission.
+pub(crate) fn check_lock(authority: &Authority, store: &Store, key: &[u8], session: &str) -> Result<(), Error> {
+    if authority.has_version_8()
+        && let Some(session) = SessionId::parse(session).and_then(|id| store.session(id))
+        && let Some(command) = session.name.strip_prefix(NAMED_SESSION_PREFIX)
+        && command_of_key(key) != Some(command.as_bytes())
+        && !authority.may_write_sessions(&session.node)
+    {
+        return Err(lacks(authority, "the session:write permission for the session's node".to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the text of the ACL rule needed to write `key`. This is a `command` rule if the key belongs to a named

@@ -19,7 +19,7 @@ mod txn;
 
 use std::sync::Arc;
 
-pub(crate) use exec::stores_command_rules;
+pub(crate) use exec::{check_lock, stores_command_rules};
 pub(crate) use filter::{
     filter, filter_local, fingerprint, may_read_instance, may_read_target, redact_outcome, rules_index, show_query,
     visible_change,

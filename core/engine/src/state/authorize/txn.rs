@@ -2,6 +2,7 @@
 //! the store.
 
 use super::catalog::{Judge, nodes_named_by, or_else, sees_whole_node};
+use super::exec::check_lock;
 use super::filter::may_read_record;
 use crate::api::Error;
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Op, OpError, Record, Verb};
@@ -19,7 +20,7 @@ pub(crate) fn denied_ops(authority: &Authority, store: &Store, txn: &txn::Reques
     let denied_unless = |is_allowed: bool| (!is_allowed).then(|| Error::PermissionDenied.to_string());
     let errors = txn.ops.iter().enumerate().filter_map(|(position, op)| {
         let what = match op {
-            Op::Kv(op) => denied_unless(may_operate(authority, op)),
+            Op::Kv(op) => denied_unless(may_operate(authority, store, op)),
             Op::Catalog(CatalogOp { verb: CatalogVerb::Get, record }) => {
                 refuse_get(authority, store, record, &txn.ops[..position])
             }
@@ -31,11 +32,12 @@ pub(crate) fn denied_ops(authority: &Authority, store: &Store, txn: &txn::Reques
     errors.collect()
 }
 
-fn may_operate(authority: &Authority, op: &KvOp) -> bool {
+fn may_operate(authority: &Authority, store: &Store, op: &KvOp) -> bool {
     match op.verb {
         Verb::DeleteTree => authority.may_write_keys_below(&op.key),
         // Validation reports the missing key instead.
         _ if op.key.is_empty() => true,
+        Verb::Lock if check_lock(authority, store, &op.key, &op.session).is_err() => false,
         // Unreadable keys are left out of the result.
         Verb::GetTree => authority.may_list_keys(&op.key),
         // Even the success or failure of a check reveals information about the key.

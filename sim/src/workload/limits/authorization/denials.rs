@@ -7,11 +7,12 @@ use lictor_core::api::catalog::Service;
 use lictor_core::api::event::{self, Event};
 use lictor_core::api::history::{self, Answer, Page, Scope, Settings};
 use lictor_core::api::session::{self, NewSession, Ttl};
-use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
-use lictor_core::api::{Error, ReadOptions, Request, Response, agent};
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
+use lictor_core::api::{Error, ReadOptions, Request, Response, agent, kv};
 use lictor_core::rng::Rng;
 
 use super::super::lab::{Lab, same};
+use super::super::requests::op;
 use super::{RECOVERY_TOKEN, create_token, put, register, rule, with_token};
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
@@ -41,22 +42,40 @@ fn named_commands(lab: &mut Lab, rng: &mut Rng) -> CheckOutcome {
     expect(lab, &secret, put("_rexec/named/a/1/job"), missing)?;
     expect(lab, &secret, fire("_lictor-run:a"), missing)?;
     expect(lab, &secret, fire("a"), Some(&rule("event", "a", "write")))?;
-    for (has_ttl, behavior) in [(true, "delete"), (true, "release"), (false, "delete")] {
+    for (seconds, behavior) in [(15, "delete"), (16, "delete"), (15, "release"), (0, "delete")] {
         let create = session::Request::Create(NewSession {
             name: "Remote Exec command a".to_owned(),
             node: Some("n1".to_owned()),
             checks: Some(Vec::new()),
             behavior: behavior.to_owned(),
-            ttl: if has_ttl { Ttl { text: "15s".to_owned(), nanos: 15_000_000_000 } } else { Ttl::default() },
+            ttl: Ttl { text: format!("{seconds}s"), nanos: seconds * 1_000_000_000 },
             ..NewSession::default()
         });
         // A `command` rule covers only sessions that clean up after themselves.
-        let is_covered = has_ttl && behavior == "delete";
+        let is_covered = seconds == 15 && behavior == "delete";
         expect(lab, &secret, create.clone().into(), if is_covered { missing } else { Some(&session_rule) })?;
         if is_covered && let Response::SessionCreated(id) = lab.must(0, create)? {
+            job_locks(lab, rng, &id.to_string())?;
             let destroy = session::Request::Destroy { id: id.to_string() };
             expect(lab, &secret, destroy.into(), missing.map(|_| "session's node"))?;
         }
+    }
+    Ok(())
+}
+
+/// Checks that the session of the command `a` locks other keys than the command's only under a `session` rule.
+fn job_locks(lab: &mut Lab, rng: &mut Rng, session: &str) -> CheckOutcome {
+    let level = *rng.pick(&LEVELS);
+    let rules = format!("{} {}", rule("key_prefix", "", "write"), rule("session_prefix", "", level));
+    let secret = create_token(lab, rng, &rules)?.secret;
+    for (key, is_own) in [("_rexec/named/a/1/n1/ack", true), ("_rexec/named/b/1/n1/ack", false), ("job-lock", false)] {
+        let missing = (!is_own && level != "write").then_some("session's node");
+        let mode = kv::PutMode::Acquire(session.to_owned());
+        expect(lab, &secret, kv::Request::Put { key: key.into(), value: "".into(), flags: 0, mode }.into(), missing)?;
+        let ops = vec![KvOp { session: session.to_owned(), ..op(Verb::Lock, key, 0) }.into()];
+        let reply = lab.call(0, with_token(&secret, txn::Request { ops, read: ReadOptions::default() }.into()))?;
+        let is_locked = matches!(reply, Ok(Response::Txn(outcome)) if outcome.faults.is_empty());
+        same!(RULE, is_locked, missing.is_none(), "whether a transaction locks {key} under {rules}");
     }
     Ok(())
 }

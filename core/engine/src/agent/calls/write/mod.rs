@@ -26,6 +26,7 @@ use crate::api::{
 use crate::config::Limits;
 use crate::id::{Index, SessionId};
 use crate::rules::acl::Authority;
+use crate::state::authorize;
 use crate::state::store::catalog::complete;
 use crate::state::store::kv::{Command as Kv, Mode};
 use crate::state::store::{Command, Store, expiry};
@@ -147,7 +148,10 @@ impl WriteValidator<'_> {
             }
             kv::PutMode::Acquire(session) => match session.parse::<SessionId>()? {
                 id if id.0.is_nil() => return Err(Error::InvalidSession(session.clone())),
-                id => self.lock(key, id),
+                id => {
+                    authorize::check_lock(self.authority, self.store, key, session)?;
+                    self.lock(key, id)
+                }
             },
             // A malformed session ID cannot hold a lock.
             kv::PutMode::Release(session) => SessionId::parse(session).map(Mode::Unlock),

@@ -47,6 +47,7 @@ use crate::api::kv::PutMode;
 use crate::api::session::{Behavior, NewSession, Ttl};
 use crate::api::{self, Consistency, ReadOptions, Request, Response};
 use crate::id::{Index, SessionId};
+use crate::rules::acl::JOB_SESSION_TTL;
 use crate::services::exec::layout::{Announcement, CommandSpec, JobKind, JobPath, Spec, named_prefix};
 pub use crate::services::exec::report::NodeStatus;
 use crate::time::{Duration, Instant};
@@ -61,8 +62,6 @@ pub use options::{Canary, DEFAULT_HEALTH_WAIT, DEFAULT_WAIT, DEFAULT_WAIT_REPL, 
 pub use results::{NodeResult, SkipReason, Skipped};
 use rollout::{Rollout, exact_match_pattern};
 
-/// The TTL of the session, as a string and as a duration.
-const TTL: (&str, Duration) = ("15s", Duration::from_secs(15));
 /// The interval between session renewals.
 const RENEW_INTERVAL: Duration = Duration::from_millis(7500);
 /// The delay before a request is retried after a transient error.
@@ -484,8 +483,8 @@ impl Coordinator {
             // The command's ACL rule permits creating a session with this name.
             name = format!("{NAMED_SESSION_PREFIX}{command}");
         }
-        let nanos = i64::try_from(TTL.1.as_nanos()).unwrap_or(i64::MAX);
-        let ttl = Ttl { text: TTL.0.to_owned(), nanos };
+        let nanos = i64::try_from(JOB_SESSION_TTL.as_nanos()).unwrap_or(i64::MAX);
+        let ttl = Ttl { text: crate::duration::format(JOB_SESSION_TTL), nanos };
         let behavior = Behavior::Delete.to_string();
         let key = NewSession { name, node, checks, behavior, ttl, ..NewSession::default() };
         self.request_in_datacenter(Purpose::CreateSession, api::session::Request::Create(key));
