@@ -120,15 +120,25 @@ fn service_token_does_not_mark_a_node_with_an_agents_id_as_a_member() {
     registration.node.id = cluster.agent(1).store().node("n9").unwrap().id.clone();
     let refused = cluster.ask_as(1, ROOT, catalog::Request::Register(registration.clone()));
     assert!(matches!(refused, Err(Error::BadDefinition(_))), "the ID is that of a live agent: {refused:?}");
-    // An earlier release may have stored such a node.
+    assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::RegisterKeepingNode(registration.clone())), refused);
     let set = CatalogOp { verb: CatalogVerb::Set, record: Record::Node(registration.node.clone().into()) };
     let stored = txn::Request { ops: vec![txn::Op::Catalog(set)], read: Default::default() };
-    cluster.ask_as(1, ROOT, stored).unwrap();
+    let Ok(Response::Txn(outcome)) = cluster.ask_as(1, ROOT, stored) else { panic!("the transaction has no outcome") };
+    assert_eq!(outcome.faults[0].what, refused.unwrap_err().to_string());
+    // The node can have the ID before the agent joins.
+    let late = lictor_core::config::Config {
+        acl: cluster.agent(CLIENT).config().acl.clone(),
+        ..lictor_sim::cluster::client(8)
+    };
+    registration.node.id = late.id.0.to_string();
     assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Register(registration.clone())), DONE);
+    cluster.start(late);
+    cluster.join(8, 1);
+    cluster.run(Duration::from_secs(2));
     // An agent marks its own node as a member when it forwards a registration that has the agent's ID.
     let serf = Deregistration { node: "external".to_owned(), check_id: "serfHealth".to_owned(), ..Default::default() };
     assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Deregister(serf)), DONE);
-    assert_eq!(cluster.ask_as(CLIENT, "web", catalog::Request::Register(registration)), DONE);
+    assert_eq!(cluster.ask_as(8, "web", catalog::Request::Register(registration)), DONE);
     cluster.run(Duration::from_secs(1));
     assert!(cluster.agent(1).store().check("external", "serfHealth").is_none());
 }

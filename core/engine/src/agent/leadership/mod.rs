@@ -11,6 +11,7 @@ mod first_settings;
 mod history;
 mod key_expiry;
 pub(super) mod lock_delays;
+mod node_ids;
 mod reap;
 mod reconcile;
 mod restoration;
@@ -272,13 +273,9 @@ impl Leadership {
         gossip: &Gossip,
         store: &Store,
     ) -> Result<(), Error> {
+        node_ids::check(command, gossip, store)?;
         let Command::Register(registration) = command else { return Ok(()) };
         let node = &registration.node;
-        let is_stored = store.node(&node.name).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&node.id));
-        if !is_stored && reconcile::has_foreign_id(node, gossip) {
-            let id = &node.id;
-            return Err(Error::BadDefinition(format!("node ID {id} belongs to another live agent: use a unique ID")));
-        }
         // This adds a check to the node, so the caller needs write permission for the node.
         if authority.may_write_node(&node.name) {
             reconcile::mark_as_member(registration, caller, gossip, store);

@@ -1,0 +1,44 @@
+//! Keeps a client from giving a catalog node the ID of another live agent.
+
+use super::reconcile::has_foreign_id;
+use crate::api::Error;
+use crate::api::catalog::Node;
+use crate::api::txn::{CatalogOp, CatalogVerb, Record};
+use crate::gossip::Gossip;
+use crate::state::store::txn::Op;
+use crate::state::store::{Command, Store};
+
+/// Checks the ID of each node that a command writes. In a transaction, replaces an offending operation with a refusal,
+/// so that the transaction fails and reports that operation.
+///
+/// # Errors
+/// Fails if a registration takes the ID of another live agent.
+pub(super) fn check(command: &mut Command, gossip: &Gossip, store: &Store) -> Result<(), Error> {
+    match command {
+        Command::RegisterKeepingNode(registration) if store.node(&registration.node.name).is_some() => {}
+        Command::Register(registration) | Command::RegisterKeepingNode(registration) => {
+            check_node(&registration.node, gossip, store)?;
+        }
+        Command::Txn(ops) => {
+            for op in ops {
+                if let Op::Catalog(CatalogOp { verb: CatalogVerb::Set | CatalogVerb::Cas, record }) = op
+                    && let Record::Node(node) = record
+                    && let Err(error) = check_node(node, gossip, store)
+                {
+                    *op = Op::Refused(error.to_string());
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn check_node(node: &Node, gossip: &Gossip, store: &Store) -> Result<(), Error> {
+    let is_stored = store.node(&node.name).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&node.id));
+    if !is_stored && has_foreign_id(node, gossip) {
+        let id = &node.id;
+        return Err(Error::BadDefinition(format!("node ID {id} belongs to another live agent: use a unique ID")));
+    }
+    Ok(())
+}
