@@ -29,7 +29,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a service or check definition. The limit leaves room for check output and other definitions,
 /// which must fit in the same catalog registration.
-const DEFINITION_BYTES: usize = 128 << 10;
+pub(super) const DEFINITION_BYTES: usize = 128 << 10;
 
 const META_PAIRS: usize = 64;
 const META_KEY_BYTES: usize = 128;

@@ -1,6 +1,6 @@
 //! Maintenance mode for services and nodes. It is implemented as a check that is critical for as long as it exists.
 
-use super::definition::StatusSource;
+use super::definition::{DEFINITION_BYTES, StatusSource};
 use super::evidence::Evidence;
 use super::persisted::{PersistedCheck, StateFileChange, persist_check};
 use super::register::InitialStatus;
@@ -18,6 +18,10 @@ pub const NODE_MAINTENANCE: &str = "_node_maintenance";
 /// service is in maintenance mode.
 pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
+/// The maximum size of a reason. The maintenance check must fit in one catalog registration with its node and service,
+/// and it contains the service's ID twice.
+const REASON_BYTES: usize = DEFINITION_BYTES / 2;
+
 const NODE_NAME: &str = "Node Maintenance Mode";
 const SERVICE_NAME: &str = "Service Maintenance Mode";
 const NODE_REASON: &str =
@@ -30,7 +34,7 @@ impl Registrations {
     /// enabled, the existing reason is kept.
     ///
     /// # Errors
-    /// Fails if the service does not exist or there are too many checks.
+    /// Fails if the service does not exist, the reason is too long, or there are too many checks.
     pub fn set_service_maintenance(
         &mut self,
         now: Instant,
@@ -51,7 +55,7 @@ impl Registrations {
     /// enabled, the existing reason is kept.
     ///
     /// # Errors
-    /// Fails if there are too many checks.
+    /// Fails if the reason is too long or there are too many checks.
     pub fn set_node_maintenance(
         &mut self,
         now: Instant,
@@ -68,6 +72,10 @@ impl Registrations {
         enable: bool,
         (reason, token): (&str, &str),
     ) -> Result<Vec<StateFileChange>, Error> {
+        if enable && reason.len() > REASON_BYTES {
+            let text = format!("the maintenance reason exceeds the limit of {REASON_BYTES} bytes: shorten it");
+            return Err(Error::BadDefinition(text));
+        }
         let id = id_of(service);
         if enable && self.registry.check(&id).is_some_and(|check| check.source != StatusSource::Maintenance) {
             // An ordinary check is using the ID, so remove it. The maintenance state file overwrites that check's file.
@@ -99,6 +107,8 @@ impl Registrations {
     pub(super) fn put_maintenance(&mut self, now: Instant, service: &str, reason: &str, token: &str) {
         let (name, default) =
             if service.is_empty() { (NODE_NAME, NODE_REASON) } else { (SERVICE_NAME, SERVICE_REASON) };
+        // A state file from an earlier release can hold a longer reason.
+        let reason = &reason[..reason.floor_char_boundary(REASON_BYTES)];
         let entry = catalog::Check {
             id: id_of(service),
             name: name.to_owned(),

@@ -302,6 +302,8 @@ fn maintenance_mode_survives_a_restart() {
     set(&mut bench, "web", false, "").unwrap();
     set(&mut bench, "web", true, "").unwrap();
     set(&mut bench, "web", true, "another reason").unwrap();
+    let too_long = bench.call(|local, now| local.set_node_maintenance(now, true, (&"x".repeat((64 << 10) + 1), "")));
+    assert!(too_long.unwrap_err().to_string().contains("reason exceeds"));
     bench.call(|local, now| local.set_node_maintenance(now, true, ("disk", ""))).unwrap();
     for _ in 0..2 {
         let checks: Vec<_> = bench.local.checks().cloned().collect();
