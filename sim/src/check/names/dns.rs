@@ -118,9 +118,9 @@ impl Judge<'_> {
             Some(Err(Error::NoSuchQuery)) => {
                 subject.code_without_records() == Code::Found && accepts(Expected::empty(Code::Found))
             }
-            Some(Err(
-                Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. } | Error::UnknownToken,
-            )) => accepts(Expected::empty(subject.code_without_records())),
+            Some(Err(Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })) => {
+                accepts(Expected::empty(subject.code_without_records()))
+            }
             Some(Err(_)) => accepts(Expected::empty(Code::Failed)),
             _ => {
                 // A name without records requires a second read, which may observe a different state.

@@ -424,16 +424,11 @@ impl Query {
                 let subject = Subject::AboveQueries(name.clone());
                 return Lookup::Ask(Box::new(Self { subject, ..self }));
             }
-            // If the token may not see a name, treat the name as nonexistent.
+            // If the token may not see a name, treat the name as nonexistent. An unknown token says nothing about
+            // the name, and resolvers would cache `NXDOMAIN`.
             (
                 _,
-                Err(
-                    Error::NoSuchQuery
-                    | Error::NoPathToDatacenter
-                    | Error::PermissionDenied
-                    | Error::Lacks { .. }
-                    | Error::UnknownToken,
-                ),
+                Err(Error::NoSuchQuery | Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. }),
             ) => records.between(self.subject.is_above_others()),
             _ => Answer { code: Code::Failed, ..Answer::default() },
         };
