@@ -155,8 +155,8 @@ pub enum Error {
     /// A token's rules do not compile.
     #[error("ACL rule compilation failed: {0}")]
     BadRules(String),
-    /// A token exceeds the size limit (413).
-    #[error("Token exceeds {limit} byte limit")]
+    /// A token, policy, role, auth method or binding rule exceeds the size limit (413).
+    #[error("ACL record exceeds {limit} byte limit: shorten its rules, description or configuration")]
     TokenTooLarge {
         /// The limit in bytes.
         limit: usize,

@@ -130,7 +130,7 @@ fn status_of(error: &Error) -> StatusCode {
     match error {
         Error::BadDefinition(_) | Error::BadCheckStatus(_) | Error::NoServiceNamed => StatusCode::BAD_REQUEST,
         // Consul has no nesting limit, so there is no status to match. Other malformed rules get 500, as in Consul.
-        Error::BadRules(why) if why.contains(&TooDeep.to_string()) => StatusCode::BAD_REQUEST,
+        Error::BadRules(why) | Error::Invalid(why) if why.contains(&TooDeep.to_string()) => StatusCode::BAD_REQUEST,
         Error::ServiceNotRegistered(_)
         | Error::NoSuchSession(_)
         | Error::NoSuchQuery
@@ -374,6 +374,7 @@ mod tests {
             (Error::TxnTooLarge { limit: 1 }, 413),
             (Error::TxnValueTooLarge { key: "k".into(), size: 2, limit: 1 }, 413),
             (Error::KeyTooLarge { limit: 1 }, 414),
+            (Error::Invalid(format!("Failed to parse ACL rules: {TooDeep}")), 400),
             (busy(Busy::OpenCalls), 429),
             (busy(Busy::BlockedQueries), 429),
             (busy(Busy::Services), 429),

@@ -15,7 +15,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::long_heads::HeadBuffer;
 use crate::memory::Pool;
-use crate::request_line::RequestLines;
+use crate::request_line::{MAX_URL_BYTES, RequestLines};
 
 /// The state of one client connection.
 #[derive(Debug)]
@@ -138,12 +138,13 @@ const HALF_CLOSED: Duration = Duration::from_secs(2);
 /// grows to hundreds of kilobytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// A wrapper around a client's stream. The wrapper has four jobs:
+/// A wrapper around a client's stream. The wrapper has these jobs:
 ///
 /// - It fails a write if the client leaves a large response unread for too long.
 /// - It charges long request heads to their memory limit.
 /// - It delays EOF while a request is in progress.
 /// - It percent-encodes the URLs in request lines.
+/// - It adds a message to the empty response with which `hyper` rejects a long URL.
 pub(crate) struct ClientStream<S> {
     stream: S,
     client: Arc<Client>,
@@ -155,6 +156,8 @@ pub(crate) struct ClientStream<S> {
     end: Option<Pin<Box<Sleep>>>,
     lines: RequestLines,
     head: HeadBuffer,
+    /// The number of bytes of the response to a long URL that have been written.
+    refusal_written: usize,
 }
 
 impl<S> ClientStream<S> {
@@ -167,6 +170,7 @@ impl<S> ClientStream<S> {
             end: None,
             lines: RequestLines::default(),
             head: HeadBuffer::new(heads),
+            refusal_written: 0,
         }
     }
 
@@ -212,8 +216,37 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
     }
 }
 
+impl<S: AsyncWrite + Unpin> ClientStream<S> {
+    /// Returns whether `bytes` is the response of `hyper` to a long URL. The status is 431 if the URL fills its buffer.
+    fn rejects_url(&self, bytes: &[u8]) -> bool {
+        self.lines.is_too_long(self.client.requests.load(Ordering::Relaxed))
+            && (bytes.starts_with(b"HTTP/1.1 414 ") || bytes.starts_with(b"HTTP/1.1 431 "))
+    }
+
+    /// Writes the response to a long URL, and reports `replaced` as written.
+    #[cold]
+    fn poll_refuse_url(&mut self, cx: &mut Context<'_>, replaced: &[u8]) -> Poll<io::Result<usize>> {
+        let text = format!("the URL exceeds the limit of {MAX_URL_BYTES} bytes: shorten the key or the parameters");
+        let response = format!(
+            "HTTP/1.1 414 URI Too Long\r\nConnection: close\r\nContent-Type: text/plain; charset=utf-8\r\n\
+             Content-Length: {}\r\n\r\n{text}",
+            text.len()
+        );
+        while self.refusal_written < response.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &response.as_bytes()[self.refusal_written..]))? {
+                0 => return Poll::Ready(Ok(0)),
+                written => self.refusal_written += written,
+            }
+        }
+        Poll::Ready(Ok(replaced.len()))
+    }
+}
+
 impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.rejects_url(bytes) {
+            return self.poll_refuse_url(cx, bytes);
+        }
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.check_write_timeout(cx, written)
     }
@@ -223,6 +256,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         cx: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [bytes] = pieces
+            && self.rejects_url(bytes)
+        {
+            return self.poll_refuse_url(cx, bytes);
+        }
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
         self.check_write_timeout(cx, written)
     }

@@ -3,6 +3,9 @@
 
 use tokio::io::ReadBuf;
 
+/// The length of the longest URL that `hyper` accepts.
+pub(crate) const MAX_URL_BYTES: usize = 65_534;
+
 /// The position in a connection's input: before, inside or after the HTTP request line. The position is tracked only
 /// between requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,9 +25,17 @@ pub(crate) struct RequestLines {
     requests: usize,
     /// Escaped bytes that have not been read yet.
     rest: Vec<u8>,
+    /// The number of bytes of the current request line that have been read, after escaping.
+    length: usize,
 }
 
 impl RequestLines {
+    /// Returns whether the last request line exceeds the limit for URLs, and has not become a request. `requests` is
+    /// the number of requests received so far.
+    pub(crate) const fn is_too_long(&self, requests: usize) -> bool {
+        self.length > MAX_URL_BYTES && self.requests == requests
+    }
+
     /// Copies leftover escaped bytes into `buffer`. These bytes did not fit into an earlier buffer. Returns whether any
     /// bytes were copied.
     pub(crate) fn read_rest(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
@@ -42,6 +53,7 @@ impl RequestLines {
     pub(crate) fn escape(&mut self, buffer: &mut ReadBuf<'_>, before: usize, requests: usize) {
         if self.requests != requests {
             (self.requests, self.place) = (requests, Place::Start);
+            self.length = 0;
         }
         let read = &buffer.filled()[before..];
         // A request line starts with an uppercase method. Anything else is the remainder of a body.
@@ -54,7 +66,8 @@ impl RequestLines {
         }
         // One pass is enough for a line that needs no escapes.
         let stop = read.iter().position(|byte| ENDS_SCAN[usize::from(*byte)]);
-        if stop.is_some_and(|stop| read[stop] == b'\n') {
+        if let Some(stop) = stop.filter(|stop| read[*stop] == b'\n') {
+            self.length += stop;
             self.place = Place::Beyond;
             return;
         }
@@ -63,7 +76,9 @@ impl RequestLines {
         if end.is_some() {
             self.place = Place::Beyond;
         }
-        if !line.iter().any(must_be_escaped) {
+        let escapes = line.iter().filter(|byte| must_be_escaped(byte)).count();
+        self.length += line.len() + 2 * escapes;
+        if escapes == 0 {
             return;
         }
         let mut escaped = Vec::with_capacity(read.len() + 16);

@@ -49,6 +49,7 @@ mod operator;
 mod paging;
 mod ready;
 mod recovery;
+mod refusals;
 mod reload;
 mod replace;
 mod resolvers;
