@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::line::printable_json;
+use crate::line::{printable, printable_json};
 
 /// Output format of a command. Add it to the command's arguments with `#[command(flatten)]`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -29,6 +29,15 @@ impl Format {
 pub(crate) fn print_json<T: Serialize + ?Sized>(value: &T) {
     let json = serde_json::to_string_pretty(value).expect("the output types of commands serialize to JSON");
     say!("{}", printable_json(&json));
+}
+
+/// Escapes control characters and invalid UTF-8, so that `bytes` is safe to print on a terminal. Keeps line endings.
+pub(crate) fn printable_bytes(bytes: &[u8]) -> Vec<u8> {
+    let mut escaped = Vec::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        escaped.extend(printable(chunk.valid()).bytes().chain(chunk.invalid().escape_ascii()));
+    }
+    escaped
 }
 
 /// The `-format` option for commands that always print JSON. The option exists so that scripts can pass `-format` to

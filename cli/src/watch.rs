@@ -14,6 +14,7 @@ use lictor_runtime::guard::Guard;
 use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::help;
+use crate::line::printable_json;
 use crate::signals::{ENDING, Signals};
 
 /// Watches for changes
@@ -162,7 +163,7 @@ impl Watch {
             let change = next_change(&mut watch, &self.subject, |why| complain!("{why}")).await;
             let Indexed { value: json, index, .. } = change.map_err(CommandError)?;
             let Some(handler) = &self.handler else {
-                say!("{}", indented(&json));
+                say!("{}", printable_json(&indented(&json)));
                 return Ok(());
             };
             let done = handler.run(index, &json, Some(&guard)).await;

@@ -17,7 +17,8 @@ use lictor_http::exec::{EventWriter, outcome_json};
 use super::args::Args;
 use super::record::{Record, describe};
 use super::{results, summary};
-use crate::line::one_line;
+use crate::format::printable_bytes;
+use crate::line::{one_line, printable_json};
 use crate::{explain, hint};
 
 /// The refresh interval of the progress bar.
@@ -45,6 +46,8 @@ enum OutputFormat {
 /// Prints a job's events and results.
 pub(super) struct Printer {
     form: OutputFormat,
+    /// Whether control characters in the nodes' output are escaped, because standard output is a terminal.
+    escapes: bool,
     verbose: bool,
     /// Whether to print the summary and hints.
     summarizes: bool,
@@ -87,6 +90,7 @@ impl Printer {
         };
         Self {
             form,
+            escapes: stdout_is_terminal,
             verbose: args.verbose,
             summarizes: is_terminal || args.dry_run || args.wants_summary(),
             mimics_consul: !args.wants_summary(),
@@ -107,12 +111,18 @@ impl Printer {
         match &mut self.form {
             OutputFormat::Events(writer) => {
                 for value in writer.write(event) {
-                    let _ = writeln!(out, "{value}");
+                    let _ = writeln!(out, "{}", printable_json(&value.to_string()));
                 }
             }
             OutputFormat::Text { lines, ended_lines, colours } => {
-                let mut page =
-                    TextFormatter { out: &mut out, lines, ended_lines, colours: *colours, verbose: self.verbose };
+                let mut page = TextFormatter {
+                    out: &mut out,
+                    lines,
+                    ended_lines,
+                    colours: *colours,
+                    escapes: self.escapes,
+                    verbose: self.verbose,
+                };
                 page.print(event);
                 if !self.mimics_consul {
                     // Omit the empty line that Consul prints after the output.
@@ -152,8 +162,10 @@ impl Printer {
         let out = match self.form {
             OutputFormat::Events(_) => return write_out(format!("{}\n", outcome_json(outcome)).as_bytes(), &[]),
             OutputFormat::Document => {
-                return write_out(format!("{:#}\n", results::document(&self.record, outcome)).as_bytes(), &[]);
+                let document = format!("{:#}\n", results::document(&self.record, outcome));
+                return write_out(printable_json(&document).as_bytes(), &[]);
             }
+            OutputFormat::Groups if self.escapes => printable_bytes(&results::groups(&self.record)),
             OutputFormat::Groups => results::groups(&self.record),
             OutputFormat::Targets => results::targets(&self.record),
             OutputFormat::Text { .. } => Vec::new(),
@@ -225,6 +237,7 @@ struct TextFormatter<'p> {
     /// The nodes whose output so far ends with a newline.
     ended_lines: &'p mut BTreeSet<String>,
     colours: bool,
+    escapes: bool,
     verbose: bool,
 }
 
@@ -251,7 +264,7 @@ impl TextFormatter<'_> {
             }
             CoordinatorEvent::Wrote { node, output } => {
                 let line_prefix = self.line_prefix(node);
-                self.lines.push(node, output, |text| line(self.out, &line_prefix, text));
+                self.lines.push(node, output, |text| line(self.out, &line_prefix, text, self.escapes));
                 match output.ends_with(b"\n") {
                     true => self.ended_lines.insert(node.clone()),
                     false => self.ended_lines.remove(node),
@@ -261,7 +274,7 @@ impl TextFormatter<'_> {
                 self.finish_line(node);
                 if self.ended_lines.remove(node) {
                     // Consul's command prints an empty line for the newline at the end of the output.
-                    line(self.out, &self.line_prefix(node), b"");
+                    line(self.out, &self.line_prefix(node), b"", self.escapes);
                 }
                 let colour = if *code == 0 { Colour::Green } else { Colour::Red };
                 self.say_for(node, &format!("finished with exit code {code}"), colour);
@@ -282,7 +295,7 @@ impl TextFormatter<'_> {
 
     fn finish_line(&mut self, node: &str) {
         if let Some(text) = self.lines.finish(node) {
-            line(self.out, &self.line_prefix(node), &text);
+            line(self.out, &self.line_prefix(node), &text, self.escapes);
         }
     }
 
@@ -300,10 +313,14 @@ impl TextFormatter<'_> {
     }
 }
 
-fn line(out: &mut Vec<u8>, line_prefix: &str, text: &[u8]) {
+fn line(out: &mut Vec<u8>, line_prefix: &str, text: &[u8], escapes: bool) {
     out.extend_from_slice(line_prefix.as_bytes());
-    out.extend_from_slice(text);
-    out.push(b'\n');
+    if escapes {
+        out.extend(printable_bytes(&[text, b"\n"].concat()));
+    } else {
+        out.extend_from_slice(text);
+        out.push(b'\n');
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -351,7 +368,8 @@ impl Progress {
         }
         let all = self.expected.max(self.ended + self.running.len());
         let names: Vec<&str> = self.running.iter().map(String::as_str).collect();
-        let running = if names.is_empty() { String::new() } else { format!(", running: {}", shortened(&names)) };
+        let running =
+            if names.is_empty() { String::new() } else { format!(", running: {}", one_line(&shortened(&names))) };
         self.bar.set_message(format!("{} of {all} finished{running}", self.ended));
     }
 }
@@ -417,10 +435,24 @@ mod tests {
     fn page(verbose: bool, colours: bool, event: &[CoordinatorEvent]) -> String {
         let (mut out, mut lines, mut ended_lines) = (Vec::new(), Lines::default(), BTreeSet::new());
         for event in event {
-            TextFormatter { out: &mut out, lines: &mut lines, ended_lines: &mut ended_lines, colours, verbose }
-                .print(event);
+            TextFormatter {
+                out: &mut out,
+                lines: &mut lines,
+                ended_lines: &mut ended_lines,
+                colours,
+                escapes: colours,
+                verbose,
+            }
+            .print(event);
         }
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn output_is_escaped_only_for_a_terminal() {
+        let event = [CoordinatorEvent::Wrote { node: "n".to_owned(), output: "\x1b[2J\u{9b}\ra\r\n".into() }];
+        assert!(page(false, true, &event).ends_with(": \\x1b[2J\\u{9b}\\ra\r\n"));
+        assert_eq!(page(false, false, &event), "    n: \x1b[2J\u{9b}\ra\r\n");
     }
 
     fn ended_lines(output: &'static str) -> CoordinatorEvent {

@@ -13,6 +13,7 @@ use lictor_core::api::kv::MAX_PAGE_KEYS;
 use super::{CommandError, hint_if_empty, only_key};
 use crate::client::{self, Client};
 use crate::format::JsonOnly;
+use crate::line::printable_json;
 
 /// Exports a tree of the key-value store as JSON
 #[derive(Debug, clap::Args)]
@@ -151,7 +152,8 @@ impl<W: Write> Output<W> {
     fn write(&mut self, Entry { key, flags, value, .. }: Entry) -> io::Result<()> {
         let before = if self.entries == 0 { '[' } else { ',' };
         self.entries += 1;
-        let (key, value) = (serde_json::Value::String(key), STANDARD.encode(value));
+        let key = printable_json(&serde_json::Value::String(key).to_string());
+        let value = STANDARD.encode(value);
         write!(
             self.writer,
             "{before}\n\t{{\n\t\t\"key\": {key},\n\t\t\"flags\": {flags},\n\t\t\"value\": \"{value}\"\n\t}}"
@@ -183,6 +185,7 @@ mod tests {
     fn entries_are_indented_with_tabs() {
         let entry = |key| format!("\t{{\n\t\t\"key\": \"{key}\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"MQ==\"\n\t}}");
         assert_eq!(exported(&["a", "\"\n"]), format!("[\n{},\n{}\n]\n", entry("a"), entry("\\\"\\n")));
+        assert!(exported(&["\u{9b}2J"]).contains(r"\u009b2J"));
         assert_eq!(exported(&[]), "[]\n");
     }
 }

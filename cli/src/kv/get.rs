@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use super::selection::Selection;
 use super::{CommandError, folder, hint_if_empty, only_key};
 use crate::client::{self, Client};
-use crate::format::{Format, print_json};
-use crate::line::{one_line, printable};
+use crate::format::{Format, print_json, printable_bytes};
+use crate::line::one_line;
 use crate::{flags, hint};
 
 /// Prints a key's value, or all entries or keys with a prefix
@@ -167,10 +167,8 @@ fn print_entries(entries: &[Entry], form: PrintOptions) -> io::Result<()> {
 /// Returns a copy of the entry that is safe to print on a terminal. Control characters and invalid UTF-8 in the value
 /// are escaped.
 fn for_terminal(entry: &Entry) -> Entry {
-    let escape =
-        |chunk: std::str::Utf8Chunk<'_>| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii());
     let mut escaped = entry.clone();
-    escaped.value = entry.value.utf8_chunks().map(escape).collect::<Vec<_>>().concat().into();
+    escaped.value = printable_bytes(&entry.value).into();
     escaped
 }
 
