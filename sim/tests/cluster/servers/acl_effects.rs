@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lictor_core::api::acl::{self, Change};
 use lictor_core::api::catalog::{self, Deregistration, Node, Service};
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
-use lictor_core::api::{Error, ReadOptions, Request, agent, prepared, session};
+use lictor_core::api::{Error, ReadOptions, Request, Response, agent, prepared, session};
 use lictor_core::config::DownPolicy;
 use lictor_core::time::Duration;
 
@@ -125,22 +125,17 @@ fn service_token_does_not_mark_a_node_with_an_agents_id_as_a_member() {
     let stored = txn::Request { ops: vec![txn::Op::Catalog(set)], read: Default::default() };
     let Ok(Response::Txn(outcome)) = cluster.ask_as(1, ROOT, stored) else { panic!("the transaction has no outcome") };
     assert_eq!(outcome.faults[0].what, refused.unwrap_err().to_string());
-    // The node can have the ID before the agent joins.
-    let late = lictor_core::config::Config {
-        acl: cluster.agent(CLIENT).config().acl.clone(),
-        ..lictor_sim::cluster::client(8)
-    };
-    registration.node.id = late.id.0.to_string();
-    assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Register(registration.clone())), DONE);
-    cluster.start(late);
-    cluster.join(8, 1);
-    cluster.run(Duration::from_secs(2));
-    // An agent marks its own node as a member when it forwards a registration that has the agent's ID.
-    let serf = Deregistration { node: "external".to_owned(), check_id: "serfHealth".to_owned(), ..Default::default() };
+    registration.node.name = "n2".to_owned();
+    let of_member = cluster.ask_as(1, ROOT, catalog::Request::Register(registration.clone()));
+    assert!(matches!(of_member, Err(Error::BadDefinition(_))), "{of_member:?}");
+
+    // With write access to the node, this registration would restore the check.
+    registration.node = Node::clone(cluster.agent(1).store().node("n9").unwrap());
+    registration.checks.clear();
+    let serf = Deregistration { node: "n9".to_owned(), check_id: "serfHealth".to_owned(), ..Default::default() };
     assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Deregister(serf)), DONE);
-    assert_eq!(cluster.ask_as(8, "web", catalog::Request::Register(registration)), DONE);
-    cluster.run(Duration::from_secs(1));
-    assert!(cluster.agent(1).store().check("external", "serfHealth").is_none());
+    assert_eq!(cluster.ask_as(CLIENT, "web", catalog::Request::Register(registration)), DONE);
+    assert!(cluster.agent(cluster.leader().unwrap()).store().check("n9", "serfHealth").is_none());
 }
 
 #[test]

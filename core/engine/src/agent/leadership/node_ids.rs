@@ -1,10 +1,9 @@
 //! Keeps a client from giving a catalog node the ID of another live agent.
 
-use super::reconcile::has_foreign_id;
 use crate::api::Error;
 use crate::api::catalog::Node;
 use crate::api::txn::{CatalogOp, CatalogVerb, Record};
-use crate::gossip::Gossip;
+use crate::gossip::{Gossip, Member};
 use crate::state::store::txn::Op;
 use crate::state::store::{Command, Store};
 
@@ -36,8 +35,11 @@ pub(super) fn check(command: &mut Command, gossip: &Gossip, store: &Store) -> Re
 
 fn check_node(node: &Node, gossip: &Gossip, store: &Store) -> Result<(), Error> {
     let is_stored = store.node(&node.name).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&node.id));
-    if !is_stored && has_foreign_id(node, gossip) {
-        let id = &node.id;
+    let id = node.id.to_lowercase();
+    // Gossip resolves a conflict between two members that have the same ID.
+    let is_own = gossip.member(&node.name).is_some_and(|member| member.tags.get("id") == Some(&id));
+    let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
+    if !is_stored && !is_own && gossip.member_with_id(&id).is_some_and(is_other) {
         return Err(Error::BadDefinition(format!("node ID {id} belongs to another live agent: use a unique ID")));
     }
     Ok(())

@@ -340,7 +340,7 @@ fn has_namesake(name: &str, gossip: &Gossip) -> bool {
 ///
 /// - The node's agent runs on a copy of that member's data directory.
 /// - The member has been renamed, and the catalog still has the old name.
-pub(super) fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
+fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
     let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
     gossip.member(&node.name).is_none() && gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
 }
