@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lictor_core::admission::{self, AddressLimit, Addresses, LINE_EVERY, Repeated};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::either::Either;
 use tracing::warn;
@@ -37,6 +37,8 @@ pub(crate) struct ConnectionSlots {
     places: Arc<Semaphore>,
     /// The number of slots that must stay unused because a configuration reload has lowered the limit.
     withheld: Arc<AtomicUsize>,
+    /// The signal that a connection has closed.
+    closed: Arc<Notify>,
     addresses: Addresses,
     per_address: AddressLimit,
     /// Whether a connection has timed out while waiting for a free slot. While this flag is set, new connections do not
@@ -68,7 +70,9 @@ impl Connections {
     /// [`limit`](Self::limit) with which the server started.
     pub fn set_limits(&self, total: usize, per_client: Option<usize>) {
         self.0.withheld.store(self.0.limit.saturating_sub(total), Ordering::Relaxed);
-        self.0.per_address.set(per_client);
+        self.0.is_full.store(false, Ordering::Relaxed);
+        // The default for one address is a share of the current total.
+        self.0.per_address.set(Some(Addresses::new(self.0.current_limit(), per_client).limit()));
     }
 
     /// Returns the number of connections rejected since the server started.
@@ -88,6 +92,16 @@ impl fmt::Debug for Connections {
 pub(crate) struct Place {
     _place: OwnedSemaphorePermit,
     _of_address: Option<admission::Place>,
+    /// Declared last, so that the slot is free when the listeners wake.
+    _closed: NotifyOnDrop,
+}
+
+struct NotifyOnDrop(Arc<Notify>);
+
+impl Drop for NotifyOnDrop {
+    fn drop(&mut self) {
+        self.0.notify_waiters();
+    }
 }
 
 /// The reason why a connection is rejected.
@@ -134,6 +148,7 @@ impl ConnectionSlots {
             limit,
             places: Arc::new(Semaphore::new(limit)),
             withheld: Arc::default(),
+            closed: Arc::default(),
             addresses: Addresses::new(limit, None),
             per_address: AddressLimit::new(options.max_connections_per_client),
             is_full: Arc::default(),
@@ -142,21 +157,38 @@ impl ConnectionSlots {
         }
     }
 
+    fn current_limit(&self) -> usize {
+        self.limit - self.withheld.load(Ordering::Relaxed)
+    }
+
+    fn has_free_slot(&self) -> bool {
+        self.places.available_permits() > self.withheld.load(Ordering::Relaxed)
+    }
+
     /// Waits up to `TIMEOUT` for a free slot, which [`enter`](Self::enter) can then take.
     ///
     /// A timeout marks the server as full until some connection obtains a slot. While the server is full, this method
     /// returns immediately, so that new clients are rejected without delay.
     pub(crate) async fn wait(&self) {
-        if self.places.available_permits() > 0 || self.is_full.load(Ordering::Relaxed) {
+        if self.has_free_slot() || self.is_full.load(Ordering::Relaxed) {
             return;
         }
-        let is_full = timeout(TIMEOUT, self.places.acquire()).await.is_err();
+        let freed = async {
+            loop {
+                let closed = self.closed.notified();
+                if self.has_free_slot() {
+                    break;
+                }
+                closed.await;
+            }
+        };
+        let is_full = timeout(TIMEOUT, freed).await.is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Takes a slot for a connection. `address` is `None` for Unix sockets.
     pub(crate) fn enter(&self, address: Option<IpAddr>) -> Result<Place, Full> {
-        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Full::All(self.limit))?;
+        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Full::All(self.current_limit()))?;
         let withheld = self.withheld.load(Ordering::Relaxed);
         if self.places.available_permits() < withheld {
             return Err(Full::All(self.limit - withheld));
@@ -167,7 +199,7 @@ impl ConnectionSlots {
             Some(address) => Some(addresses.enter(address).ok_or(Full::Address(addresses.limit()))?),
             None => None,
         };
-        Ok(Place { _place: place, _of_address: of_address })
+        Ok(Place { _place: place, _of_address: of_address, _closed: NotifyOnDrop(Arc::clone(&self.closed)) })
     }
 
     /// Returns a future that sends the 429 response and closes the connection. If too many rejections are in progress,
@@ -239,5 +271,28 @@ impl Refusals {
                 warn!("http: refused {count} more connections with status 429 within {LINE_EVERY:?}");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn lowered_limit_behaves_like_the_initial_limit() {
+        let slots = ConnectionSlots::new(&Options { max_connections: 8, ..Options::default() });
+        Connections(slots.clone()).set_limits(4, None);
+        let client = Some(IpAddr::from([192, 0, 2, 1]));
+        let _open = [(); 3].map(|()| slots.enter(client).unwrap());
+        assert_eq!(slots.enter(client).err(), Some(Full::Address(3)));
+
+        let last = slots.enter(None).unwrap();
+        let mut waiting = Box::pin(slots.wait());
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        drop(last);
+        assert_eq!(waiting.now_or_never(), Some(()));
+        assert!(slots.enter(None).is_ok());
     }
 }

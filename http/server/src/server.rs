@@ -156,10 +156,11 @@ where
     let mut stopped = pin!(stop_requested(stop.clone()));
     loop {
         let next = async {
-            if !listener.is_within_process() {
+            let accepted = listener.accept().await;
+            if accepted.is_ok() && !listener.is_within_process() {
                 room.wait().await;
             }
-            listener.accept().await
+            accepted
         };
         let accepted = tokio::select! {
             biased;
