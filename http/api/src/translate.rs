@@ -15,7 +15,7 @@ use lictor_core::api::{self, Call};
 
 use crate::cross_origin::{self, Sender};
 use crate::endpoints::agent::ready;
-use crate::endpoints::{changes, mesh};
+use crate::endpoints::mesh;
 use crate::form::{ApiCall, Form, Parsed, Route, Unparsed};
 use crate::options::Options;
 use crate::params::Params;
@@ -282,6 +282,9 @@ impl Api {
         if !self.options.remote_scripts && !head.peer.is_local && runs_programs(&request) {
             return Err(forbidden(REMOTE_SCRIPT));
         }
+        if !self.options.restrictions.is_empty() {
+            self.options.restrictions.check_objects(&request)?;
+        }
         let mut token = params.token(head.token.as_deref()).map(Cow::into_owned);
         if matches!(request, api::Request::Agent(_)) {
             // The engine would treat a call without a token as coming from the agent's driver.
@@ -292,9 +295,6 @@ impl Api {
         // both steps.
         let mut shown = String::new();
         if reports_consistency || !matches!(request, api::Request::Kv(_)) {
-            if let api::Request::Changes(stream) = &request {
-                changes::check_blocked(&self.options.restrictions, &stream.selection)?;
-            }
             shown.clone_from(datacenter.as_ref().unwrap_or(&self.options.datacenter));
             request = read_params::wrap(request, params, &head.headers, (!route.name.is_empty()).then_some(name))?;
         }
@@ -350,3 +350,6 @@ fn runs_programs(request: &api::Request) -> bool {
 fn forbidden(why: &'static str) -> Refusal {
     Refusal::new(StatusCode::FORBIDDEN, why)
 }
+
+#[cfg(test)]
+mod blocked_tests;

@@ -118,7 +118,7 @@ fn transactions_have_128_operations_and_a_configurable_size() {
 #[test]
 fn blocked_endpoints_cannot_be_reached_indirectly() {
     let directory = tempfile::tempdir().unwrap();
-    let blocked = ["/v1/kv/secret", "/v1/agent/monitor", "/v1/event", "/v1/status/peers"];
+    let blocked = ["/v1/kv/secret", "/v1/kv/app/key", "/v1/agent/monitor", "/v1/event", "/v1/status/peers"];
     let config = json!({ "http_config": { "block_endpoints": blocked }, "disable_remote_exec": false });
     let agent = server(directory.path(), &config, &[]);
     // The page of the server's node exists only after the leader has registered the node.
@@ -147,9 +147,18 @@ fn blocked_endpoints_cannot_be_reached_indirectly() {
         assert!(page.status == 200 && !page.text().contains("blocked by"), "{}", page.text());
     }
     assert_eq!(agent.get("/v1/kv/?keys").json(), json!(["public"]));
+    assert_eq!(txn(&agent, &[json!({ "Verb": "set", "Key": "secret-name" })]).status, 200);
+    assert!(!agent.get("/ui/dc1/kv/").text().contains("secret-name"));
+    for target in
+        ["/ui/dc1/keys/export", "/ui/dc1/keys/delete?name=app/", "/v1/changes?prefix=", "/v1/history/kv/?recurse"]
+    {
+        assert_eq!(agent.get(target).status, 403, "{target}");
+    }
     let said = status_error(&agent);
     assert!(said.contains("http_config.block_endpoints") && !said.contains("ACL"), "{said}");
 
+    let (is_valid, said) = validate(json!({ "http_config": { "block_endpoints": ["/kv/"] } }));
+    assert!(is_valid && said.contains("blocks nothing"), "{said}");
     let (is_valid, said) = validate(json!({ "http_config": { "block_endpoints": ["v1/acl"] } }));
     assert!(!is_valid && said.contains("no request path starts with \"v1/acl\""), "{said}");
 }

@@ -1,6 +1,7 @@
 //! The addresses on which an agent listens, for clients and for other agents.
 
 use lictor_api::restrictions::Restrictions;
+use lictor_api::{Route, routes};
 
 use super::addresses::{Address, PeerAddresses, api_addresses};
 use super::node::Node;
@@ -35,6 +36,8 @@ impl Endpoints {
             config.block_endpoints.as_deref().unwrap_or_default(),
             config.allow_write_http_from.as_deref().unwrap_or_default(),
         )?;
+        let warning = |entry: &String| Restrictions::warning(entry, routes::all().map(Route::path));
+        warnings.extend(config.block_endpoints.iter().flatten().filter_map(warning));
         Ok(Self { peers, client_addr, http, https, restrictions, tls, domain, dns, wan })
     }
 }

@@ -21,7 +21,6 @@ use crate::form::{Form, Parsing, Shape, text};
 use crate::json_writer;
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal};
-use crate::restrictions::{BLOCKED, Restrictions};
 use crate::types::{ChangeEvent, ChangeEventJson, EntryJson, RemovedInstanceJson, ServiceChangeJson};
 
 /// The default heartbeat interval of an idle stream.
@@ -115,21 +114,6 @@ fn position(form: &Form<'_>, index: Index) -> Result<Option<Position>, Refusal> 
         Some(cursor) => cursor.parse::<Position>().map(Some).map_err(|error| Refusal::bad_request(error.to_string())),
         None => Ok((index > Index(0)).then_some(Position::of_index(index))),
     }
-}
-
-/// Prevents a change stream from bypassing the endpoint blocklist in `restrictions`. Fails with status 403 if the
-/// regular endpoint for a selected key or service is blocked.
-pub(crate) fn check_blocked(restrictions: &Restrictions, selection: &Selection) -> Result<(), Refusal> {
-    if restrictions.is_empty() {
-        return Ok(());
-    }
-    let blocks = |route: &str, name: &[u8]| restrictions.blocks(&[route.as_bytes(), name].concat());
-    if selection.key_names().any(|key| blocks("/v1/kv/", key))
-        || selection.services().iter().any(|name| blocks("/v1/health/service/", name.as_bytes()))
-    {
-        return Err(Refusal::new(StatusCode::FORBIDDEN, BLOCKED));
-    }
-    Ok(())
 }
 
 /// Returns the media type of a stream.

@@ -25,6 +25,7 @@ use crate::exchange::Exchange;
 use crate::exec::drive;
 use crate::response::{self, HttpResponse, Refusal};
 use lictor_api::exec::{self, EventWriter, outcome_json, outcome_name, summary_json};
+use lictor_api::restrictions::Restrictions;
 
 /// The maximum number of concurrent jobs.
 const MAX_JOBS: usize = 16;
@@ -38,14 +39,15 @@ const BUFFERED_LINES: usize = 256;
 pub(crate) struct Jobs {
     /// Whether remote execution is enabled.
     enabled: bool,
+    restrictions: Restrictions,
     permits: Arc<Semaphore>,
     /// The descriptions of the last [`FINISHED_JOBS`] finished jobs, oldest first.
     ended: Arc<Mutex<VecDeque<Value>>>,
 }
 
 impl Jobs {
-    pub(crate) fn new(enabled: bool) -> Self {
-        Self { enabled, permits: Arc::new(Semaphore::new(MAX_JOBS)), ended: Arc::default() }
+    pub(crate) fn new(enabled: bool, restrictions: Restrictions) -> Self {
+        Self { enabled, restrictions, permits: Arc::new(Semaphore::new(MAX_JOBS)), ended: Arc::default() }
     }
 
     /// Acquires a permit to run a job. Fails if remote execution is disabled or too many jobs are running.
@@ -78,6 +80,7 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     let job = exec::read(&body, exchange.params, exchange.token());
     let (command, options) = job.map_err(Refusal::into_response)?;
     crate::audit::note(|entry| entry.note_job(&command, &options));
+    jobs.restrictions.check_job(&command, &options).map_err(Refusal::into_response)?;
     let description = exec::describe(&command, &options);
     let coordinator = coordinator(command, options).map_err(Refusal::into_response)?;
     let (lines, receiver) = mpsc::channel(BUFFERED_LINES);

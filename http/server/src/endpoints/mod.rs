@@ -23,7 +23,7 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     pub(crate) fn new(options: &Options) -> Self {
         let snapshots = snapshot::Limits::new(options.snapshot_bytes, options.body_stall, options.spool.clone());
-        Self { snapshots, jobs: jobs::Jobs::new(options.remote_exec) }
+        Self { snapshots, jobs: jobs::Jobs::new(options.remote_exec, options.restrictions.clone()) }
     }
 
     /// Runs a `ServerTask` that has already been authorized.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use lictor_core::api::activity::{Activity, Event, Subject};
+use lictor_core::api::activity::{Activity, Event};
 use lictor_core::api::agent::Member;
 use lictor_core::api::catalog::{Check, Filter, Node, NodeServices};
 use lictor_core::api::kv::{Entries, Entry, Key};
@@ -361,14 +361,7 @@ impl<'r> Reader<'r> {
             self.sources().newest_event =
                 Some((self.visitor.call(request(1, false)), activity.events.first().cloned()));
         }
-        let blocks = |path: &[&[u8]]| self.visitor.ui.restrictions.blocks(&path.concat());
-        activity.events.retain(|event| match event.kind.subject() {
-            Subject::Leader => !blocks(&[b"/v1/status/leader"]),
-            Subject::Locks | Subject::Jobs => {
-                !blocks(&[b"/v1/session/list"]) && (event.key.is_empty() || !blocks(&[b"/v1/kv/", &event.key[..]]))
-            }
-            _ => !blocks(&[b"/v1/health/node/", event.node.as_bytes()]),
-        });
+        activity.events.retain(|event| !self.visitor.ui.restrictions.blocks_activity(event));
         Ok(activity)
     }
 

@@ -116,7 +116,8 @@ impl Selection {
     }
 
     /// Returns whether any key with this prefix is selected.
-    pub(crate) fn overlaps(&self, prefix: &[u8]) -> bool {
+    #[must_use]
+    pub fn overlaps(&self, prefix: &[u8]) -> bool {
         self.ranges_from(prefix).first().is_some_and(|range| range.contains(prefix) || range.start.starts_with(prefix))
     }
 

@@ -22,6 +22,7 @@ use warp::http::{HeaderValue, StatusCode};
 use super::{folder_of, size};
 use crate::client::Client;
 use crate::response::{HttpResponse, Refusal};
+use crate::ui::blocked::check_folder;
 use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid};
 use crate::ui::place::{Page, Place};
 use crate::ui::reader::{Failure, Reader, Visitor};
@@ -54,7 +55,10 @@ async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> 
 pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &Client) -> HttpResponse {
     let ui = visitor.ui;
     let _turn = ui.renderings.acquire().await;
-    let entries = current(visitor, prefix.clone()).await;
+    let entries = match check_folder(&ui.restrictions, prefix) {
+        Ok(()) => current(visitor, prefix.clone()).await,
+        Err(error) => Err(error.into()),
+    };
     let json = match visitor.memory.convert(move || serialize(&entries?)).await {
         Ok(Ok(json)) => json,
         Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
@@ -298,6 +302,7 @@ fn digest(entries: &Entries) -> u64 {
 /// Renders the confirmation page for deleting a folder. The page lists the affected keys and has the delete button.
 pub(super) async fn delete_page(reader: &Reader<'_>, folder: &Key) -> Result<Content, Failure> {
     let place = reader.place;
+    check_folder(&reader.visitor.ui.restrictions, folder)?;
     let entries = if folder.ends_with(b"/") { reader.entries(folder).await? } else { Vec::new() };
     if entries.is_empty() {
         return Ok(Content::missing("folder"));

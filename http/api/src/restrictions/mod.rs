@@ -1,7 +1,12 @@
 //! Restrictions that are enforced before the token is checked: `http_config.block_endpoints` and
 //! `http_config.allow_write_http_from`.
 //!
-//! Paths are decoded and normalized before they are compared, so all spellings of a path are treated the same.
+//! Paths are decoded and normalized before they are compared, so all spellings of a path are treated the same. This file
+//! checks the URL, and `objects.rs` checks the objects that a request reaches in other ways.
+
+mod objects;
+#[cfg(test)]
+mod tests;
 
 use std::net::IpAddr;
 
@@ -18,7 +23,13 @@ const WRITE_NOT_ALLOWED: &str = "Access is restricted: this address is not liste
 
 /// The endpoints that `consul exec` needs. `/v1/exec` makes the same calls on behalf of its client, so blocking any of
 /// these endpoints also blocks `/v1/exec`.
-const USED_BY_EXEC: [&[u8]; 3] = [b"/v1/session/create", b"/v1/kv/_rexec/", b"/v1/event/fire/_rexec"];
+const USED_BY_EXEC: [&[u8]; 5] =
+    [b"/v1/session/create", b"/v1/session/renew/", b"/v1/session/destroy/", JOB_KEYS, b"/v1/event/fire/_rexec"];
+
+/// The path under which jobs store their commands and results, which `GET /v1/exec` lists.
+const JOB_KEYS: &[u8] = b"/v1/kv/_rexec/";
+
+const KEYS: &[u8] = b"/v1/kv/";
 
 /// The blocked endpoints, and the addresses that may write. The default restricts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,20 +87,39 @@ impl Restrictions {
     #[must_use]
     pub fn blocks(&self, path: &[u8]) -> bool {
         // Keys are case-sensitive. Most other names, such as those of nodes and services, are not.
-        let is_key = path.starts_with(b"/v1/kv/");
-        self.blocked.iter().any(|prefix| {
-            path.get(..prefix.len())
-                .is_some_and(|start| start == &prefix[..] || !is_key && start.eq_ignore_ascii_case(prefix))
-        })
+        let is_key = path.starts_with(KEYS);
+        self.blocked.iter().any(|prefix| starts_with(path, prefix, is_key))
+    }
+
+    /// Returns a warning if a valid entry of `block_endpoints` does not block what it appears to block. `routes` lists
+    /// the paths of all routes, relative to `/v1/`.
+    #[must_use]
+    pub fn warning(entry: &str, routes: impl Iterator<Item = &'static str>) -> Option<String> {
+        let pattern = path::decode(entry)?;
+        let overlaps = |route: &[u8], is_exact| {
+            starts_with(route, &pattern, is_exact) || route.ends_with(b"/") && starts_with(&pattern, route, is_exact)
+        };
+        let mut routes = routes.map(|path| format!("/v1/{path}")).chain(["/ui/".to_owned()]);
+        let problem = if entry.contains(['?', '#']) {
+            "does not block a query string or a fragment, because only the path is compared: remove that part, or \
+             write %3F or %23 for a literal character"
+        } else if overlaps(KEYS, false) && !overlaps(KEYS, true) {
+            "blocks no key, because the paths of keys are case-sensitive: write /v1/kv/ in lowercase"
+        } else if !routes.any(|route| overlaps(route.as_bytes(), false)) {
+            "blocks nothing, because no endpoint starts with it: use a prefix such as \"/v1/kv/\""
+        } else {
+            return None;
+        };
+        Some(format!("http_config.block_endpoints: {entry:?} {problem}"))
     }
 
     /// Checks whether a request is allowed. `path` must be decoded and normalized. `client` is `None` on a Unix socket,
     /// where file permissions control access.
     pub(crate) fn check(&self, path: &[u8], is_write: bool, client: Option<IpAddr>) -> Result<(), Refusal> {
-        let runs_job = is_write && path.starts_with(b"/v1/exec");
-        if self.blocks(path) || runs_job && USED_BY_EXEC.iter().any(|used| self.blocks(used)) {
-            return Err(Refusal::new(StatusCode::FORBIDDEN, BLOCKED));
-        }
+        let used: &[&[u8]] = if is_write { &USED_BY_EXEC } else { &[JOB_KEYS] };
+        objects::refuse_if(
+            self.blocks(path) || path.starts_with(b"/v1/exec") && used.iter().any(|used| self.blocks(used)),
+        )?;
         let is_listed = |ip: IpAddr| self.writers.iter().any(|network| network.contains(&ip.to_canonical()));
         if is_write && !self.writers.is_empty() && !client.is_none_or(is_listed) {
             return Err(Refusal::new(StatusCode::FORBIDDEN, WRITE_NOT_ALLOWED));
@@ -98,41 +128,7 @@ impl Restrictions {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(blocked: &[&str], writers: &[&str]) -> Result<Restrictions, String> {
-        let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-        Restrictions::new(&owned(blocked), &owned(writers))
-    }
-
-    #[test]
-    fn only_keys_are_case_sensitive() {
-        let restrictions = parse(&["/v1/kv/a%20b", "/v1/kv/.", "/v1/kv/%2A", "/v1/catalog/node/db"], &[]).unwrap();
-        for path in ["/v1/kv/a b/c", "/v1/kv/.hidden", "/v1/kv/*", "/v1/catalog/node/DB1"] {
-            assert!(restrictions.blocks(path.as_bytes()), "{path}");
-        }
-        for path in ["/v1/kv/A b", "/v1/kv/a", "/v1/catalog/nodes"] {
-            assert!(!restrictions.blocks(path.as_bytes()), "{path}");
-        }
-    }
-
-    #[test]
-    fn entries_that_cannot_match_are_rejected() {
-        for prefix in ["", "v1/acl", "/v1//acl", "/v1/../acl", "/v1/%zz", "/v1/kv/*", "/v1/*/list"] {
-            assert!(parse(&[prefix], &[]).is_err(), "{prefix}");
-        }
-        for network in ["", "10.0.0.0/33", "localhost"] {
-            assert!(parse(&[], &[network]).is_err(), "{network}");
-        }
-    }
-
-    #[test]
-    fn only_listed_addresses_may_write() {
-        let restrictions = parse(&[], &["10.1.2.3/8", "2001:db8::1"]).unwrap();
-        let may_put = |ip: &str| restrictions.check(b"/v1/kv/a", true, ip.parse().ok()).is_ok();
-        assert!(["10.9.9.9", "::ffff:10.0.0.1", "2001:db8::1", "a Unix socket"].into_iter().all(may_put));
-        assert!(!["11.0.0.1", "127.0.0.1", "2001:db8::2"].into_iter().any(may_put));
-    }
+/// Returns whether `text` starts with `prefix`. Ignores ASCII case unless `is_exact` is set.
+fn starts_with(text: &[u8], prefix: &[u8], is_exact: bool) -> bool {
+    text.get(..prefix.len()).is_some_and(|start| start == prefix || !is_exact && start.eq_ignore_ascii_case(prefix))
 }

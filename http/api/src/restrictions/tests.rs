@@ -1,0 +1,57 @@
+//! Tests of the patterns, and of the paths that a request reaches.
+
+use lictor_core::exec::coordinator::Options;
+use lictor_core::exec::layout::CommandSpec;
+
+use super::*;
+
+fn parse(blocked: &[&str], writers: &[&str]) -> Result<Restrictions, String> {
+    let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+    Restrictions::new(&owned(blocked), &owned(writers))
+}
+
+#[test]
+fn only_keys_are_case_sensitive() {
+    let restrictions = parse(&["/v1/kv/a%20b", "/v1/kv/.", "/v1/kv/%2A", "/v1/catalog/node/db"], &[]).unwrap();
+    for path in ["/v1/kv/a b/c", "/v1/kv/.hidden", "/v1/kv/*", "/v1/catalog/node/DB1"] {
+        assert!(restrictions.blocks(path.as_bytes()), "{path}");
+    }
+    for path in ["/v1/kv/A b", "/v1/kv/a", "/v1/catalog/nodes"] {
+        assert!(!restrictions.blocks(path.as_bytes()), "{path}");
+    }
+}
+
+#[test]
+fn entries_that_cannot_match_are_rejected() {
+    for prefix in ["", "v1/acl", "/v1//acl", "/v1/../acl", "/v1/%zz", "/v1/kv/*", "/v1/*/list"] {
+        assert!(parse(&[prefix], &[]).is_err(), "{prefix}");
+    }
+    for network in ["", "10.0.0.0/33", "localhost"] {
+        assert!(parse(&[], &[network]).is_err(), "{network}");
+    }
+}
+
+#[test]
+fn only_listed_addresses_may_write() {
+    let restrictions = parse(&[], &["10.1.2.3/8", "2001:db8::1"]).unwrap();
+    let may_put = |ip: &str| restrictions.check(b"/v1/kv/a", true, ip.parse().ok()).is_ok();
+    assert!(["10.9.9.9", "::ffff:10.0.0.1", "2001:db8::1", "a Unix socket"].into_iter().all(may_put));
+    assert!(!["11.0.0.1", "127.0.0.1", "2001:db8::2"].into_iter().any(may_put));
+}
+
+#[test]
+fn job_is_checked_against_its_keys_event_and_selection() {
+    let shell = CommandSpec::Command("true".to_owned());
+    let named = CommandSpec::Named { name: "reboot".to_owned(), params: [].into() };
+    for (entry, command, options) in [
+        ("/v1/kv/secret/", &shell, Options { prefix: "secret".to_owned(), ..Options::default() }),
+        ("/v1/kv/_rexec/named/reboot/", &named, Options::default()),
+        ("/v1/event/fire/_lictor-run:reboot", &named, Options::default()),
+        ("/v1/health/service/db", &shell, Options { service_name: "db".to_owned(), ..Options::default() }),
+        ("/v1/catalog", &shell, Options { filter: "Node == a".to_owned(), ..Options::default() }),
+    ] {
+        let restrictions = parse(&[entry], &[]).unwrap();
+        assert!(restrictions.check_job(command, &options).is_err(), "{entry}");
+        assert!(restrictions.check_job(&shell, &Options::default()).is_ok(), "{entry}");
+    }
+}
