@@ -10,7 +10,7 @@ use lictor_core::admission::AddressLimit;
 use lictor_core::agent::Agent;
 use lictor_core::api::Call;
 use lictor_core::api::agent::Request;
-use lictor_core::config::Config;
+use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::io::Notice;
 use lictor_core::recovery::Recovered;
 use tokio::time::timeout;
@@ -112,6 +112,15 @@ impl Runtime {
     ///
     /// Fails if the log is unreadable or corrupt, or if a thread or socket cannot be set up.
     pub fn start(options: Options) -> Result<Self, StartError> {
+        Self::start_within(options, AllowedNetworks::default())
+    }
+
+    /// Starts an agent that gossips only with members in the given networks.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`start`](Self::start).
+    pub fn start_within(options: Options, networks: AllowedNetworks) -> Result<Self, StartError> {
         let Options { mut config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard } = options;
         let gossip_address = gossip.address().map_err(StartError::Gossip)?;
         let address = match &listener {
@@ -144,7 +153,7 @@ impl Runtime {
         config.local.time_of_day = clock::time_of_day();
         config.gossip.encryption.entropy = random_bytes();
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
-        let agent = Agent::start(config, seed, recovered, clock.now());
+        let agent = Agent::start_within(config, networks, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
         let tasks = tasks.guarded(guard);

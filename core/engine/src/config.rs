@@ -120,6 +120,16 @@ pub struct Gossip {
     pub encryption: Encryption,
 }
 
+/// The networks in which the members of the gossip pools may be. An empty list allows every address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AllowedNetworks {
+    /// The networks of the LAN pool (`serf_lan_allowed_cidrs`).
+    pub lan: Vec<gossip::Network>,
+    /// The networks of the WAN pool (`serf_wan_allowed_cidrs`).
+    pub wan: Vec<gossip::Network>,
+}
+
 /// The `retry_join` settings of a gossip pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retry {

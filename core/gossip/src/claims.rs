@@ -29,6 +29,9 @@ const RECHECK_AFTER_PROBES: u32 = 5;
 impl Gossip {
     /// Handles a claim about a member. For a suspect or dead claim, `from` is the member that makes the accusation.
     pub(super) fn handle_claim(&mut self, name: &Name, claim: &Claim, from: &Name) {
+        if claim.profile.as_ref().is_some_and(|profile| self.allowlist.rejects(self.now, profile.address)) {
+            return;
+        }
         let known = self.members.get(name).map_or(Incarnation(0), |member| member.incarnation);
         let mut claim = Cow::Borrowed(claim);
         if *name == self.name || claim.state == State::Alive {
@@ -392,6 +395,7 @@ impl Gossip {
         for name in due {
             self.remove_member(&name);
         }
+        self.allowlist.prune(now);
         self.boundary.prune(now, self.members.values());
         let recent = |at: &Instant, keep: Duration| now.since(*at) < keep;
         self.early_intents.retain(|_, (_, at)| recent(at, self.options.intent_timeout));

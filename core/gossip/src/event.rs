@@ -203,7 +203,7 @@ pub struct Counters {
     pub malformed: u64,
     /// Packets dropped because their protocol version is not supported.
     pub version: u64,
-    /// Packets dropped because they belong to another pool.
+    /// Packets dropped because they belong to another pool, or come from outside the allowed networks.
     pub foreign: u64,
     /// Packets dropped because they are not encrypted.
     pub unencrypted: u64,

@@ -122,12 +122,14 @@
 //! | [`leave`], [`user_event`] | intents and user events |
 //! | [`conflict`], [`ids`] | duplicate names and IDs |
 //! | [`boundary`] | pools that have the same name |
+//! | `allowlist` | the networks in which members may be |
 //! | [`coordinate`], [`vivaldi`] | network coordinates |
 //!
 //! # Not included
 //!
 //! The probe timeout does not adapt to measured round-trip times, an option that the SWIM paper mentions.
 
+mod allowlist;
 pub mod awareness;
 pub mod boundary;
 pub mod bounds;
@@ -157,6 +159,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use allowlist::Allowlist;
+pub use allowlist::Network;
 #[doc(inline)]
 pub use awareness::Awareness;
 use boundary::Boundary;
@@ -254,6 +258,7 @@ pub struct Gossip {
     options: Options,
     sealer: Sealer,
     boundary: Boundary,
+    allowlist: Allowlist,
     rng: Rng,
     now: Instant,
     /// The local member's name.
@@ -340,6 +345,7 @@ impl Gossip {
         Ok(Self {
             sealer: Sealer::new(options.pool_tag(), &options.pool),
             boundary: Boundary::default(),
+            allowlist: Allowlist::default(),
             // Start at a random number, so that a reply to the previous run is not mistaken for a reply to this one.
             seq: rng.below(1 << 32),
             rng,
@@ -407,6 +413,10 @@ impl Gossip {
     /// Handles a datagram.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, bytes: &[u8]) {
         self.now = now;
+        if self.allowlist.rejects(now, from) {
+            self.counters.foreign += 1;
+            return;
+        }
         let Some(messages) = self.open(from, bytes) else { return };
         self.newcomers = Newcomers::up_to(self.options.max_newcomers);
         let is_accused = self.is_accused_by(from, &messages);
@@ -421,6 +431,11 @@ impl Gossip {
     /// Handles a packet that was received over a stream.
     pub fn handle_stream(&mut self, now: Instant, from: SocketAddr, bytes: &[u8]) {
         self.now = now;
+        // All connections between loopback addresses have the same source, which says nothing about the sender.
+        if !from.ip().to_canonical().is_loopback() && self.allowlist.rejects(now, from) {
+            self.counters.foreign += 1;
+            return;
+        }
         let Some(messages) = self.open(from, bytes) else { return };
         self.newcomers = Newcomers::up_to(self.options.max_newcomers);
         // Handle at most two messages and one push/pull. Otherwise a small packet could request many full states. The
@@ -450,7 +465,7 @@ impl Gossip {
         }
         match self.sealer.open(bytes) {
             Ok(Opened { label, mut messages, is_encrypted }) => {
-                if self.refuses(from, &label, &messages) {
+                if self.allowlist.rejects_sender(self.now, &messages) || self.refuses(from, &label, &messages) {
                     self.counters.foreign += 1;
                     return None;
                 }

@@ -132,6 +132,10 @@ impl Gossip {
     fn begin_exchange(&mut self, to: SocketAddr, is_join: bool) {
         let seq = self.exchange_seq();
         self.exchanges.insert(seq, Exchange { to, is_join, incarnation: self.members[&self.name].incarnation });
+        if self.allowlist.rejects(self.now, to) {
+            let reason = "the address is outside the networks that are allowed for gossip".to_owned();
+            return self.exchange_failed(seq, JoinError::Unreachable(reason));
+        }
         self.timers.set(Due::Exchange(seq), self.now + self.options.push_pull_timeout);
         let state = self.full_state(seq, false);
         self.send_stream(to, &[state]);
@@ -241,7 +245,9 @@ impl Gossip {
     }
 
     fn merge_record(&mut self, state: &PushPull, record: &Record) {
-        if record.name != self.name && self.boundary.excludes(&record.profile) {
+        if self.allowlist.rejects(self.now, record.profile.address)
+            || record.name != self.name && self.boundary.excludes(&record.profile)
+        {
             return;
         }
         let mut claim = record.claim();

@@ -36,7 +36,7 @@ mod faults;
 use std::net::IpAddr;
 
 use lictor_core::agent::Agent;
-use lictor_core::config::Config;
+use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::exec::child;
 use lictor_core::io::{CheckRun, Input, Notice};
 use lictor_core::rng::Rng;
@@ -134,6 +134,12 @@ impl Cluster {
             config.name, config.id
         );
         self.start_on(host, config);
+    }
+
+    /// Restarts a host's agent, which from then on gossips only with members in the given networks.
+    pub fn restart_within(&mut self, host: u64, networks: AllowedNetworks) {
+        self.world.hosts[index(host)].networks = networks;
+        self.restart(host);
     }
 
     /// Powers off a host, gives it a new IP address, and restarts its agent. Returns the new gossip address.

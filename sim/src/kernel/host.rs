@@ -43,6 +43,7 @@ pub(crate) struct Host {
     /// The highest protocol version that this server has ever supported, across all builds that it has run.
     pub(crate) has_known: Protocol,
     pub(crate) config: Config,
+    pub(crate) networks: config::AllowedNetworks,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
     pub(crate) rng: Rng,
@@ -212,6 +213,7 @@ impl Host {
         configure(number, &mut config);
         Self {
             config,
+            networks: config::AllowedNetworks::default(),
             clock: Clock::new(Instant::from_millis(host.clock_ms), host.drift_ppm),
             plan: host,
             disk: Disk::default(),
@@ -358,7 +360,13 @@ impl Host {
         self.warnings.clone_from(&recovered.warnings);
         self.config.local.time_of_day = Some(Duration::from_secs(self.wall_s) + now.since(Instant::ZERO));
         self.log_marks.start(recovered.log.end.extent().seq);
-        let agent = Agent::start(self.config.clone(), self.rng.u64(), recovered, self.clock.local(now));
+        let agent = Agent::start_within(
+            self.config.clone(),
+            self.networks.clone(),
+            self.rng.u64(),
+            recovered,
+            self.clock.local(now),
+        );
         self.view = Some(agent.view().clone());
         self.agent = Some(agent);
         self.generation += 1;

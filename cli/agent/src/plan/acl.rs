@@ -16,6 +16,9 @@ const UNPROTECTED: &str = "acl_default_policy is \"deny\", but access control is
                            datacenter that stores the ACL tokens. To run without access control, set acl.enabled to \
                            false";
 
+const OPEN_BOOTSTRAP: &str = "acl.msp_disable_bootstrap is set, but only an initial management token disables the ACL \
+                              bootstrap: set acl.tokens.initial_management, or remove acl.msp_disable_bootstrap";
+
 /// Builds the ACL configuration for an agent in the datacenter `own`. If access control is disabled, a default policy
 /// of `deny` is an error on a server. Other ACL settings that have no effect cause only warnings.
 pub(crate) fn plan(
@@ -75,6 +78,10 @@ pub(crate) fn plan(
                  Set acl_datacenter to enable access control"
             ));
         }
+    }
+    let is_primary = is_server && acl.datacenter.as_deref() == Some(own);
+    if config.acl_disable_bootstrap()? && is_primary && acl.master_token.is_none() {
+        return Err(OPEN_BOOTSTRAP.to_owned());
     }
     if acl.is_on() && !acl.enforced.version_8 {
         let open = "ACLs are not enforced for agents, nodes and sessions. Anyone without a token can control agents, \
@@ -138,6 +145,14 @@ mod tests {
         let mut warnings = Vec::new();
         let acl = plan(&parsed.config, "dc1", is_server, &mut warnings)?;
         Ok((acl, warnings.join("; ")))
+    }
+
+    #[test]
+    fn disabling_the_bootstrap_needs_an_initial_token() {
+        let config =
+            |token| json!({ "acl": { "enabled": true, "msp_disable_bootstrap": true, "tokens": { "master": token } } });
+        assert_eq!(planned_for(true, &config("")).unwrap_err(), OPEN_BOOTSTRAP);
+        assert!(planned_for(true, &config("root")).is_ok() && planned(&config("")).is_ok());
     }
 
     #[test]

@@ -1,7 +1,11 @@
-//! Builds the timing options of the LAN and WAN gossip pools.
+//! Builds the timing options and the allowed networks of the LAN and WAN gossip pools.
 
-use lictor_core::gossip::Options;
+use std::net::SocketAddr;
 
+use lictor_core::config::AllowedNetworks;
+use lictor_core::gossip::{Network, Options};
+
+use super::endpoints::Endpoints;
 use crate::settings::PartialConfig;
 
 /// Builds the options of the LAN pool.
@@ -32,6 +36,32 @@ pub(crate) fn wan(config: &PartialConfig, default: Options) -> Result<Options, S
         ..default
     };
     checked(options, "gossip_wan")
+}
+
+/// Parses the allowed networks of both pools. Warns if they exclude the address that this agent advertises.
+pub(super) fn allowed_networks(
+    config: &PartialConfig,
+    endpoints: &Endpoints,
+    warnings: &mut Vec<String>,
+) -> Result<AllowedNetworks, String> {
+    let mut parse = |key: &str, given: &Option<Vec<String>>, own: Option<SocketAddr>| {
+        let networks = given.iter().flatten().map(|text| text.trim().parse().map_err(|why| format!("{key}: {why}")));
+        let networks: Vec<Network> = networks.collect::<Result<_, _>>()?;
+        if let Some(own) = own.map(|own| own.ip())
+            && !networks.is_empty()
+            && !networks.iter().any(|network| network.contains(own))
+        {
+            warnings.push(format!("{key} lacks this agent's address {own}, so agents with the same list ignore it"));
+        }
+        Ok::<_, String>(networks)
+    };
+    let advertised = &endpoints.peers.advertised;
+    let lan = advertised.lan.unwrap_or(endpoints.peers.gossip);
+    let wan = endpoints.wan.as_ref().map(|wan| advertised.wan.unwrap_or(wan.pool.address));
+    let mut networks = AllowedNetworks::default();
+    networks.lan = parse("serf_lan_allowed_cidrs", &config.serf_lan_allowed_cidrs, Some(lan))?;
+    networks.wan = parse("serf_wan_allowed_cidrs", &config.serf_wan_allowed_cidrs, wan)?;
+    Ok(networks)
 }
 
 fn checked(options: Options, pool: &str) -> Result<Options, String> {

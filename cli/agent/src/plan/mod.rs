@@ -27,7 +27,7 @@ pub(crate) use addresses::Address;
 use addresses::{PeerAddresses, joinable, socket_permissions};
 use endpoints::Endpoints;
 use lictor_api::restrictions::Restrictions;
-use lictor_core::config::Config;
+use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
 use lictor_core::registrations::check_definitions;
@@ -67,6 +67,7 @@ pub(crate) struct Plan {
     /// Host names by which browsers may reach the HTTP API.
     pub(crate) allowed_hosts: Vec<String>,
     pub(crate) restrictions: Restrictions,
+    pub(crate) networks: AllowedNetworks,
     /// The maximum size of a transaction's request body in bytes.
     pub(crate) txn_body_bytes: usize,
     /// The signals that make the agent leave the cluster, and how long it keeps serving afterwards.
@@ -147,6 +148,7 @@ impl Plan {
         let protocol_error = validate::protocol(config.protocol, node.role.server).err();
         let definition_error = check_definitions(&core.local.definitions, &core.local).err();
         let audit = audit::Settings::of(&config, data_dir.as_deref(), &mut warnings)?;
+        let networks = gossip::allowed_networks(&config, &endpoints, &mut warnings)?;
         let own_names = [node.name, host_name()];
         Ok(Self {
             server_port: node.role.server.then_some(config.server_port()? as u16),
@@ -167,6 +169,7 @@ impl Plan {
             start_join,
             allowed_hosts: config.http_allowed_hosts.iter().flatten().cloned().chain(own_names).collect(),
             restrictions: endpoints.restrictions,
+            networks,
             txn_body_bytes,
             leaving,
             dns: endpoints.dns,

@@ -119,7 +119,7 @@ impl Running {
         let connections_per_address = given.rpc_max_conns_per_client.filter(|most| *most > 0);
         let guard = process.map(|process| process.guard.clone());
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
-        let runtime = Runtime::start(options).map_err(|error| error.to_string())?;
+        let runtime = Runtime::start_within(options, plan.networks.clone()).map_err(|error| error.to_string())?;
         let handle = runtime.handle();
         let call = move |call| {
             let handle = handle.clone();

@@ -333,6 +333,9 @@ settings! {
         /// Secret of the initial management token, which has all permissions. The leader creates the token. Choose a
         /// long secret, and put it only in the servers' configuration.
         acl_master_token | "acl.tokens.master" | "acl.tokens.initial_management": String;
+        /// Makes a server of the primary datacenter refuse to start without `acl_master_token`. That token disables
+        /// `lictor acl bootstrap`.
+        acl_disable_bootstrap as "acl.msp_disable_bootstrap": bool = false;
         /// Token that the agent uses for requests that do not include a token. If this setting is omitted, such
         /// requests use the built-in anonymous token.
         acl_token | "acl.tokens.default": String, default "the anonymous token", on reload;
@@ -446,6 +449,9 @@ settings! {
         /// Encrypts outgoing gossip. Set it to false only temporarily, while you migrate a running cluster to encrypted
         /// gossip.
         encrypt_verify_outgoing: bool = true;
+        /// Networks in which the agents of this datacenter may be, in CIDR notation. This agent ignores gossip from and
+        /// about other addresses. Set the same list on all agents. The list does not protect `ports.server`.
+        serf_lan_allowed_cidrs: Vec<String>, default "all addresses", "-serf-lan-allowed-cidrs=<network>";
         /// Time after which a failed agent is removed from the member list.
         reconnect_timeout: Duration = 72 * HOUR, in 8 * HOUR..;
         /// Interval at which the agent probes another member to check that it is alive.
@@ -487,6 +493,8 @@ settings! {
         advertise_serf_wan as "advertise_addrs.serf_wan": String, default "`advertise_addr_wan` and `ports.serf_wan`";
         /// IP address on which a server listens for gossip between datacenters.
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
+        /// Same as `serf_lan_allowed_cidrs`, but for gossip between datacenters. Include this datacenter's servers.
+        serf_wan_allowed_cidrs: Vec<String>, default "all addresses", "-serf-wan-allowed-cidrs=<network>";
         /// Makes this agent's responses show the WAN address (`advertise_addr_wan`) of nodes in remote datacenters,
         /// instead of their LAN address.
         translate_wan_addrs: bool = false;

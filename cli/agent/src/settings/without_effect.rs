@@ -46,9 +46,6 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor does not discover agents through cloud providers; use exec= in retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),
-    because("Lictor does not restrict joins by source address; set encrypt to keep unauthorized agents out", &[
-        "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs",
-    ], &["serf-lan-allowed-cidrs=", "serf-wan-allowed-cidrs="]),
     because("gossip keys are always stored in the data directory", &[
         "disable_keyring_file",
     ], &["disable-keyring-file"]),
@@ -58,9 +55,12 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &[]),
     because("Lictor has no separate snapshot agent; set backup.directory on the servers", &["snapshot_agent"], &[]),
     because("Lictor treats all servers alike, and every server becomes a voter", &[
-        "autopilot.disable_upgrade_migration", "autopilot.min_quorum", "autopilot.redundancy_zone_tag", "autopilot.upgrade_version_tag",
+        "autopilot.disable_upgrade_migration", "autopilot.redundancy_zone_tag", "autopilot.upgrade_version_tag",
         "non_voting_server", "read_replica",
     ], &["non-voting-server", "read-replica"]),
+    because("autopilot has no minimum number of servers; to keep failed servers, turn off cleanup_dead_servers", &[
+        "autopilot.min_quorum",
+    ], &[]),
     because("raft pre-vote is always enabled", &["raft_prevote_disabled"], &[]),
     because("a server can rejoin no matter how long it was offline", &["server_rejoin_age_max"], &[]),
     because("Lictor has no network segments or admin partitions", &["partition", "segment", "segments"], &["segment="]),
@@ -110,7 +110,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "atlas_acl_token", "atlas_endpoint", "atlas_infrastructure", "atlas_join", "atlas_token",
     ], &["atlas=", "atlas-endpoint=", "atlas-join", "atlas-token="]),
     because("these settings configure parts of Consul that Lictor does not have", &[
-        "acl.msp_disable_bootstrap", "cache", "disable_http_unprintable_char_filter", "disable_kv_key_validation", "enable_debug",
+        "cache", "disable_http_unprintable_char_filter", "disable_kv_key_validation", "enable_debug",
         "experiments", "raft_boltdb", "raft_logstore", "raft_protocol", "rpc_streaming", "use_streaming_backend",
     ], &["raft-protocol="]),
     because("only Consul's own tests use these settings", &[

@@ -74,7 +74,7 @@ use storage::Storage;
 use uuid::Uuid;
 
 use crate::api::Error;
-use crate::config::Config;
+use crate::config::{AllowedNetworks, Config};
 use crate::gossip::Gossip;
 use crate::id::{CallId, PeerId, WriteSeq};
 use crate::io::{Incoming, Input, Outgoing};
@@ -147,7 +147,22 @@ impl Agent {
     /// Panics if the agent's gossip identity is invalid ([`Config::check`]), or if its keyring was not read by
     /// [`recover`](crate::recovery::recover).
     #[must_use]
-    pub fn start(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
+    pub fn start(config: Config, seed: u64, recovered: Recovered, now: Instant) -> Self {
+        Self::start_within(config, AllowedNetworks::default(), seed, recovered, now)
+    }
+
+    /// Starts an agent that gossips only with members in the given networks.
+    ///
+    /// # Panics
+    /// Panics like [`start`](Self::start).
+    #[must_use]
+    pub fn start_within(
+        mut config: Config,
+        networks: AllowedNetworks,
+        seed: u64,
+        mut recovered: Recovered,
+        now: Instant,
+    ) -> Self {
         if recovered.must_rejoin {
             // The server has lost its log, so it must get the log from its cluster instead of bootstrapping a new one.
             config.bootstrap = None;
@@ -224,6 +239,7 @@ impl Agent {
         // knew to be committed.
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
+        agent.membership.allow_networks(networks);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
         agent.restore_log_identity(&recovered.files, was_empty);
         // Other threads serve reads from this view even before the first batch, so the view must already reflect the stored

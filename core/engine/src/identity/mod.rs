@@ -102,6 +102,12 @@ pub enum Event {
          caught up"
     )]
     Demoted(String),
+    /// The LAN pool has rejected a member or a packet because of this address.
+    #[error("ignoring the agent at {0}: the address is not in serf_lan_allowed_cidrs")]
+    OutsideLan(IpAddr),
+    /// The WAN pool has rejected a member or a packet because of this address.
+    #[error("ignoring the server at {0}: the address is not in serf_wan_allowed_cidrs")]
+    OutsideWan(IpAddr),
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).

@@ -11,7 +11,7 @@ mod tests;
 use std::net::IpAddr;
 
 use http::StatusCode;
-use ipnet::IpNet;
+use lictor_core::gossip::Network;
 
 use crate::path;
 use crate::response::Refusal;
@@ -37,7 +37,7 @@ pub struct Restrictions {
     /// The blocked path prefixes, percent-decoded.
     blocked: Vec<Vec<u8>>,
     /// The networks whose clients may write. If the list is empty, every client may write.
-    writers: Vec<IpNet>,
+    writers: Vec<Network>,
 }
 
 impl Restrictions {
@@ -63,13 +63,7 @@ impl Restrictions {
                 )
             })
         };
-        let network = |text: &String| {
-            text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).map_err(|_| {
-                format!(
-                    "http_config.allow_write_http_from: {text:?} is not a network: use CIDR notation, such as \"10.0.0.0/8\""
-                )
-            })
-        };
+        let network = |text: &String| text.parse().map_err(|why| format!("http_config.allow_write_http_from: {why}"));
         Ok(Self {
             blocked: blocked.iter().map(prefix).collect::<Result<_, _>>()?,
             writers: writers.iter().map(network).collect::<Result<_, _>>()?,
@@ -120,7 +114,7 @@ impl Restrictions {
         objects::refuse_if(
             self.blocks(path) || path.starts_with(b"/v1/exec") && used.iter().any(|used| self.blocks(used)),
         )?;
-        let is_listed = |ip: IpAddr| self.writers.iter().any(|network| network.contains(&ip.to_canonical()));
+        let is_listed = |ip: IpAddr| self.writers.iter().any(|network| network.contains(ip));
         if is_write && !self.writers.is_empty() && !client.is_none_or(is_listed) {
             return Err(Refusal::new(StatusCode::FORBIDDEN, WRITE_NOT_ALLOWED));
         }

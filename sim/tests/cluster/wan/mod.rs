@@ -9,6 +9,7 @@ mod dns;
 mod keyring;
 mod login;
 mod names;
+mod networks;
 mod outage;
 mod pool;
 mod recovery;

@@ -14,6 +14,7 @@
 //! | `router.rs` | server selection for client agents |
 //! | `wan.rs` | the WAN pool, and the routes to remote servers |
 //! | `affiliation.rs` | the cluster that this agent belongs to, and refusals of other clusters |
+//! | `networks.rs` | the networks in which members may be |
 //! | `rivals.rs` | servers with the same datacenter ID but another log |
 //! | `datacenter_id.rs` | how servers agree on their datacenter's ID |
 //! | `datacenter_names.rs` | the binding of datacenter names to IDs |
@@ -31,6 +32,7 @@ pub(super) mod key_operations;
 mod keyring;
 mod leave;
 mod leaving_members;
+mod networks;
 mod parsed_tags;
 mod persisted;
 mod rejoin;
@@ -292,6 +294,7 @@ impl Membership {
                 break;
             }
         }
+        self.report_outsiders(cx);
         self.send_packets(cx);
     }
 
