@@ -1,5 +1,6 @@
 //! A running agent with its watches and its reloadable configuration. The daemon and the embedded agent share this
-//! code. On a reload, this module applies the settings that are marked `on reload` in `settings/mod.rs`.
+//! code. On a reload, this module applies the settings that are marked `on reload` in `settings/mod.rs`, as
+//! far as `settings/reload.rs` allows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::inputs::Inputs;
 use crate::notify::{self, State};
 use crate::plan::Plan;
 use crate::plan::sources::ChangeDetector;
-use crate::running::{Process, ReloadRequest, Running, in_process_client};
+use crate::running::{Certificates, Process, ReloadRequest, Running, in_process_client};
+use crate::settings::PartialConfig;
 use crate::watch::WatchSet;
 
 /// The interval at which `auto_reload_config` checks the files.
@@ -30,11 +32,47 @@ pub(crate) enum ReloadTrigger {
     Poll,
 }
 
+/// The result of reading the configuration again.
+struct Plans {
+    /// The plan that a restart would use.
+    wanted: Plan,
+    /// The plan that the reload applies.
+    plan: Plan,
+}
+
+impl Plans {
+    /// Reads and validates the configuration for an agent that runs with the settings `applied`. This may block.
+    fn read(inputs: &Inputs, applied: &PartialConfig, certificates: &Certificates) -> Result<Self, String> {
+        let checked = |plan: Plan| {
+            check_definitions(&plan.core.local.definitions, &plan.core.local).map_err(|error| error.to_string())?;
+            Ok(plan)
+        };
+        let mut wanted = inputs.plan().and_then(checked)?;
+        let next = applied.reloaded(&wanted.given.0, certificates.needs_restart_for(&wanted));
+        let postponed = next.postponed(&wanted.given.0).join(", ");
+        if !postponed.is_empty() {
+            wanted.warnings.push(format!(
+                "a changed setting that limits access needs a restart, so these changes also wait for the restart, \
+                 because they could allow more: {postponed}"
+            ));
+        }
+        let pending = next.changed(&wanted.given.0).join(", ");
+        if pending.is_empty() {
+            return Ok(Self { plan: wanted.clone(), wanted });
+        }
+        let plan = Plan::of(next).and_then(checked);
+        let plan = plan.map_err(|why| format!("{why}. Restart the agent to apply the changes to: {pending}"))?;
+        Ok(Self { wanted, plan })
+    }
+}
+
 /// A running agent with its configuration.
 pub(crate) struct Instance {
     inputs: Arc<Inputs>,
     /// The plan with which the agent started.
     pub(crate) plan: Arc<Plan>,
+    /// The settings that are in force.
+    applied: PartialConfig,
     pub(crate) running: Running,
     process: Option<Process>,
     watches: WatchSet,
@@ -50,7 +88,16 @@ impl Instance {
         let changes = ChangeDetector::new(plan.sources.clone());
         let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { inputs: Arc::new(inputs), plan, running, process, watches, changes, polls }
+        Self {
+            inputs: Arc::new(inputs),
+            applied: plan.given.0.clone(),
+            plan,
+            running,
+            process,
+            watches,
+            changes,
+            polls,
+        }
     }
 
     /// Starts the configured watches.
@@ -81,9 +128,6 @@ impl Instance {
     pub(crate) async fn reload(&mut self) -> Result<Vec<String>, String> {
         self.notify(State::Reloading);
         let reloaded = self.try_reload().await;
-        if let Err(why) = &reloaded {
-            warn!("agent: reload failed, keeping the previous configuration: {why}");
-        }
         self.notify(State::Ready);
         reloaded
     }
@@ -106,44 +150,29 @@ impl Instance {
     }
 
     async fn try_reload(&mut self) -> Result<Vec<String>, String> {
-        let (inputs, certificates) = (self.inputs.clone(), self.running.certificates.clone());
-        let started = self.plan.clone();
-        let read = move || {
-            let plan = inputs.plan()?;
-            // Validate the definitions first, so that a failed reload changes nothing.
-            check_definitions(&plan.core.local.definitions, &started.core.local).map_err(|error| error.to_string())?;
-            certificates.reload(&plan)?;
-            Ok::<_, String>(plan)
-        };
-        let plan = unblock(read).await?;
-        for warning in &plan.warnings {
-            warn!("agent: {warning}");
-        }
-        let default_token = || self.running.handle().view().config().acl.token.clone();
-        let token_before = default_token();
-        // Update the tokens first, because new services may need them.
-        if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
-            warn!(
-                "agent: ignoring the new ACL token in the configuration, because the token saved in the data directory \
-                 takes precedence (see acl.enable_token_persistence). To replace the saved token, run 'lictor acl \
-                 set-agent-token'"
-            );
-        }
-        self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;
-        let has_new_token = default_token() != token_before;
-        self.call(Request::SetLogLevel(plan.core.settings.log_level.clone())).await?;
+        let token_before = self.default_token();
+        let Plans { wanted, plan } = self.switch_settings().await.inspect_err(|why| {
+            warn!("agent: reload failed, keeping the previous configuration: {why}");
+        })?;
+        let has_new_token = self.default_token() != token_before;
         if let Some(process) = &self.process {
             process.log.set_level(plan.log_level);
         }
         self.apply_to_listeners(&plan);
         // The trusted CAs or the agent token may have changed.
         self.running.certificates.renew();
-        let lacks_tls = self.running.certificates.needs_restart_for(&plan);
+        let lacks_tls = self.running.certificates.needs_restart_for(&wanted);
         self.running.debug_config.reload(&plan.given.0, if lacks_tls { &self.plan.tls } else { &plan.tls });
         self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default(), has_new_token);
         self.running.metrics.reload(plan.telemetry);
-        self.changes = ChangeDetector::new(plan.sources);
-        let mut need_restart = self.plan.given.0.changed(&plan.given.0);
+        self.changes = ChangeDetector::new(wanted.sources);
+        // The engine has validated the definitions, so only a concurrent change or overload can fail these calls.
+        let definitions = Request::Redefine(Box::new(plan.core.local.definitions));
+        for request in [Request::SetLogLevel(plan.core.settings.log_level.clone()), definitions] {
+            let failed = |why| format!("the settings were reloaded, but the services and checks were not: {why}");
+            self.call(request).await.map_err(failed).inspect_err(|why| warn!("agent: {why}"))?;
+        }
+        let mut need_restart = self.applied.changed(&wanted.given.0);
         need_restart.extend(lacks_tls.then(|| "tls (it was off when the agent started)".to_owned()));
         if !need_restart.is_empty() {
             warn!("agent: restart the agent to apply the changes to these settings: {}", need_restart.join(", "));
@@ -152,14 +181,42 @@ impl Instance {
         Ok(need_restart)
     }
 
+    /// Reads the configuration, and applies the engine's settings and the TLS settings. On error, nothing changes.
+    async fn switch_settings(&mut self) -> Result<Plans, String> {
+        let inputs = self.inputs.clone();
+        let certificates = self.running.certificates.clone();
+        let applied = self.applied.clone();
+        let read = move || {
+            let plans = Plans::read(&inputs, &applied, &certificates)?;
+            let replace_certificates = certificates.prepare(&plans.plan)?;
+            Ok::<_, String>((plans, replace_certificates))
+        };
+        let (plans, replace_certificates) = unblock(read).await?;
+        for warning in &plans.wanted.warnings {
+            warn!("agent: {warning}");
+        }
+        let mut settings = Reloadable::of(&plans.plan.core);
+        settings.next_definitions = Some(plans.plan.core.local.definitions.clone());
+        let reply = self.call(Request::Reconfigure(Box::new(settings))).await?;
+        replace_certificates();
+        self.applied.clone_from(&plans.plan.given.0);
+        if reply == Response::Done(false) {
+            warn!(
+                "agent: ignoring the new ACL token in the configuration, because the token saved in the data directory \
+                 takes precedence (see acl.enable_token_persistence). To replace the saved token, run 'lictor acl \
+                 set-agent-token'"
+            );
+        }
+        Ok(plans)
+    }
+
+    fn default_token(&self) -> Option<String> {
+        self.running.handle().view().config().acl.token.clone()
+    }
+
     /// Applies the DNS settings and the connection limits.
     fn apply_to_listeners(&self, plan: &Plan) {
-        let (started, mut options) = (&self.plan.dns.options.names, plan.dns.options.clone());
-        // Changes to these settings need a restart, so keep their startup values.
-        options.names.domain.clone_from(&started.domain);
-        options.names.alt_domain.clone_from(&started.alt_domain);
-        options.names.datacenter.clone_from(&started.datacenter);
-        options.names.translates_addresses = started.translates_addresses;
+        let options = plan.dns.options.clone();
         let total = http_connections(!options.recursors.is_empty());
         self.running.dns.set_options(options);
         let limit = |given: Option<usize>| given.filter(|most| *most > 0);

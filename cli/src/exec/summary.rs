@@ -45,7 +45,7 @@ pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
         (
             has_no_target && is_disabled,
             "no agent has remote execution enabled. Set disable_remote_exec = false in the agents' configuration and \
-             restart them.",
+             reload or restart them.",
         ),
         (
             has_no_target && record.skipped.is_empty(),

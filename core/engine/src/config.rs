@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use uuid::Uuid;
 
 use crate::api::acl::AgentToken;
-use crate::api::agent::{Definitions, Settings};
+pub use crate::api::agent::ApiScripts;
+use crate::api::agent::{Definitions, Execution, Settings};
 use crate::api::catalog::Meta;
 use crate::api::operator::Autopilot;
 use crate::api::rate_limit::RateLimits;
@@ -258,21 +259,6 @@ pub struct Local {
     pub services: usize,
     /// The maximum number of registered checks.
     pub checks: usize,
-}
-
-/// The policy for registering script checks, including Docker checks, through the API.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ApiScripts {
-    /// The caller needs `agent:write` to register a script check, as long as `agent` ACL rules are enforced. This is
-    /// the default when both `enable_script_checks` and `enable_local_script_checks` are omitted.
-    #[default]
-    NeedAgentWrite,
-    /// Registering a script check requires only the usual ACL permission for its service or node.
-    /// `enable_script_checks` selects this policy.
-    Allowed,
-    /// Only configuration files may define script checks (`enable_local_script_checks`).
-    Refused,
 }
 
 impl Default for Local {
@@ -689,6 +675,12 @@ impl crate::api::agent::Reloadable {
             exec_commands: config.exec.commands.clone(),
             dns_recursors: config.settings.dns_recursors.clone(),
             rate_limits: config.limits.rates,
+            execution: Some(Execution {
+                remote_exec: config.exec.enabled,
+                script_checks: config.local.script_checks,
+                api_scripts: config.local.api_scripts,
+            }),
+            next_definitions: None,
         }
     }
 }

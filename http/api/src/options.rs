@@ -41,6 +41,10 @@ impl Options {
     pub fn new(datacenter: impl Into<String>) -> Self {
         Self { datacenter: datacenter.into(), ..Self::default() }
     }
+
+    pub(crate) fn allows_remote_scripts(&self) -> bool {
+        self.process.as_ref().and_then(|process| process.allows_remote_scripts()).unwrap_or(self.remote_scripts)
+    }
 }
 
 /// A source of information about the process that runs the agent. The engine does not have this information.
@@ -54,6 +58,11 @@ pub trait Process: fmt::Debug + Send + Sync {
     /// Returns additional sections for `Stats`.
     fn statistics(&self) -> Map<String, Value> {
         Map::new()
+    }
+
+    /// Returns the current value of [`Options::remote_scripts`], or `None` if the value never changes.
+    fn allows_remote_scripts(&self) -> Option<bool> {
+        None
     }
 
     /// Returns the readiness of the agent's latest view, or `None` if the process does not report readiness.

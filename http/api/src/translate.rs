@@ -279,7 +279,7 @@ impl Api {
         if head.sender == Sender::Browser && cross_origin::changes_state(&request) {
             return Err(forbidden(READ_ONLY));
         }
-        if !self.options.remote_scripts && !head.peer.is_local && runs_programs(&request) {
+        if !head.peer.is_local && runs_programs(&request) && !self.options.allows_remote_scripts() {
             return Err(forbidden(REMOTE_SCRIPT));
         }
         if !self.options.restrictions.is_empty() {

@@ -26,6 +26,7 @@ type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
 type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
+type Switch = dyn Fn() -> bool + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Callbacks into the host process. A request is rejected if the hook that it needs is not set.
@@ -39,6 +40,8 @@ pub struct Hooks {
     debug_config: Option<Arc<DebugConfig>>,
     statistics: Option<Arc<DebugConfig>>,
     readiness: Option<Arc<Readiness>>,
+    remote_exec: Option<Arc<Switch>>,
+    remote_scripts: Option<Arc<Switch>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
 }
 
@@ -121,6 +124,18 @@ impl Hooks {
         Self { readiness: Some(Arc::new(readiness)), ..self }
     }
 
+    /// Sets a callback that overrides [`Options::remote_exec`](crate::Options::remote_exec) for each request.
+    #[must_use]
+    pub fn on_remote_exec(self, is_allowed: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { remote_exec: Some(Arc::new(is_allowed)), ..self }
+    }
+
+    /// Sets a callback that overrides [`Options::remote_scripts`](crate::Options::remote_scripts) for each request.
+    #[must_use]
+    pub fn on_remote_scripts(self, is_allowed: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { remote_scripts: Some(Arc::new(is_allowed)), ..self }
+    }
+
     /// Sets the audit log, which receives a record of each request.
     #[must_use]
     pub fn on_audit(self, sink: Arc<dyn AuditSink>) -> Self {
@@ -129,6 +144,10 @@ impl Hooks {
 
     pub(crate) fn metrics(&self, format: MetricsFormat) -> Option<Gathering> {
         self.metrics.as_ref().map(|gather| gather(format))
+    }
+
+    pub(crate) fn allows_remote_exec(&self) -> Option<bool> {
+        self.remote_exec.as_ref().map(|is_allowed| is_allowed())
     }
 
     pub(crate) fn served(&self, served: &Served) {
@@ -170,6 +189,10 @@ impl lictor_api::Process for Hooks {
 
     fn statistics(&self) -> Map<String, Value> {
         self.statistics.as_ref().map(|sections| sections()).unwrap_or_default()
+    }
+
+    fn allows_remote_scripts(&self) -> Option<bool> {
+        self.remote_scripts.as_ref().map(|is_allowed| is_allowed())
     }
 
     fn readiness(&self) -> Option<Result<(), NotReady>> {

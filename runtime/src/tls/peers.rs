@@ -145,8 +145,17 @@ impl PeerTls {
     /// Fails if `material` lacks a CA or a certificate that the policy requires. The old policy and certificates then
     /// remain in use.
     pub fn replace_with(&self, policy: &Policy, material: &Material) -> Result<(), Error> {
-        self.0.configurations.store(Arc::new(Configurations::new(policy, &self.0.server_name, material)?));
-        Ok(())
+        self.prepare(policy, material).map(|replace| replace())
+    }
+
+    /// Checks a new policy and new certificates, and returns a function that applies them and cannot fail.
+    ///
+    /// # Errors
+    /// Fails like [`replace_with`](Self::replace_with).
+    pub fn prepare(&self, policy: &Policy, material: &Material) -> Result<impl FnOnce() + Send + use<>, Error> {
+        let configurations = Arc::new(Configurations::new(policy, &self.0.server_name, material)?);
+        let tls = self.clone();
+        Ok(move || tls.0.configurations.store(configurations))
     }
 
     /// Enables a server to issue certificates to client agents with `authority`. Call this before the agent starts.

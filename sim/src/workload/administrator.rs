@@ -108,6 +108,7 @@ impl Administrator {
             15 => {
                 let mut settings = agent::Reloadable::of(&world.hosts[host].config);
                 settings.node_meta.insert("rack".to_owned(), self.rng.below(3).to_string());
+                settings.next_definitions = Some(Definitions::default());
                 agent::Request::Reconfigure(Box::new(settings)).into()
             }
             _ => snapshot::Request::Save { read }.into(),

@@ -60,6 +60,37 @@ fn reload_changes_tokens_and_lists_settings_that_need_a_restart() {
 }
 
 #[test]
+fn commands_are_turned_off_at_once_and_on_only_with_their_guards() {
+    let running = Configured::start(&json!({ "exec": { "only_named_commands": true } }));
+    let script = br#"{"Name": "a", "Args": ["true"], "Interval": "1h"}"#;
+    // The job is malformed, so an agent that accepts jobs answers 400.
+    let statuses = || {
+        [
+            running.agent.ask("PUT", "/v1/exec", b"[").status,
+            running.agent.ask("PUT", "/v1/agent/check/register", script).status,
+        ]
+    };
+    assert_eq!(statuses(), [400, 200]);
+    assert_eq!(running.reload(&json!({ "disable_remote_exec": true, "enable_script_checks": false })), "");
+    assert_eq!(statuses(), [403, 400]);
+
+    for _ in 0..2 {
+        let said = running.reload(&json!({ "acl": { "enabled": true } }));
+        assert!(said.ends_with("restart: enable_script_checks, disable_remote_exec, acl.enabled\n"), "{said}");
+        assert_eq!(statuses(), [403, 400]);
+    }
+
+    // Only the engine can tell that the service is missing.
+    let orphan = json!({ "check": { "name": "b", "ttl": "1h", "service_id": "missing" } });
+    fs::write(&running.file, orphan.to_string()).unwrap();
+    assert_eq!(running.agent.ask("PUT", "/v1/agent/reload", b"").status, 500);
+    assert_eq!(statuses(), [403, 400]);
+
+    assert_eq!(running.reload(&json!({})), "");
+    assert_eq!(statuses(), [400, 200]);
+}
+
+#[test]
 fn reload_changes_dns_settings_but_not_the_domain() {
     if !require_program("dig") {
         return;

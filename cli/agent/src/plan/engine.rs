@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use lictor_core::api::agent::{Definitions, Settings};
-use lictor_core::config::{Acl, ApiScripts, Config, Encryption, Gossip, Limits, Local};
+use lictor_core::config::{Acl, Config, Encryption, Gossip, Limits, Local};
 use lictor_core::id::PeerId;
 use lictor_core::protocol::Protocol;
 use lictor_core::raft;
@@ -72,7 +72,7 @@ pub(super) fn config(
         server: settings.server,
         gossip: gossip_options(config, addresses.gossip, &settings)?,
         local,
-        exec: exec::config(config, settings.dev_mode)?,
+        exec: exec::config(config)?,
         autopilot: autopilot::settings(config)?,
         acl,
         raft: raft::Options::with_multiplier(settings.raft_multiplier),
@@ -110,11 +110,7 @@ fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settin
 fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, String> {
     let node_meta = config.node_meta.clone().unwrap_or_default();
     validate::node_meta(&node_meta)?;
-    let (script_checks, api_scripts) = match (config.enable_script_checks, config.enable_local_script_checks) {
-        (Some(true), _) => (true, ApiScripts::Allowed),
-        (None, None) => (true, ApiScripts::NeedAgentWrite),
-        (_, in_files) => (in_files == Some(true), ApiScripts::Refused),
-    };
+    let (script_checks, api_scripts) = config.scripts();
     Ok(Local {
         wan_address: addresses.advertise_wan,
         definitions: Definitions {

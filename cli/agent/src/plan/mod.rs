@@ -230,4 +230,6 @@ fn data_dir(config: &PartialConfig, warnings: &mut Vec<String>) -> Option<PathBu
 }
 
 #[cfg(test)]
+mod reload_tests;
+#[cfg(test)]
 mod tests;

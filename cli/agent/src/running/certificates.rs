@@ -32,7 +32,7 @@ impl Certificates {
     pub(crate) fn load_reporting(plan: &Plan, report: &mut dyn FnMut(String)) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
-        let (material, https_material) = load(plan, issued.as_ref(), report)?;
+        let (material, https_material) = load(&plan.tls, !plan.https.is_empty(), issued.as_ref(), report)?;
         let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
         let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
         Ok(Self {
@@ -57,9 +57,9 @@ impl Certificates {
         }
     }
 
-    /// Replaces the certificates and the `verify_*` settings with those of a new plan. Open connections are not
-    /// affected. On error, nothing changes.
-    pub(crate) fn reload(&self, plan: &Plan) -> Result<(), String> {
+    /// Loads and checks the certificates and the `verify_*` settings of a new plan, without changing anything. Returns a
+    /// function that applies them to new connections.
+    pub(crate) fn prepare(&self, plan: &Plan) -> Result<impl FnOnce() + Send + use<>, String> {
         // A reload must not change `auto_encrypt.tls`. If it disabled the setting, the agent would keep the issued
         // certificate but lose the server verification that the setting implies.
         let is_wanted = plan.tls.requested_names.is_some();
@@ -67,16 +67,19 @@ impl Certificates {
             let change = if is_wanted { "enabled" } else { "disabled" };
             return Err(format!("auto_encrypt.tls cannot be {change} by a reload: restart the agent"));
         }
-        let (material, https_material) = load(plan, self.issued.as_ref(), &mut log_warning)?;
-        let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
+        let (material, https_material) = load(&plan.tls, self.https.is_some(), self.issued.as_ref(), &mut log_warning)?;
+        let https = self.https.clone().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
-        if let Some(peers) = &self.peers {
-            peers.replace_with(&plan.tls.policy, &material).map_err(|error| error.to_string())?;
-        }
-        if let Some((acceptor, config)) = https {
-            acceptor.replace(config);
-        }
-        Ok(())
+        let peers = self.peers.as_ref().map(|peers| peers.prepare(&plan.tls.policy, &material));
+        let replace_peers = peers.transpose().map_err(|error| error.to_string())?;
+        Ok(move || {
+            if let Some(replace) = replace_peers {
+                replace();
+            }
+            if let Some((acceptor, config)) = https {
+                acceptor.replace(config);
+            }
+        })
     }
 
     /// Returns whether `plan` requires a restart. This is the case if the plan enables TLS between agents and this
@@ -102,13 +105,14 @@ fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
 
 /// Loads and returns two sets of certificates: one for connections between agents, and one for HTTPS.
 fn load(
-    plan: &Plan,
+    tls: &Tls,
+    serves_https: bool,
     issued: Option<&Arc<Issued>>,
     report: &mut dyn FnMut(String),
 ) -> Result<(Material, Material), String> {
-    let Tls { files, https_files, suites, https_suites, .. } = &plan.tls;
+    let Tls { files, https_files, suites, https_suites, .. } = tls;
     let material = load_files(files, report)?;
-    let is_shared = files == https_files || plan.https.is_empty();
+    let is_shared = files == https_files || !serves_https;
     let https_material = if is_shared { material.clone() } else { load_files(https_files, report)? };
     let complete = |material: Material, suites| material.with_cipher_suites(suites).with_issued(issued.cloned());
     let (material, https_material) =
@@ -116,7 +120,7 @@ fn load(
     if let Some(why) = material.cipher_suite_warning() {
         report(format!("TLS between agents: {why}"));
     }
-    if let Some(why) = https_material.cipher_suite_warning().filter(|_| !plan.https.is_empty()) {
+    if let Some(why) = https_material.cipher_suite_warning().filter(|_| serves_https) {
         report(format!("HTTPS: {why}"));
     }
     Ok((material, https_material))

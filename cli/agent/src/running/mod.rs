@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use lictor_client::{Client, HttpTransport};
-use lictor_core::config::{Config, DefaultPolicy};
+use lictor_core::config::{ApiScripts, Config, DefaultPolicy};
 use lictor_core::id::PeerId;
 use lictor_core::keyring;
 use lictor_http::{Connector, Hooks};
@@ -150,7 +150,7 @@ impl Running {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
-        let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
+        let http = lictor_http::Server::start(listeners, &http_options, with_switches(hooks, runtime.handle()), call);
         metrics.set_connections(http.connections());
         Ok(Self {
             runtime,
@@ -212,7 +212,6 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
             .flatten()
             .chain([default_policy])
             .collect(),
-        remote_scripts: given.enable_script_checks == Some(true) || config.acl.guards_checks(),
         translates_addresses: plan.dns.options.names.translates_addresses,
         value_bytes: config.limits.value_bytes,
         txn_bytes: plan.txn_body_bytes,
@@ -221,7 +220,6 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
         acl_datacenter: config.acl.datacenter.clone(),
         allowed_hosts: plan.allowed_hosts.clone(),
         tls: plan.tls.shown(),
-        remote_exec: config.exec.enabled,
         ui: given.ui.unwrap_or(config.settings.dev_mode).then(|| lictor_http::UiOptions {
             node: config.settings.node_name.clone(),
             domain: config.settings.domain.clone(),
@@ -312,6 +310,16 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
         Some(log) => hooks.on_monitor(move |level| lines(&log, level)).on_json_line(json_line::converted),
         None => hooks,
     }
+}
+
+/// Makes the HTTP server follow the engine's current settings for running commands, so that a reload changes both at
+/// once.
+fn with_switches(hooks: Hooks, agent: Handle) -> Hooks {
+    let other = agent.clone();
+    hooks.on_remote_exec(move || other.view().config().exec.enabled).on_remote_scripts(move || {
+        let view = agent.view();
+        view.config().local.api_scripts == ApiScripts::Allowed || view.config().acl.guards_checks()
+    })
 }
 
 /// Returns a stream of log lines. If there are too many subscribers, the stream contains only an error message.

@@ -24,6 +24,7 @@ mod kinds;
 mod options;
 #[cfg(test)]
 mod reference;
+mod reload;
 pub mod service_files;
 mod table;
 mod without_effect;
@@ -40,6 +41,8 @@ pub(crate) use kinds::{AddressTemplate, Kind, wrong};
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::exec::NamedCommand;
 use lictor_core::protocol::Protocol;
+#[cfg(test)]
+pub(crate) use reload::samples;
 use table::settings;
 pub(crate) use without_effect::reason_ignored;
 pub use without_effect::{ignored_options, with_ignored_options};
@@ -293,10 +296,10 @@ settings! {
         /// through the HTTP API. If false, they are disabled, unless `enable_local_script_checks` is true. If you omit
         /// both settings, script checks are allowed, but the HTTP API accepts them only from certain callers. See "Who
         /// may run commands" in the guide to services and checks.
-        enable_script_checks: bool, default "not set", "-enable-script-checks";
+        enable_script_checks: bool, default "not set", "-enable-script-checks", on reload;
         /// If true, script checks are allowed in configuration files, but not through the HTTP API. If false, all
         /// script checks are disabled. This setting is ignored if `enable_script_checks` is true.
-        enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
+        enable_local_script_checks: bool, default "not set", "-enable-local-script-checks", on reload;
         /// Delay before the agent sends a check's new output to the servers. The delay applies only if the check's
         /// status has not changed.
         check_update_interval: Duration = Duration::from_mins(5);
@@ -304,7 +307,7 @@ settings! {
         /// has been critical for longer than that check's `deregister_critical_service_after`.
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Prevents `lictor exec` from running commands on this node.
-        disable_remote_exec: bool, default "true, or false with `-dev`";
+        disable_remote_exec: bool, default "true, or false with `-dev`", on reload;
         /// Predefined commands that `lictor exec -name=NAME` can run on this node. Each command has a `name` and `args`
         /// (the program and its arguments). It may also have `params` (values that the caller supplies) and a
         /// `timeout`.

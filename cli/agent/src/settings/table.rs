@@ -29,6 +29,8 @@ pub(crate) struct Setting {
     /// Merges this setting from the second configuration into the first. The value in the second configuration takes
     /// precedence.
     pub(super) overlay: fn(&mut PartialConfig, &mut PartialConfig),
+    /// Replaces this setting in the first configuration with its value in the second.
+    pub(super) copy: fn(&mut PartialConfig, &PartialConfig),
     pub(super) is_same: fn(&PartialConfig, &PartialConfig) -> bool,
     /// Returns the strings that may contain address templates.
     pub(super) templates: fn(&mut PartialConfig) -> Vec<&mut String>,
@@ -67,10 +69,10 @@ impl PartialConfig {
         Ok(())
     }
 
-    /// Compares these settings with `other`, and returns the keys of the changed settings that require a restart. A key
+    /// Compares these settings with `other`, and returns the keys of the settings that differ. A key
     /// that also has a newer name is formatted as `key (newer name)`.
     pub(crate) fn changed(&self, other: &Self) -> Vec<String> {
-        let changed = SETTINGS.iter().filter(|setting| !setting.is_reloaded && !(setting.is_same)(self, other));
+        let changed = SETTINGS.iter().filter(|setting| !(setting.is_same)(self, other));
         let name = |setting: &Setting| match setting.keys[1..].iter().rfind(|key| key.contains('.')) {
             Some(newer) if !setting.key().contains('.') => format!("{} ({newer})", setting.key()),
             _ => setting.key().to_owned(),
@@ -128,6 +130,7 @@ macro_rules! settings {
             is_reloaded: table::or!([$(table::on!($reload))?] false),
             read: |config, key, value, remarks| kinds::read(&mut config.$field, key, value, remarks),
             overlay: |config, over| kinds::overlay(&mut config.$field, over.$field.take()),
+            copy: |config, other| config.$field.clone_from(&other.$field),
             is_same: |config, other| config.$field == other.$field,
             templates: |config| config.$field.iter_mut().flat_map(kinds::Kind::templates).collect(),
         },)+)+];
@@ -187,12 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn changed_lists_only_settings_that_need_a_restart() {
+    fn only_settings_that_need_a_restart_stay_pending() {
         let text = |text: &str| Some(text.to_owned());
         let before = PartialConfig { log_level: text("info"), node_name: text("a"), ..PartialConfig::default() };
         let meta = Some([("rack".to_owned(), "1".to_owned())].into());
         let after = PartialConfig { log_level: text("debug"), https_port: Some(1), node_meta: meta, ..before.clone() };
-        assert_eq!(before.changed(&after), ["ports.https"]);
+        assert_eq!(before.reloaded(&after, false).changed(&after), ["ports.https"]);
         assert!(before.changed(&before).is_empty());
     }
 }

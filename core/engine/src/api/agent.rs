@@ -138,6 +138,36 @@ pub struct Reloadable {
     pub dns_recursors: Vec<String>,
     /// The request rate limits.
     pub rate_limits: super::rate_limit::RateLimits,
+    /// The switches for running commands, or `None` to leave them unchanged.
+    #[serde(skip)]
+    pub(crate) execution: Option<Execution>,
+    /// The definitions that the driver passes to [`Request::Redefine`] next. If the agent would reject them under the
+    /// new settings, the request fails and changes nothing.
+    #[serde(skip)]
+    pub next_definitions: Option<Definitions>,
+}
+
+/// The settings that determine whether the agent runs commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Execution {
+    pub(crate) remote_exec: bool,
+    pub(crate) script_checks: bool,
+    pub(crate) api_scripts: ApiScripts,
+}
+
+/// The policy for registering script checks, including Docker checks, through the API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ApiScripts {
+    /// The caller needs `agent:write` to register a script check, as long as `agent` ACL rules are enforced. This is
+    /// the default when both `enable_script_checks` and `enable_local_script_checks` are omitted.
+    #[default]
+    NeedAgentWrite,
+    /// Registering a script check requires only the usual ACL permission for its service or node.
+    /// `enable_script_checks` selects this policy.
+    Allowed,
+    /// Only configuration files may define script checks (`enable_local_script_checks`).
+    Refused,
 }
 
 impl Request {

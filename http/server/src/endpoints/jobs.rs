@@ -23,6 +23,7 @@ use warp::http::StatusCode;
 use crate::backend::Backend;
 use crate::exchange::Exchange;
 use crate::exec::drive;
+use crate::hooks::Hooks;
 use crate::response::{self, HttpResponse, Refusal};
 use lictor_api::exec::{self, EventWriter, outcome_json, outcome_name, summary_json};
 use lictor_api::restrictions::Restrictions;
@@ -37,7 +38,7 @@ const BUFFERED_LINES: usize = 256;
 /// The state of the running and finished jobs that this agent coordinates.
 #[derive(Clone)]
 pub(crate) struct Jobs {
-    /// Whether remote execution is enabled.
+    /// Whether remote execution is enabled, unless a hook decides.
     enabled: bool,
     restrictions: Restrictions,
     permits: Arc<Semaphore>,
@@ -51,8 +52,8 @@ impl Jobs {
     }
 
     /// Acquires a permit to run a job. Fails if remote execution is disabled or too many jobs are running.
-    fn acquire(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        if !self.enabled {
+    fn acquire(&self, hooks: &Hooks) -> Result<OwnedSemaphorePermit, Refusal> {
+        if !hooks.allows_remote_exec().unwrap_or(self.enabled) {
             let text = "remote execution is disabled on this agent: set \"disable_remote_exec\": false to enable it";
             return Err(Refusal::new(StatusCode::FORBIDDEN, text));
         }
@@ -75,7 +76,7 @@ pub(super) fn list(exchange: &Exchange<'_>, jobs: &Jobs) -> HttpResponse {
 
 /// Starts a job and streams its events.
 pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<HttpResponse, HttpResponse> {
-    let permit = jobs.acquire().map_err(Refusal::into_response)?;
+    let permit = jobs.acquire(&exchange.context.hooks).map_err(Refusal::into_response)?;
     let body = exchange.read_body().await?;
     let job = exec::read(&body, exchange.params, exchange.token());
     let (command, options) = job.map_err(Refusal::into_response)?;

@@ -177,6 +177,23 @@ fn agent_rejects_commands_disallowed_by_a_reload() {
 }
 
 #[test]
+fn disabling_by_a_reload_stops_running_and_queued_commands() {
+    let mut cluster = cluster_with(5, |_, config| config.exec.jobs = 1);
+    let run = Job::new(shell(), on_n7(ROOT)).next_start(&mut cluster);
+    let mut queued = Job::new(shell(), on_n7(ROOT));
+    queued.assert_nothing_starts(&mut cluster, SECOND * 2);
+    let mut config = cluster.agent(7).view().config().clone();
+    config.exec.enabled = false;
+    assert_eq!(cluster.ask_as(7, ROOT, agent::Request::Reconfigure(Box::new(Reloadable::of(&config)))), DONE);
+    assert!(cluster.child_actions().iter().any(|(_, action)| matches!(action, Action::Signal { .. })));
+    exit(&mut cluster, run, 143);
+    queued.finish(&mut cluster);
+    assert_eq!(queued.statuses(), [("n7", NodeStatus::CouldNotStart)]);
+    Job::new(shell(), on_n7(ROOT)).finish(&mut cluster);
+    assert!(!has_started(&cluster));
+}
+
+#[test]
 fn command_rules_need_protocol_10() {
     let mut cluster = Cluster::servers_with(6, 1, |config| (config.acl, config.protocol) = (acl(), Protocol::V9));
     cluster.run(SECOND * 5);

@@ -1,6 +1,6 @@
 //! Tests the authorization of requests for an agent's local services and checks.
 
-use lictor_core::api::agent::{CheckDefinition, LaterKinds, Request, ServiceDefinition};
+use lictor_core::api::agent::{CheckDefinition, LaterKinds, Reloadable, Request, ServiceDefinition};
 use lictor_core::api::{Error, Reply, Response};
 use lictor_core::config::ApiScripts;
 use lictor_core::io::Notice;
@@ -194,6 +194,32 @@ fn persisted_scripts_obey_stricter_settings_after_a_restart() {
         start_client(&mut cluster, |config| config.local.api_scripts = policy);
         assert_eq!(cluster.agent(ME).local().checks().map(|check| &*check.id).collect::<Vec<_>>(), left, "{policy:?}");
     }
+}
+
+#[test]
+fn registered_scripts_obey_a_reload() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.api_scripts = ApiScripts::Allowed);
+    for token in ["operator", "web"] {
+        let [request, ..] =
+            ways_to_register(&CheckDefinition { id: token.into(), args: vec![token.into()], ..script() });
+        assert_eq!(cluster.ask_as(ME, token, request), DONE);
+    }
+    let mut config = cluster.agent(ME).view().config().clone();
+    for (is_enabled, policy, expected) in [
+        (true, ApiScripts::NeedAgentWrite, [true, false]),
+        (true, ApiScripts::Refused, [false; 2]),
+        (true, ApiScripts::Allowed, [true; 2]),
+        (false, ApiScripts::Allowed, [false; 2]),
+    ] {
+        config.local.script_checks = is_enabled;
+        config.local.api_scripts = policy;
+        assert_eq!(cluster.ask_as(ME, ROOT, Request::Reconfigure(Box::new(Reloadable::of(&config)))), DONE);
+        cluster.take_check_runs();
+        cluster.run(SECOND * 40);
+        let runs = format!("{:?}", cluster.take_check_runs());
+        assert_eq!(["operator", "web"].map(|program| runs.contains(program)), expected, "{policy:?}");
+    }
+    assert!(cluster.agent(ME).local().check("web").unwrap().output.contains("Scripts are disabled"));
 }
 
 #[test]

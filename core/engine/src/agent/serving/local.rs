@@ -7,7 +7,7 @@ use crate::agent::action::{InternalCall, Served};
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::services::events;
 use crate::agent::services::events::Listing;
-use crate::api::{Call, Request, Response, acl, agent, event};
+use crate::api::{Call, Error, Request, Response, acl, agent, event};
 use crate::gossip::TimedEvent;
 use crate::id::Ticket;
 use crate::rules::acl::Authority;
@@ -52,7 +52,7 @@ impl Agent {
                 Served::Now(Ok(Response::Done(true)))
             }
             Request::Agent(agent::Request::Reconfigure(settings)) => {
-                Served::Now(Ok(Response::Done(self.reconfigure(*settings))))
+                Served::Now(self.reconfigure(*settings).map(Response::Done))
             }
             Request::Agent(agent::Request::SetToken { which, secret }) => {
                 self.services.registrations.handle_new_token(self.cx.now);
@@ -90,9 +90,22 @@ impl Agent {
         self.calls.handle_served(ticket, served);
     }
 
-    /// Applies reloaded settings. Returns whether all changed tokens took effect.
-    fn reconfigure(&mut self, settings: agent::Reloadable) -> bool {
-        let agent::Reloadable { tokens, node_meta, exec_commands, dns_recursors, rate_limits } = settings;
+    /// Applies all reloaded settings, or none if the next definitions are invalid. Returns whether all changed tokens
+    /// took effect.
+    fn reconfigure(&mut self, settings: agent::Reloadable) -> Result<bool, Error> {
+        let agent::Reloadable {
+            tokens,
+            node_meta,
+            exec_commands,
+            dns_recursors,
+            rate_limits,
+            execution,
+            next_definitions,
+        } = settings;
+        self.services.registrations.reconfigure(self.cx.now, execution, next_definitions.as_ref())?;
+        if let Some(execution) = execution {
+            self.set_execution(execution);
+        }
         Arc::make_mut(&mut self.cx.config).limits.rates = rate_limits;
         let before = Arc::clone(&self.cx.config);
         let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
@@ -108,7 +121,18 @@ impl Agent {
         config.settings.node_meta.clone_from(&node_meta);
         config.local.node_meta = node_meta;
         config.exec.commands = exec_commands;
-        is_complete
+        Ok(is_complete)
+    }
+
+    fn set_execution(&mut self, execution: agent::Execution) {
+        let config = Arc::make_mut(&mut self.cx.config);
+        config.local.script_checks = execution.script_checks;
+        config.local.api_scripts = execution.api_scripts;
+        if config.exec.enabled != execution.remote_exec {
+            config.exec.enabled = execution.remote_exec;
+            self.services.runner.set_enabled(self.cx.now, execution.remote_exec);
+            self.membership.update_tags(&self.cx);
+        }
     }
 
     /// Prepares the agent for shutdown: stops its remote execution commands, and transfers leadership if it is the

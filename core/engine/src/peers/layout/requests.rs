@@ -34,7 +34,6 @@ structs! {
     KvOp { verb, key, value, flags, index, session }
     CatalogOp { verb, record }
     Definitions { services, checks }
-    agent::Reloadable { tokens, node_meta, exec_commands, dns_recursors, rate_limits }
     RateLimits { client, reads, writes, is_permissive }
     Rate { interval, burst }
     CheckDefinition {
@@ -220,16 +219,27 @@ enums! {
     keyring::Request { 0 List, 1 Install(key), 2 Use(key), 3 Remove(key) }
 }
 
-/// Named commands come only from an agent's own configuration, so they have no encoding.
-impl Layout for exec::Commands {
+/// The settings that let an agent run commands come only from its own configuration, so they have no encoding.
+impl Layout for agent::Reloadable {
     fn write(&self, out: &mut Writer) {
-        if *self != Self::default() {
+        let Self { tokens, node_meta, exec_commands, dns_recursors, rate_limits, execution, next_definitions } = self;
+        if *exec_commands != exec::Commands::default() || execution.is_some() || next_definitions.is_some() {
             out.local_variant();
         }
+        tokens.write(out);
+        node_meta.write(out);
+        dns_recursors.write(out);
+        rate_limits.write(out);
     }
 
-    fn read(_: &mut Reader<'_>) -> Result<Self, Invalid> {
-        Ok(Self::default())
+    fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {
+        Ok(Self {
+            tokens: Layout::read(input)?,
+            node_meta: Layout::read(input)?,
+            dns_recursors: Layout::read(input)?,
+            rate_limits: Layout::read(input)?,
+            ..Self::default()
+        })
     }
 }
 

@@ -176,6 +176,16 @@ impl Runner {
         self.options.commands = commands;
     }
 
+    /// Enables or disables remote execution. Disabling terminates the running commands, and the other accepted jobs fail
+    /// when their turn comes.
+    pub(crate) fn set_enabled(&mut self, now: Instant, enabled: bool) {
+        self.options.enabled = enabled;
+        if !enabled {
+            let (jobs, mut context) = self.split(now);
+            jobs.values_mut().filter(|job| job.is_running()).for_each(|job| job.stop(&mut context));
+        }
+    }
+
     /// Starts a job from the payload of a `_rexec` event. See [`handle_announcement`](Self::handle_announcement).
     pub fn handle_event(&mut self, now: Instant, payload: &[u8]) {
         self.handle_announcement(now, layout::EVENT, payload);

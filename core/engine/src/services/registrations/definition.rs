@@ -357,8 +357,8 @@ pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> 
     )
 }
 
-/// Marks a script check as having been registered without the `agent:write` permission. If the agent restarts with
-/// stricter settings, it does not run the marked script.
+/// Marks a script check as having been registered without the `agent:write` permission. If the settings become
+/// stricter, the agent does not run the marked script.
 pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
     check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
 }
@@ -366,15 +366,33 @@ pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
 /// Fails if the check runs a program and the agent's settings forbid that. The settings can differ for checks from
 /// configuration files and checks from API clients.
 fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origin: Origin) -> Result<(), Error> {
-    match (origin, options.api_scripts) {
-        _ if !runs_program(check, options) => Ok(()),
-        _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
-        (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
-        (Origin::Client, ApiScripts::NeedAgentWrite) if check.header.contains_key(UNPRIVILEGED) => Err(invalid(
-            "registering a script check requires a token with the agent:write permission, unless the agent's \
-             configuration explicitly sets 'enable_script_checks' to true",
-        )),
-        _ => Ok(()),
+    ScriptAuthor::of(check, options, origin).map_or(Ok(()), |author| author.check(options))
+}
+
+/// The source of a script check, which determines the settings under which the check may run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ScriptAuthor {
+    origin: Origin,
+    is_unprivileged: bool,
+}
+
+impl ScriptAuthor {
+    /// Returns the author of a check, or `None` if the check runs no program.
+    pub(super) fn of(check: &CheckDefinition, options: &config::Local, origin: Origin) -> Option<Self> {
+        runs_program(check, options).then(|| Self { origin, is_unprivileged: check.header.contains_key(UNPRIVILEGED) })
+    }
+
+    /// Fails if the settings forbid this author's scripts.
+    pub(super) fn check(self, options: &config::Local) -> Result<(), Error> {
+        match (self.origin, options.api_scripts) {
+            _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
+            (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
+            (Origin::Client, ApiScripts::NeedAgentWrite) if self.is_unprivileged => Err(invalid(
+                "registering a script check requires a token with the agent:write permission, unless the agent's \
+                 configuration explicitly sets 'enable_script_checks' to true",
+            )),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -131,6 +131,7 @@ impl Registrations {
             repeats: Thresholds::default(),
             evidence: Evidence::default(),
             awaits_first_result: false,
+            script_author: None,
             is_status_reported: true,
         };
         self.begin_check(now, check, InitialStatus::KeepResult);

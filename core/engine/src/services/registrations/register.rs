@@ -1,6 +1,8 @@
 //! Registration and deregistration of services and checks.
 
-use super::definition::{self, StatusSource, ValidService, status_source, validate_check, validate_service};
+use super::definition::{
+    self, ScriptAuthor, StatusSource, ValidService, status_source, validate_check, validate_service,
+};
 use super::evidence::Evidence;
 use super::persisted::{
     CHECKS, PersistedCheck, SERVICES, STATES, StateFileChange, delete, persist_check, persist_service,
@@ -158,6 +160,7 @@ impl Registrations {
         }
         let deregister_after = definition::deregister_after(&definition, &self.options);
         let output_bytes = definition::output_bytes(&definition);
+        let script_author = ScriptAuthor::of(&definition, &self.options, origin);
         let repeats = Thresholds::of(&definition.options());
         let CheckDefinition { id, name, notes, service_id, status, token, .. } = definition;
         let status = if status.is_empty() { CRITICAL.to_owned() } else { status };
@@ -169,6 +172,7 @@ impl Registrations {
                 token,
                 origin,
                 source,
+                script_author,
                 has_result: false,
                 critical_since: None,
                 deregister_after,
@@ -234,7 +238,7 @@ impl Registrations {
     }
 
     /// Cancels a check's scheduled events and any run in progress.
-    fn cancel_check(&mut self, check: &str) {
+    pub(super) fn cancel_check(&mut self, check: &str) {
         if let Some(run) = self.schedule.cancel(check) {
             self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
         }

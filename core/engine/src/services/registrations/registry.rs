@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::definition::StatusSource;
+use super::definition::{ScriptAuthor, StatusSource};
 use super::evidence::Evidence;
 use super::repeats::Thresholds;
 use super::sync::folded;
@@ -37,6 +37,8 @@ pub(super) struct Check {
     pub(super) token: String,
     pub(super) origin: Origin,
     pub(super) source: StatusSource,
+    /// The author of a script check, or `None` for other checks.
+    pub(super) script_author: Option<ScriptAuthor>,
     /// Whether the status is a real result, from running the check or from a TTL update that has not expired. If
     /// `false`, the status comes from the check's definition.
     pub(super) has_result: bool,

@@ -8,7 +8,8 @@ use super::persisted::{CHECKS, SERVICES, StateFileChange, delete};
 use super::register::InitialStatus;
 use super::registry::Origin;
 use crate::api::Error;
-use crate::api::agent::{CheckDefinition, Definitions};
+use crate::api::agent::{CheckDefinition, Definitions, Execution};
+use crate::config;
 use crate::error::Busy;
 use crate::time::Instant;
 
@@ -20,7 +21,7 @@ impl Registrations {
     /// # Errors
     /// Returns the error of the first invalid definition, and leaves the registrations unchanged.
     pub fn reload(&mut self, now: Instant, definitions: &Definitions) -> Result<Vec<StateFileChange>, Error> {
-        let (services, checks) = self.validate(definitions)?;
+        let (services, checks) = self.validate(definitions, &self.options)?;
         let mut changes = Vec::new();
         let named: BTreeSet<_> = services.iter().map(|valid| &valid.service.id).collect();
         for id in self.undefined(self.registry.services().values().map(|it| (&it.entry.id, it.origin)), &named) {
@@ -45,18 +46,47 @@ impl Registrations {
         Ok(changes)
     }
 
+    /// Applies new settings for script checks, and stops the scripts that they forbid. Fails without a change if `next`
+    /// would be invalid under these settings.
+    pub(crate) fn reconfigure(
+        &mut self,
+        now: Instant,
+        execution: Option<Execution>,
+        next: Option<&Definitions>,
+    ) -> Result<(), Error> {
+        let mut options = self.options.clone();
+        if let Some(execution) = execution {
+            options.script_checks = execution.script_checks;
+            options.api_scripts = execution.api_scripts;
+        }
+        if let Some(definitions) = next {
+            self.validate(definitions, &options)?;
+        }
+        if options == self.options {
+            return Ok(());
+        }
+        self.options = options;
+        let forbidden = self.registry.checks().keys().filter(|id| self.script_refusal(id).is_some());
+        for id in forbidden.cloned().collect::<Vec<_>>() {
+            self.cancel_check(&id);
+            self.schedule.ready(id, now);
+        }
+        Ok(())
+    }
+
     /// Validates all definitions, both individually and in combination with the registrations from clients.
-    fn validate(&self, definitions: &Definitions) -> Result<(Vec<ValidService>, Vec<CheckDefinition>), Error> {
+    fn validate(
+        &self,
+        definitions: &Definitions,
+        options: &config::Local,
+    ) -> Result<(Vec<ValidService>, Vec<CheckDefinition>), Error> {
         let services: Vec<_> = definitions
             .services
             .iter()
-            .map(|it| validate_service(it, &self.options, Origin::File))
+            .map(|it| validate_service(it, options, Origin::File))
             .collect::<Result<_, _>>()?;
-        let checks: Vec<_> = definitions
-            .checks
-            .iter()
-            .map(|it| validate_check(it, &self.options, Origin::File))
-            .collect::<Result<_, _>>()?;
+        let checks: Vec<_> =
+            definitions.checks.iter().map(|it| validate_check(it, options, Origin::File)).collect::<Result<_, _>>()?;
         let mut ids: BTreeSet<_> = services.iter().map(|valid| &valid.service.id).collect();
         let clients = self.registry.services().values().filter(|service| service.origin == Origin::Client);
         ids.extend(clients.map(|service| &service.entry.id));

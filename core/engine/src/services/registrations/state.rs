@@ -84,6 +84,12 @@ impl Registrations {
                 self.schedule.finish(id);
                 continue;
             };
+            if let Some(error) = self.script_refusal(&check) {
+                self.schedule.finish(id);
+                self.schedule.set(Due::Run(check.clone()), now + plan.interval);
+                self.refuse_run(now, &check, &error);
+                continue;
+            }
             let (kind, timeout) = (plan.kind.clone(), plan.timeout);
             if let Some(check) = self.registry.check_mut(&check) {
                 check.evidence.run_started = Some(now);
@@ -91,6 +97,19 @@ impl Registrations {
             self.schedule.expect_result(id, now, timeout);
             self.outputs.push_back(RegistrationsOutput::RunCheck(CheckRun { id, question: kind, timeout }));
         }
+    }
+
+    /// Returns the reason why a registered check may not run, if a reload has forbidden its script.
+    pub(super) fn script_refusal(&self, id: &str) -> Option<Error> {
+        self.registry.check(id)?.script_author?.check(&self.options).err()
+    }
+
+    /// Makes a forbidden script check critical. Removing the check would make its service look healthy.
+    fn refuse_run(&mut self, now: Instant, id: &str, error: &Error) {
+        if let Some(check) = self.registry.check_mut(id) {
+            check.evidence.record(CRITICAL, Some(now));
+        }
+        self.set_state(now, id, CRITICAL, error.to_string());
     }
 
     /// Sets the status and output of a check. The first result and every status change are synced to the catalog

@@ -26,6 +26,9 @@ impl Job {
     /// affects queued jobs.
     pub(in crate::services::exec) fn start_command(&mut self, context: &mut JobContext<'_>) {
         let Some(order) = self.waiting.take() else { return };
+        if !context.options.enabled {
+            return self.refuse("remote exec is disabled on the agent (disable_remote_exec)", context);
+        }
         match Launch::of(order, &context.options.commands, context.node, &self.path) {
             Ok(Launch { order, env, timeout }) => {
                 self.process = ProcessState::Running;
