@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use lictor_core::agent::{Agent, View};
+use lictor_core::api::audit::Attribution;
 use lictor_core::api::{Error, Reply};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
@@ -50,6 +51,8 @@ pub(crate) struct Driver {
     log_inputs: u64,
     io: Io,
     callers: HashMap<CallId, oneshot::Sender<Reply>, BuildHasherDefault<CounterHasher>>,
+    /// The channels for the attributions of the audited calls.
+    auditors: HashMap<CallId, oneshot::Sender<Attribution>, BuildHasherDefault<CounterHasher>>,
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
     /// agent's thread.
     replies: Vec<(oneshot::Sender<Reply>, Reply)>,
@@ -108,6 +111,7 @@ impl Driver {
             log_inputs: 0,
             io,
             callers: HashMap::default(),
+            auditors: HashMap::default(),
             replies: Vec::new(),
             old_views: Vec::new(),
             written: WriteSeq::default(),
@@ -185,12 +189,17 @@ impl Driver {
     /// Feeds one event to the agent. Returns `false` if the agent must stop immediately.
     fn feed(&mut self, now: Instant, event: Event) -> bool {
         match event {
-            Event::Call { caller, .. } if self.stopping.is_some() => {
+            Event::Call { caller, .. } | Event::AuditedCall { caller, .. } if self.stopping.is_some() => {
                 let _ = caller.send(Err(Error::ShuttingDown));
             }
             Event::Call { id, call, caller } => {
                 self.callers.insert(id, caller);
                 self.agent.handle_input(now, Input::Call { id, call });
+            }
+            Event::AuditedCall { id, call, caller, auditor } => {
+                self.callers.insert(id, caller);
+                self.auditors.insert(id, auditor);
+                self.agent.handle(now, Incoming::AuditedCall(id, call));
             }
             Event::Message(input, share) => {
                 if let Input::Message(envelope) = &input {
@@ -211,6 +220,7 @@ impl Driver {
                 match &input {
                     Input::Hangup { id } => {
                         self.callers.remove(id);
+                        self.auditors.remove(id);
                     }
                     Input::Persisted(seq) => self.durable = *seq,
                     Input::Child { id, event: child::Event::Ended(_) } => self.io.children.remove(*id),
@@ -245,6 +255,15 @@ impl Driver {
                     Outgoing::Packet(to, packet) => {
                         self.observer.activity.observe_sent(|| self.shared.clock.now(), packet.envelope());
                         self.io.peers.send(to, *packet);
+                    }
+                    Outgoing::RemotePacket(to, datacenter, packet) => {
+                        self.io.peers.send_remote(to, &datacenter, *packet)
+                    }
+                    Outgoing::Attribution(id, attribution) => {
+                        if let Some(auditor) = self.auditors.remove(&id) {
+                            // The caller may have just disconnected.
+                            let _ = auditor.send(attribution);
+                        }
                     }
                     Outgoing::Identity(event) => tracing::warn!("cluster: {event}"),
                     _ => {}

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
+use lictor_core::api::audit::Attribution;
 use lictor_core::api::{Call, Reply};
 use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::{Incoming, Input, Packet};
@@ -21,6 +22,8 @@ pub(crate) enum Event {
         /// The channel for the reply.
         caller: oneshot::Sender<Reply>,
     },
+    /// A call that the audit log records, with the channels for its reply and its attribution.
+    AuditedCall { id: CallId, call: Box<Call>, caller: oneshot::Sender<Reply>, auditor: oneshot::Sender<Attribution> },
     /// A message from a peer. The permit counts the message towards the memory limit for unprocessed messages, and is
     /// released once the agent has processed the message.
     Message(Input, OwnedSemaphorePermit),

@@ -10,9 +10,11 @@ use std::thread::available_parallelism;
 
 use arc_swap::ArcSwap;
 use lictor_core::agent::View;
+use lictor_core::api::audit::Attribution;
 use lictor_core::api::{Call, Error, Reply, Request, kv};
 use lictor_core::id::CallId;
 use lictor_core::io::{Input, Notice};
+use lictor_core::time::Instant;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
 
@@ -83,17 +85,41 @@ impl Handle {
             // Boxing keeps the future of other calls small.
             return Box::pin(self.call_long(call)).await;
         }
-        self.submit(call).await
+        self.submit(call, None).await
+    }
+
+    /// Calls the agent like [`call`](Self::call), and also returns which token the call was checked against.
+    pub async fn call_audited(&self, call: Call) -> (Reply, Attribution) {
+        let stopped = || (Err(Error::ShuttingDown), Attribution::default());
+        if self.shared.closed.load(Ordering::Acquire) {
+            return stopped();
+        }
+        let read = |view: &View, now, call: &Call| Some((view.answer(now, call)?, view.attribution(call)));
+        let (answer, call) = if self.view().takes_long(&call.request) {
+            let Some(result) = self.read_long(call, read).await else { return stopped() };
+            result
+        } else {
+            (read(&self.view(), self.shared.clock.now(), &call), call)
+        };
+        if let Some(answer) = answer {
+            return answer;
+        }
+        let (auditor, mut attribution) = oneshot::channel();
+        let reply = self.submit(call, Some(auditor)).await;
+        (reply, attribution.try_recv().unwrap_or_default())
     }
 
     /// Passes a call to the agent, and returns the future of its reply.
     #[inline]
-    fn submit(&self, call: Call) -> OpenCall<'_> {
+    fn submit(&self, call: Call, auditor: Option<oneshot::Sender<Attribution>>) -> OpenCall<'_> {
         let id = CallId(self.shared.next_call.fetch_add(1, Ordering::Relaxed));
         let (caller, reply) = oneshot::channel();
         // Proposing a write of one key takes little time, so it may run on this thread.
         let is_short = matches!(call.request, Request::Kv(kv::Request::Put { .. }));
-        let event = Event::Call { id, call, caller };
+        let event = match auditor {
+            None => Event::Call { id, call, caller },
+            Some(auditor) => Event::AuditedCall { id, call: Box::new(call), caller, auditor },
+        };
         let queued = if is_short { self.inline.try_call(event) } else { Some(event) };
         if let Some(event) = queued {
             // If the agent has stopped, this drops `caller`, which ends the future.
@@ -105,20 +131,29 @@ impl Handle {
     /// Answers an expensive read from the published view, using a blocking thread. If that is not possible, passes the
     /// call to the agent.
     async fn call_long(&self, call: Call) -> Reply {
+        match self.read_long(call, View::answer).await {
+            Some((Some(reply), _)) => reply,
+            Some((None, call)) => self.submit(call, None).await,
+            None => Err(Error::ShuttingDown),
+        }
+    }
+
+    /// Applies `read` to the published view on a blocking thread. Returns the result together with the call, or `None`
+    /// if the runtime is shutting down.
+    async fn read_long<T: Send + 'static>(
+        &self,
+        call: Call,
+        read: fn(&View, Instant, &Call) -> T,
+    ) -> Option<(T, Call)> {
         let permit = Arc::clone(&self.shared.long_reads).acquire_owned().await;
         let view = self.shared.view.load_full();
         let now = self.shared.clock.now();
         let reading = spawn_blocking(move || {
             // Hold the permit here, because the read continues even if the client stops waiting.
             let _permit = permit;
-            (view.answer(now, &call), call)
+            (read(&view, now, &call), call)
         });
-        match reading.await {
-            Ok((Some(reply), _)) => reply,
-            Ok((None, call)) => self.submit(call).await,
-            // The runtime is shutting down.
-            Err(_) => Err(Error::ShuttingDown),
-        }
+        reading.await.ok()
     }
 
     /// Returns the most recently published view.

@@ -157,7 +157,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("prepared", &["api", "pattern", "store"]),
     ("watch", &["api", "store"]),
     ("identity", &[]),
-    ("packet", &["identity", "rpc"]),
+    ("packet", &["api", "identity", "rpc"]),
     ("pool_view", &["api", "identity"]),
     ("server_info", &[]),
     (

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::api::audit::Attribution;
 use crate::api::{Call, Reply};
 pub use crate::disk::file::{FileName, FileOp, Job, JobOutcome, Write};
 use crate::gossip::{Encryption, Received, Transmit};
@@ -46,6 +47,8 @@ pub enum Incoming {
     Input(Input),
     /// A packet from a peer.
     Packet(Box<Packet>),
+    /// A call like [`Input::Call`], whose reply is preceded by an [`Outgoing::Attribution`].
+    AuditedCall(CallId, Box<Call>),
 }
 
 impl From<Input> for Incoming {
@@ -60,7 +63,7 @@ impl From<Packet> for Incoming {
     }
 }
 
-/// The result of [`Agent::poll`](crate::agent::Agent::poll). A driver may ignore the variants that it does not know.
+/// The result of [`Agent::poll`](crate::agent::Agent::poll). A driver may ignore variants that later releases add.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 #[non_exhaustive]
@@ -69,6 +72,10 @@ pub enum Outgoing {
     Output(Output),
     /// Sends a packet to the peer at this address, like [`Output::Message`].
     Packet(SocketAddr, Box<Packet>),
+    /// Sends a packet to a server in the named datacenter, like [`Output::MessageAbroad`].
+    RemotePacket(SocketAddr, String, Box<Packet>),
+    /// Reports the attribution of an [`Incoming::AuditedCall`]. The next output is the call's reply.
+    Attribution(CallId, Attribution),
     /// Warns the operator. No action is required.
     Identity(crate::identity::Event),
 }

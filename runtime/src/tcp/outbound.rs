@@ -145,8 +145,8 @@ impl Peers {
     }
 
     /// Like [`send`](Self::send), but for a server in a remote datacenter.
-    pub(crate) fn send_remote(&mut self, address: SocketAddr, datacenter: &str, envelope: Envelope) {
-        self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), envelope.into());
+    pub(crate) fn send_remote(&mut self, address: SocketAddr, datacenter: &str, packet: impl Into<Packet>) {
+        self.send_with_proof(address, Proof::ServerOf(datacenter.to_owned()), packet.into());
     }
 
     /// Queues a message for `address`. If the message is only for servers, the peer's certificate must first prove the

@@ -1,14 +1,15 @@
 //! Client calls to agents. The `call` methods return a call ID immediately, and the `ask` methods wait for the reply.
 
 use bytes::Bytes;
+use lictor_core::api::audit::Attribution;
 use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, agent, kv};
 use lictor_core::id::CallId;
 use lictor_core::time::{Duration, Instant};
 
 use super::{Cluster, gossip_address, index};
-use crate::kernel::Answer;
 use crate::kernel::effect::Effect;
 use crate::kernel::history::{Outcome, outcome_of_error};
+use crate::kernel::{Answer, Ask};
 
 /// Maximum time that [`Cluster::wait_for_reply`] waits.
 const REPLY_LIMIT: Duration = Duration::from_secs(20);
@@ -85,9 +86,25 @@ impl Cluster {
     /// Panics if no agent is running on the host.
     #[track_caller]
     pub fn call_with(&mut self, host: u64, call: Call) -> CallId {
+        self.start_call(host, call, |ask| ask)
+    }
+
+    /// Sends a call like [`call_with`](Self::call_with), and asks for its [attribution](Self::take_attribution).
+    #[track_caller]
+    pub fn call_audited(&mut self, host: u64, call: Call) -> CallId {
+        self.start_call(host, call, Ask::audited)
+    }
+
+    /// Takes the attribution of an audited call. Returns `None` if the call is still open.
+    pub fn take_attribution(&mut self, call: CallId) -> Option<Attribution> {
+        self.world.directed_mut().attributions.remove(&call)
+    }
+
+    #[track_caller]
+    fn start_call(&mut self, host: u64, call: Call, adjust: fn(Ask) -> Ask) -> CallId {
         assert!(self.is_running(host), "no agent is running on host {host}");
         let effects = Effect::of(&call.request);
-        let ask = self.classify(index(host), call);
+        let ask = adjust(self.classify(index(host), call));
         let id = self.world.ask(index(host), ask).expect("the agent should be running");
         if let Some(follower) = &mut self.follower {
             follower.handle_call(self.world.now(), id, effects);

@@ -7,7 +7,7 @@ use lictor_core::id::CallId;
 use lictor_core::io::{self, Incoming, Input, Notice, Outgoing, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, MessageKind};
-use lictor_core::rpc::{Body, Envelope, SentCall};
+use lictor_core::rpc::{Body, SentCall};
 use lictor_core::time::Instant;
 use lictor_core::wire::{self, Content, HEADER_BYTES, Malformed};
 
@@ -131,7 +131,7 @@ impl World {
         let rest = !target.inbox.is_empty();
         for input in &inputs {
             match input {
-                Incoming::Input(Input::Call { id, .. }) => self.call_enters(*id)?,
+                Incoming::Input(Input::Call { id, .. }) | Incoming::AuditedCall(id, _) => self.call_enters(*id)?,
                 Incoming::Input(Input::CheckDone { id, finding }) => {
                     let event = CheckRunEvent::Finished(*id, finding);
                     self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
@@ -166,7 +166,8 @@ impl World {
         while let Some(next) = output {
             match next {
                 Outgoing::Output(output) => self.carry_out(host, output)?,
-                Outgoing::Packet(to, packet) => {
+                Outgoing::Attribution(id, attribution) => self.calls.attribute(id, attribution),
+                Outgoing::Packet(to, packet) | Outgoing::RemotePacket(to, _, packet) => {
                     if self.directed.is_some() {
                         self.intercept(host, Output::Message { to, envelope: packet.envelope().clone() })?;
                     }
@@ -175,7 +176,11 @@ impl World {
                     {
                         self.strike_at(host, moment);
                     }
-                    self.send(host, to, &packet)?;
+                    if datacenter_at(to).is_some() {
+                        self.send_remote_message(host, to, &packet);
+                    } else {
+                        self.send(host, to, &packet)?;
+                    }
                 }
                 _ => {}
             }
@@ -239,9 +244,9 @@ impl World {
                 }
             }
             Output::Message { to, envelope } if datacenter_at(to).is_some() => {
-                self.send_remote_message(host, to, &envelope);
+                self.send_remote_message(host, to, &envelope.into());
             }
-            Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, &envelope),
+            Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, &envelope.into()),
             Output::Wan(transmit) => self.send_wan(host, transmit),
             Output::Message { to, envelope } => self.send(host, to, &envelope.into())?,
             Output::Persist(write) => self.write(host, write),
@@ -493,9 +498,9 @@ fn checksum(frame: &[u8]) -> u32 {
 }
 
 /// Decodes a frame, and returns its message if it contains one.
-pub(super) fn decode_message(frame: &Bytes) -> Option<Envelope> {
+pub(super) fn decode_message(frame: &Bytes) -> Option<io::Packet> {
     match decode(frame, Protocol::NEWEST) {
-        Ok(Content::Packet(packet)) => Some(packet.envelope().clone()),
+        Ok(Content::Packet(packet)) => Some(packet),
         _ => None,
     }
 }

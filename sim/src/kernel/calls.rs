@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use lictor_core::api::audit::Attribution;
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::{Call, Consistency, Reply, Request, Response};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, Index};
-use lictor_core::io::Input;
+use lictor_core::io::{Incoming, Input};
 use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
@@ -33,6 +34,8 @@ pub struct Ask {
     is_hostile: bool,
     /// Whether the call may be routed through an agent in another datacenter.
     may_go_remote: bool,
+    /// The initial value of [`OpenCall::attribution`].
+    attribution: Option<Attribution>,
     /// An optional replacement for `call`. The agent receives the replacement, while checkers still see the original.
     served: Option<Box<Call>>,
 }
@@ -55,6 +58,7 @@ impl Ask {
             has_token: false,
             is_hostile: false,
             may_go_remote: false,
+            attribution: None,
             served: None,
         }
     }
@@ -89,6 +93,11 @@ impl Ask {
     /// see the original call.
     pub(crate) fn served_as(self, call: Call) -> Self {
         Self { served: Some(Box::new(call)), ..self }
+    }
+
+    /// Asks the agent for the call's attribution, as the audit log does.
+    pub(crate) fn audited(self) -> Self {
+        Self { attribution: Some(Attribution::default()), ..self }
     }
 
     /// Sets the client number shown in messages.
@@ -158,6 +167,8 @@ pub struct OpenCall {
     ///
     /// Directed tests reuse this flag to mark calls whose response the model cannot predict.
     pub(crate) is_hostile: bool,
+    /// The attribution that the agent has reported, or `None` if the call is not audited.
+    pub(crate) attribution: Option<Attribution>,
     /// The call that the agent receives, if it differs from `call`.
     served: Option<Box<Call>>,
 }
@@ -205,6 +216,11 @@ pub(super) struct Calls {
 }
 
 impl Calls {
+    /// Records the attribution of an audited call.
+    pub(super) fn attribute(&mut self, id: CallId, attribution: Attribution) {
+        self.open.entry(id).and_modify(|open| open.attribution = Some(attribution));
+    }
+
     /// Records that an agent receives a call.
     pub(super) fn feed(&mut self, id: CallId) -> Option<&mut OpenCall> {
         let call = self.open.get_mut(&id)?;
@@ -237,8 +253,18 @@ impl World {
             return None;
         }
         self.focus(host);
-        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_remote, served } =
-            ask;
+        let Ask {
+            mut call,
+            client,
+            timeout,
+            hangs_up,
+            is_operation,
+            has_token,
+            is_hostile,
+            may_go_remote,
+            attribution,
+            served,
+        } = ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
         }
@@ -273,6 +299,7 @@ impl World {
             hangs_up,
             remote: None,
             is_hostile,
+            attribution,
             served,
         };
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
@@ -364,11 +391,19 @@ impl World {
         let call = open.served.as_deref().unwrap_or(&open.call);
         if let Some(reply) = view.answer(local, call) {
             self.stats.views_asked += 1;
+            if open.attribution.is_some() {
+                let attribution = view.attribution(call);
+                self.calls.attribute(id, attribution);
+            }
             self.end_call(id, Answer::Reply(reply));
             return;
         }
         let call = call.clone();
-        self.feed(host, Input::Call { id, call });
+        if open.attribution.is_some() {
+            self.feed(host, Incoming::AuditedCall(id, Box::new(call)));
+        } else {
+            self.feed(host, Input::Call { id, call });
+        }
     }
 
     /// Closes a call and queues `answer` for its client. Queues nothing if the call has already ended.
@@ -408,6 +443,7 @@ impl World {
             Caller::Nobody => {
                 if let Some(directed) = &mut self.directed {
                     directed.answers.insert(id, (self.now, answer));
+                    directed.attributions.extend(open.attribution.map(|attribution| (id, attribution)));
                 }
             }
         }

@@ -90,6 +90,7 @@ pub(crate) struct Directed {
     pub(crate) log_writes: BTreeMap<usize, usize>,
     pub(crate) names: BTreeMap<String, Vec<IpAddr>>,
     pub(crate) answers: BTreeMap<CallId, (Instant, Answer)>,
+    pub(crate) attributions: BTreeMap<CallId, lictor_core::api::audit::Attribution>,
     pub(crate) notices: Vec<(u64, Notice)>,
     pub(crate) children: Vec<(u64, child::Action)>,
     pub(crate) check_runs: Vec<(u64, CheckRun)>,

@@ -10,9 +10,8 @@ use lictor_core::api::Call;
 use lictor_core::config::{Config, Wan};
 use lictor_core::gossip::{Options, Received, Transmit};
 use lictor_core::id::CallId;
-use lictor_core::io::Input;
+use lictor_core::io::{Input, Packet};
 use lictor_core::rng::Rng;
-use lictor_core::rpc::Envelope;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
@@ -178,9 +177,9 @@ impl World {
     }
 
     /// Sends a message to a server in another datacenter.
-    pub(super) fn send_remote_message(&mut self, host: usize, to: SocketAddr, envelope: &Envelope) {
-        let frame = wire::encode_frame(envelope);
-        self.log_message(host, Err(to), &envelope.body, [None; 2]);
+    pub(super) fn send_remote_message(&mut self, host: usize, to: SocketAddr, packet: &Packet) {
+        let frame = wire::encode_packet(packet);
+        self.log_message(host, Err(to), &packet.envelope().body, [None; 2]);
         self.note(Mark::Message, host as u64);
         self.trace.bytes(&frame);
         self.send_parcel(Destination::Address(to), Parcel::Message { to, frame });
@@ -224,10 +223,10 @@ impl World {
             Parcel::Message { to, frame } => {
                 let is_there = |address: SocketAddr| address.ip() == to.ip();
                 if let Some(host) = self.host_at_wan_address(is_there)
-                    && let Some(envelope) = decode_message(&frame)
+                    && let Some(packet) = decode_message(&frame)
                 {
                     self.note(Mark::Delivery, host as u64);
-                    self.feed(host, Input::Message(envelope));
+                    self.feed(host, packet);
                 }
             }
             Parcel::Call { id, call } => self.on_remote_call(datacenter, id, call),

@@ -10,6 +10,7 @@ use crate::agent::services::events;
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
+use crate::peers::packet::Audit;
 use crate::peers::rpc::{Body, ForwardOutcome};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
@@ -213,6 +214,10 @@ impl Agent {
     fn send_replies(&mut self) {
         for (caller, reply) in self.calls.take_replies() {
             self.access.report_refusal(&mut self.cx, &reply);
+            let attribution = if self.calls.audited.is_empty() { None } else { self.calls.audited.remove(&caller) };
+            if let (Some(attribution), Caller::Client(id)) = (attribution, caller) {
+                self.cx.attribute(id, attribution);
+            }
             match caller {
                 Caller::Client(id) if self.cx.config.acl.refuses_openly => self.cx.output(Output::Reply { id, reply }),
                 // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
@@ -220,7 +225,11 @@ impl Agent {
                 Caller::Internal(id) => self.calls.internal.handle_reply(id, reply),
                 Caller::Peer { peer, address, origin, id, knows, .. } => {
                     let outcome = ForwardOutcome::Reply(resend::fit(reply, knows));
+                    let position = self.cx.output_position();
                     self.cx.reply_to(peer, address, knows, Body::ForwardReply { id, origin, outcome });
+                    if let Some(attribution) = attribution {
+                        self.cx.add_audit(position, Audit::Decided(attribution));
+                    }
                 }
             }
         }

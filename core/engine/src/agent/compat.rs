@@ -31,8 +31,10 @@ impl Agent {
         loop {
             match self.poll()? {
                 Outgoing::Output(output) => return Some(output),
-                Outgoing::Packet(..) => panic!("an agent from `Agent::start` must be polled with `Agent::poll`"),
-                Outgoing::Identity(_) => {}
+                Outgoing::Packet(..) | Outgoing::RemotePacket(..) => {
+                    panic!("an agent from `Agent::start` must be polled with `Agent::poll`")
+                }
+                Outgoing::Identity(_) | Outgoing::Attribution(..) => {}
             }
         }
     }

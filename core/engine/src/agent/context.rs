@@ -11,13 +11,14 @@ use serde::de::DeserializeOwned;
 
 use super::action::Action;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
+use crate::api::audit::Attribution;
 use crate::config::Config;
 use crate::disk::file::{FileName, FileOp, Job};
 use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
-use crate::id::PeerId;
+use crate::id::{CallId, PeerId};
 use crate::identity;
 use crate::io::{Notice, Outgoing, Output, PoolEvent};
-use crate::peers::packet::{Header, Packet};
+use crate::peers::packet::{Audit, Header, Packet};
 use crate::peers::rpc::{Body, Envelope};
 use crate::peers::wire;
 use crate::protocol::Protocol;
@@ -136,6 +137,34 @@ impl Context {
     /// Queues a warning for the operator.
     pub(super) fn warn(&mut self, event: identity::Event) {
         self.outputs.push_back(Outgoing::Identity(event));
+    }
+
+    /// Queues the attribution of a client's call.
+    pub(super) fn attribute(&mut self, id: CallId, attribution: Attribution) {
+        self.outputs.push_back(Outgoing::Attribution(id, attribution));
+    }
+
+    /// Returns the position of the next output, for [`add_audit`](Self::add_audit).
+    pub(super) fn output_position(&self) -> usize {
+        self.outputs.len()
+    }
+
+    /// Adds `audit` to the messages that were queued since `position`. Their receiver must support protocol 11.
+    pub(super) fn add_audit(&mut self, position: usize, audit: Audit) {
+        let marked = |mut packet: Packet| {
+            packet.header.get_or_insert_default().audit = Some(audit);
+            Box::new(packet)
+        };
+        for outgoing in self.outputs.split_off(position) {
+            self.outputs.push_back(match outgoing {
+                Outgoing::Packet(to, packet) => Outgoing::Packet(to, marked(*packet)),
+                Outgoing::Output(Output::Message { to, envelope }) => Outgoing::Packet(to, marked(envelope.into())),
+                Outgoing::Output(Output::MessageAbroad { to, datacenter, envelope }) => {
+                    Outgoing::RemotePacket(to, datacenter, marked(envelope.into()))
+                }
+                other => other,
+            });
+        }
     }
 
     /// Queues a notice for the driver.

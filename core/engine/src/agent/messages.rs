@@ -8,7 +8,7 @@ use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::id::PeerId;
 use crate::io::Notice;
-use crate::peers::packet::Header;
+use crate::peers::packet::{Audit, Header};
 use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
@@ -68,9 +68,16 @@ impl Agent {
                 let remote = origin == Origin::Remote;
                 let caller =
                     Caller::Peer { peer: from, address, origin: forward.origin, id: forward.id, remote, knows };
-                self.handle_forward((from, address), caller, forward);
+                let is_audited = header.is_some_and(|header| header.audit == Some(Audit::Requested))
+                    && knows.min(self.cx.config.protocol) >= Protocol::V11;
+                self.handle_forward((from, address), caller, forward, is_audited);
             }
-            Body::ForwardReply { id, origin, outcome } => self.handle_answer(from, id, origin, outcome),
+            Body::ForwardReply { id, origin, outcome } => {
+                if let Some(Audit::Decided(attribution)) = header.and_then(|header| header.audit) {
+                    self.handle_attribution(from, id, origin, attribution);
+                }
+                self.handle_answer(from, id, origin, outcome);
+            }
             Body::Announce => {}
             Body::NoSpace if self.raft.members().is_member(from) => self.leadership.note_no_space(self.cx.now, from),
             Body::NoSpace => {}
@@ -138,7 +145,13 @@ impl Agent {
     }
 
     /// Handles a call that another agent forwards on behalf of its client.
-    fn handle_forward(&mut self, (from, address): (PeerId, SocketAddr), caller: Caller, mut forward: Forward) {
+    fn handle_forward(
+        &mut self,
+        (from, address): (PeerId, SocketAddr),
+        caller: Caller,
+        mut forward: Forward,
+        is_audited: bool,
+    ) {
         // Ignore a retransmission of a call that is still open.
         if self.calls.by_caller(&caller).is_some() {
             return;
@@ -162,6 +175,9 @@ impl Agent {
             return self.cx.send_to(from, address, Body::ForwardReply { id, origin, outcome });
         }
         if is_idempotent || self.calls.seen.is_new(from, &forward, &RaftView::of(&self.raft)) {
+            if is_audited {
+                self.calls.audited.entry(caller).or_default();
+            }
             self.admit(caller, forward.call, term);
         }
     }

@@ -253,6 +253,10 @@ impl Agent {
     pub fn handle(&mut self, now: Instant, incoming: Incoming) {
         match incoming {
             Incoming::Input(input) => self.dispatch(now, input, None),
+            Incoming::AuditedCall(id, call) => {
+                self.calls.audited.entry(Caller::Client(id)).or_default();
+                self.dispatch(now, Input::Call { id, call: *call }, None);
+            }
             Incoming::Packet(packet) => self.dispatch(now, Input::Message(packet.envelope), packet.header.as_deref()),
         }
     }

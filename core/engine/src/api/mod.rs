@@ -7,6 +7,7 @@
 pub mod acl;
 pub mod activity;
 pub mod agent;
+pub mod audit;
 pub mod cached;
 pub mod catalog;
 pub mod changes;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::audit::Attribution;
 use crate::identity::{Cluster, LogIdentity};
 use crate::peers::rpc::Envelope;
 use crate::raft::Annotation;
@@ -21,6 +22,16 @@ pub(crate) struct Header {
     /// The sender's log, or `None` if the sender is a client agent.
     pub(crate) log: Option<LogIdentity>,
     pub(crate) annotation: Option<Annotation>,
+    pub(crate) audit: Option<Audit>,
+}
+
+/// The addition to the messages of a call that an audit log records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Audit {
+    /// The sender of a forwarded call asks for its attribution.
+    Requested,
+    /// The attribution that accompanies a reply.
+    Decided(Attribution),
 }
 
 impl Packet {

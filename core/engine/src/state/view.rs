@@ -14,6 +14,7 @@ use read::{Evaluation, IfUnchanged, Reader};
 
 use crate::api::acl::Token;
 use crate::api::agent::AgentInfo;
+use crate::api::audit::Attribution;
 use crate::api::refined::Refinement;
 use crate::api::{
     Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, acl, agent, kv, operator, snapshot,
@@ -168,6 +169,14 @@ impl View {
             Request::Agent(agent::Request::AgentInfo) => Some(Ok(Response::AgentInfo(Box::new(self.agent_info(now))))),
             _ => self.read(now, call),
         }
+    }
+
+    /// Returns the attribution of a call that [`answer`](Self::answer) has answered from this view.
+    #[must_use]
+    pub fn attribution(&self, call: &Call) -> Attribution {
+        let own = call.token.as_deref().filter(|token| !token.is_empty());
+        let secret = own.or(self.config.acl.token.as_deref()).unwrap_or(acl::ANONYMOUS);
+        authorize::attribution::of(&self.config, &self.store, secret, &call.request)
     }
 
     /// Answers a read that has a `Refinement`, such as a filter or a staleness limit. Returns `None` if this server is

@@ -45,6 +45,7 @@ use resend::Attempt;
 use tokens::KnownTokens;
 
 use super::action::Served;
+use crate::api::audit::Attribution;
 use crate::api::event::Event;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, ReadOptions, Reply};
@@ -201,6 +202,9 @@ pub(super) struct Calls {
     pub(super) tokens: KnownTokens,
     pub(super) permissions: PermissionWatches,
     pub(super) activity: Activity,
+    /// The attributions of the audited calls. An entry lasts from the call's arrival until its reply is sent, or until
+    /// the call is closed without a reply.
+    pub(super) audited: BTreeMap<Caller, Attribution>,
     rates: limits::rate::Buckets,
     pub(super) memory: limits::memory::ReadMemory,
     last: Ticket,
@@ -285,6 +289,12 @@ impl Calls {
         if let Some(open) = self.open.get(&ticket) {
             note(&mut self.activity, open);
         }
+    }
+
+    /// Returns whether the caller of an open call has asked for its attribution.
+    #[inline]
+    pub(super) fn is_audited(&self, ticket: Ticket) -> bool {
+        !self.audited.is_empty() && self.get(ticket).is_some_and(|open| self.audited.contains_key(&open.caller))
     }
 
     pub(super) fn by_caller(&self, caller: &Caller) -> Option<Ticket> {
@@ -505,6 +515,12 @@ impl Calls {
 
     /// Closes a call without a reply.
     pub(super) fn close(&mut self, ticket: Ticket) -> Option<Box<OpenCall>> {
+        let open = self.remove(ticket)?;
+        self.audited.remove(&open.caller);
+        Some(open)
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Option<Box<OpenCall>> {
         self.watches.remove(ticket);
         self.permissions.remove(ticket);
         let open = self.open.remove(&ticket)?;
@@ -524,7 +540,7 @@ impl Calls {
         if self.refetch_if_too_stale(ticket, &mut reply) {
             return;
         }
-        if let Some(open) = self.close(ticket) {
+        if let Some(open) = self.remove(ticket) {
             if let (Some(authority), Ok(response)) = (&open.authority, &mut reply) {
                 authorize::filter_local(authority, response);
             }

@@ -107,6 +107,16 @@ impl Agent {
         self.calls.unblock(ticket);
         let Some(open) = self.calls.get(ticket) else { return };
         let step = self.next_step(open);
+        if self.calls.is_audited(ticket) {
+            match &step {
+                Step::Local(authority) | Step::Read(authority) | Step::Write(authority) => {
+                    self.note_decision(ticket, Some(authority))
+                }
+                // The permissions of a cached read may be those of a prepared query's own token.
+                Step::Fail(_) | Step::Cached(_) => self.note_decision(ticket, None),
+                _ => {}
+            }
+        }
         match step {
             Step::Forward(..) | Step::Relay(_) => self.calls.note(ticket, Activity::note_forwarded),
             Step::Local(_) | Step::Read(_) | Step::Write(_) if self.cx.config.acl.is_on() => {

@@ -8,6 +8,7 @@ use crate::agent::membership::key_operations;
 use crate::api::{Call, Error, operator};
 use crate::id::{CallId, PeerId, Term, Ticket};
 use crate::peers::layout;
+use crate::peers::packet::Audit;
 use crate::peers::rpc::{Body, Forward, ForwardOutcome};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
@@ -97,7 +98,11 @@ impl Agent {
         }
         let term = attempt.term.unwrap_or(ANY_SERVER);
         let forward = Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call };
+        let position = self.cx.output_position();
         let address = self.send(to, Body::Forward(forward));
+        if supported >= Protocol::V11 && self.calls.is_audited(ticket) {
+            self.cx.add_audit(position, Audit::Requested);
+        }
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.get_mut(ticket) {
             // Record no address for a resend. Even if the resend is never sent, the original may have arrived (see
             // `handle_disconnected`).

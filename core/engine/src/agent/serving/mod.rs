@@ -16,11 +16,13 @@
 //! | `forward.rs` | forwards calls to other agents |
 //! | `offload.rs` | hands large reads to the driver, which runs them on another thread |
 //! | `revocation.rs` | applies token changes to waiting calls |
+//! | `audit.rs` | records which token an audited call was checked against |
 //! | `authorization.rs` | determines a caller's permissions |
 //! | `local_tokens.rs` | chooses the datacenter that serves a request about a token |
 //! | `resolution.rs` | resolves tokens through another agent or datacenter |
 
 mod advance;
+mod audit;
 mod authorization;
 mod budget;
 mod cached;

@@ -8,6 +8,7 @@
 //!
 //! If access control is disabled, authorization costs a single comparison. Management tokens skip the filters.
 
+pub(crate) mod attribution;
 mod catalog;
 mod exec;
 mod filter;

@@ -8,7 +8,7 @@ use crate::agent::calls::activity::Operation;
 use crate::agent::calls::{Caller, Calls};
 use crate::agent::context::Context;
 use crate::api::rate_limit::Rate;
-use crate::api::{Call, Error, Kind, Request, Source, catalog, coordinate, health, session};
+use crate::api::{Call, Error, Kind, Request, Source, acl, catalog, coordinate, health, session};
 use crate::error::Busy;
 use crate::gossip::Gossip;
 use crate::raft::Raft;
@@ -69,7 +69,9 @@ impl Calls {
             _ => return Ok(()),
         };
         let is_exempt = match caller {
-            Caller::Client(_) => false,
+            // No HTTP route makes this request. The audit log does, and a busy client must not be able to erase the
+            // authors from its records.
+            Caller::Client(_) => matches!(call.request, Request::Acl(acl::Request::Resolve { .. })),
             // Calls from the read cache are not exempt, because the cache reads on behalf of API clients.
             Caller::Internal(id) => !self.internal.is_for_cache(id),
             Caller::Peer { .. } => is_agent_maintenance(gossip, &call.request),

@@ -338,6 +338,13 @@ impl Store {
         self.tokens.bootstrapped_at()
     }
 
+    /// Returns whether a policy, a role or a binding rule has this ID.
+    pub(crate) fn has_acl_record(&self, id: uuid::Uuid) -> bool {
+        self.tokens.policies.get(id).is_some()
+            || self.tokens.roles.get(id).is_some()
+            || self.tokens.auth.rule(id).is_some()
+    }
+
     /// Returns the wall-clock time at which the next token expires.
     pub(crate) fn next_expiry(&self) -> Option<Duration> {
         self.tokens.expiries.get_min().map(|(time, _)| *time)
