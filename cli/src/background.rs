@@ -32,6 +32,7 @@ struct Snapshots {
 struct Audit {
     lost: u64,
     failure: Option<String>,
+    rotation_failure: Option<String>,
 }
 
 impl Background {
@@ -40,15 +41,18 @@ impl Background {
     pub(crate) fn of(members: &[Member], agent: &AgentInfo) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let lost = agent.stat("audit", "lost").and_then(|lost| lost.parse().ok());
-        let audit = lost.map(|lost| Audit { lost, failure: agent.stat("audit", "failure").map(str::to_owned) });
+        let text = |name| agent.stat("audit", name).map(str::to_owned);
+        let audit =
+            lost.map(|lost| Audit { lost, failure: text("failure"), rotation_failure: text("rotation_failure") });
         Self { snapshots: Snapshots::of(members, now), audit }
     }
 
     /// Returns the status as human-readable lines.
     pub(crate) fn lines(&self) -> String {
         let mut lines = self.snapshots.as_ref().map(Snapshots::lines).unwrap_or_default();
-        if let Some(Audit { lost, failure }) = &self.audit {
+        if let Some(Audit { lost, failure, rotation_failure }) = &self.audit {
             lines.extend(failure.iter().map(|cause| format!("This agent's audit log is failing: {cause}")));
+            lines.extend(rotation_failure.iter().map(|cause| format!("This agent's audit log keeps growing: {cause}")));
             lines.extend(
                 (*lost > 0)
                     .then(|| format!("Number of records that this agent's audit log has lost since startup: {lost}")),
@@ -72,7 +76,9 @@ impl Background {
 
     /// Returns the state of the audit log as JSON.
     pub(crate) fn audit_json(&self) -> Option<Value> {
-        self.audit.as_ref().map(|audit| json!({ "Lost": audit.lost, "Failure": audit.failure }))
+        self.audit.as_ref().map(
+            |audit| json!({ "Lost": audit.lost, "Failure": audit.failure, "RotationFailure": audit.rotation_failure }),
+        )
     }
 }
 

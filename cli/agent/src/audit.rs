@@ -6,7 +6,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -15,9 +15,9 @@ use lictor_core::time::Instant;
 use lictor_core::view::View;
 use lictor_runtime::Handle;
 use serde_json::{Map, Value, json};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
-use crate::blocking::{TIMEOUT, unblock};
+use crate::blocking::{TIMEOUT, run_with_timeout, unblock};
 use crate::log::{AUDIT_NAME, LogFile, RotatingFile, names_directory};
 use crate::settings::{AuditSink, PartialConfig};
 
@@ -80,16 +80,16 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
                 pathless.get_or_insert((name.as_str(), sink));
                 "it has no path"
             }
-            Some(path) if config.log_file.as_deref() == Some(path) && !names_directory(Path::new(path)) => {
+            Some(path) if config.log_file.as_deref() == Some(path) && probe(path, |path| !names_directory(path)) => {
                 "its path is the same as log_file"
             }
             Some(path) => {
-                let chosen = file.insert(file_of(name, sink, Path::new(path), warnings)).path();
-                if chosen.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir()) {
+                let chosen = file.insert(file_of(name, sink, Path::new(path), warnings)).clone();
+                let is_missing = |parent: &Path| !parent.as_os_str().is_empty() && !parent.is_dir();
+                if probe(path, move |_| chosen.path().parent().is_some_and(is_missing)) {
                     warnings.push(format!(
-                        "audit.sink {name:?}: the directory of {} does not exist: create the directory, or no audit \
-                         records can be written",
-                        chosen.display()
+                        "audit.sink {name:?}: the directory of {path} does not exist: create the directory, or no audit \
+                         records can be written"
                     ));
                 }
                 continue;
@@ -117,6 +117,17 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
         path.display()
     ));
     Some(file_of(name, &sink, &path, warnings))
+}
+
+/// Returns the result of `test` for `path`, or `false` if the file system does not respond. A hung sink must not block
+/// a start or a reload.
+fn probe(path: &str, test: impl FnOnce(&Path) -> bool + Send + 'static) -> bool {
+    let path = Path::new(path).to_owned();
+    let (sender, result) = mpsc::channel();
+    run_with_timeout(move || {
+        let _ = sender.send(test(&path));
+    });
+    result.try_recv() == Ok(true)
 }
 
 /// Returns the file settings of a sink. Replaces each unsupported value and adds a warning about it.
@@ -148,24 +159,45 @@ pub(crate) struct AuditLog {
     /// Notified when a batch is written.
     written: Condvar,
     is_closed: AtomicBool,
+    /// The state that the agent's log has last reported.
+    reported: Mutex<Health>,
 }
 
 /// A handle to the writer thread. When the handle is dropped, the thread writes the remaining lines and then stops.
 pub(crate) struct Writer(pub(crate) Arc<AuditLog>);
 
 impl Writer {
-    /// Starts the thread that opens and writes the file.
+    /// Starts the thread that opens and writes the file, and a thread that reports if the writer hangs.
     pub(crate) fn start(settings: Settings, agent: Handle) -> Result<Self, String> {
         let (backlog, is_closed) = (Mutex::new(Backlog::new(Backlog::CAPACITY)), AtomicBool::new(false));
-        let log =
-            Arc::new(AuditLog { settings, agent, backlog, queued: Condvar::new(), written: Condvar::new(), is_closed });
+        let log = Arc::new(AuditLog {
+            settings,
+            agent,
+            backlog,
+            queued: Condvar::new(),
+            written: Condvar::new(),
+            is_closed,
+            reported: Mutex::default(),
+        });
         let writing = Arc::clone(&log);
         let thread = thread::Builder::new().name("lictor-audit".to_owned()).spawn(move || {
             if let Some(file) = writing.open() {
                 writing.write_to(file);
             }
         });
-        thread.map(|_| Self(log)).map_err(|error| format!("cannot start the audit log's writer thread: {error}"))
+        let watched = Arc::downgrade(&log);
+        let watch = move || {
+            while let Some(log) = watched.upgrade().filter(|log| !log.is_closed.load(Ordering::Relaxed)) {
+                log.report();
+                drop(log);
+                thread::sleep(RETRY);
+            }
+        };
+        let writer = Self(log);
+        thread
+            .and_then(|_| thread::Builder::new().name("lictor-audit-watch".to_owned()).spawn(watch))
+            .map(|_| writer)
+            .map_err(|error| format!("cannot start the audit log's writer thread: {error}"))
     }
 
     /// Waits until all queued lines have been written. Gives up after [`TIMEOUT`].
@@ -208,6 +240,9 @@ impl AuditLog {
         if let Some(failure) = health.failure {
             section["failure"] = failure.into();
         }
+        if let Some(failure) = health.rotation_failure {
+            section["rotation_failure"] = failure.into();
+        }
         Map::from_iter([("audit".to_owned(), section)])
     }
 
@@ -218,45 +253,58 @@ impl AuditLog {
         backlog.poll_batch(self.agent.clock().now())
     }
 
+    /// Logs the failures that have begun or ended since the last report.
+    fn report(&self) {
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let health = self.health();
+        match &health.failure {
+            failure if *failure == reported.failure => {}
+            Some(cause) => error!("audit: {cause}. Records are queued in memory until this is fixed"),
+            None => info!("audit: resumed writing to the audit log"),
+        }
+        if let (Some(cause), None) = (&health.rotation_failure, &reported.rotation_failure) {
+            warn!("audit: {cause}. Records are still appended, so the log grows until rotation works again");
+        }
+        *reported = health;
+    }
+
     /// Opens the file, retrying until it succeeds. Returns `None` if the log is closed first.
     fn open(&self) -> Option<RotatingFile> {
-        let mut has_failed = false;
         loop {
+            self.backlog().begin_opening(self.agent.clock().now());
             let opened = self.settings.file.open();
             self.backlog().handle_opened(opened.as_ref().err().cloned());
+            self.report();
             match opened {
                 Ok(file) => {
-                    info!("audit: recording requests in {}", file.path().display());
+                    let path = file.path().display();
+                    info!("audit: recording requests in {path}");
+                    if file.ignores_limits() {
+                        warn!("audit: the rotate_* settings have no effect, because {path} is a stream or a device");
+                    }
                     return Some(file);
                 }
-                Err(cause) if !has_failed => error!(
-                    "audit: {cause}. Create the audit log's directory and make it writable by the agent. Until then, \
-                     records are queued in memory"
-                ),
                 Err(_) if self.is_closed.load(Ordering::Relaxed) => return None,
-                Err(_) => {}
+                Err(_) => thread::sleep(RETRY),
             }
-            has_failed = true;
-            thread::sleep(RETRY);
         }
     }
 
     fn write_to(&self, mut file: RotatingFile) {
-        let mut has_failed = false;
         while let Some(batch) = self.next_batch() {
             let result = file.write_durably(&batch, SystemTime::now());
-            let result = result.map_err(|error| format!("cannot write {}: {error}", file.path().display()));
-            match &result {
-                Err(cause) if !has_failed => error!("audit: {cause}. Records are queued in memory until this is fixed"),
-                Ok(()) if has_failed => info!("audit: resumed writing to the audit log"),
-                _ => {}
-            }
-            has_failed = result.is_err();
+            let path = file.path().display();
+            let has_failed = result.is_err();
             let has_caught_up = {
                 let mut backlog = self.backlog();
-                backlog.handle_written(result);
+                if let Ok(rotation_error) = &result {
+                    backlog
+                        .handle_rotated(rotation_error.as_ref().map(|error| format!("cannot rotate {path}: {error}")));
+                }
+                backlog.handle_written(result.map(drop).map_err(|error| format!("cannot write {path}: {error}")));
                 backlog.health(Instant::ZERO).queued_bytes < batch.len()
             };
+            self.report();
             self.written.notify_all();
             match has_failed {
                 true if self.is_closed.load(Ordering::Relaxed) => return,
@@ -283,6 +331,14 @@ impl lictor_http::AuditSink for AuditLog {
 
     fn refuses_writes(&self) -> bool {
         self.settings.refuses_writes && self.health().failure.is_some()
+    }
+
+    fn backend(&self) -> Option<lictor_http::AuditedBackend> {
+        let agent = self.agent.clone();
+        Some(Box::new(move |call| {
+            let agent = agent.clone();
+            Box::pin(async move { agent.call_audited(call).await })
+        }))
     }
 
     fn append(&self, line: String) {

@@ -46,6 +46,7 @@ pub mod go_json;
 mod headers;
 #[cfg(test)]
 mod hidden_objects_tests;
+pub mod job_start;
 mod json_limits;
 mod json_writer;
 pub mod kv_export;

@@ -1,12 +1,14 @@
-//! Writes an audit record for each HTTP request. [`lictor_api::audit`] builds the record. This module performs the
-//! token lookups, and passes the finished record to the host process.
+//! Writes an audit record for each HTTP request. [`lictor_api::audit`] builds the record. This module supplies the
+//! attribution of each call, performs the token lookups, and passes the finished record to the host process.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use futures_util::future::BoxFuture;
 use lictor_api::Head;
 use lictor_api::audit::{self, Accessors, Entry, REFUSED};
-use lictor_core::api::{Call, Error, Reply};
+use lictor_core::api::audit::Attribution;
+use lictor_core::api::{Call, Error, Reply, Request};
 use lictor_core::time::Instant;
 use lictor_core::view::View;
 use tokio::time::timeout;
@@ -15,6 +17,9 @@ use warp::http::StatusCode;
 use crate::backend::Backend;
 use crate::client::Client;
 use crate::response::{HttpResponse, Reason, Refusal};
+
+/// A function that calls the agent, and returns the reply together with the call's attribution.
+pub type AuditedBackend = Box<dyn Fn(Call) -> BoxFuture<'static, (Reply, Attribution)> + Send + Sync>;
 
 /// The host process's audit log. None of these methods may block.
 pub trait AuditSink: Send + Sync {
@@ -32,6 +37,12 @@ pub trait AuditSink: Send + Sync {
 
     /// Queues a line to be written to the audit log.
     fn append(&self, line: String);
+
+    /// Returns the function that makes the calls of recorded requests, in place of the server's usual function. Without
+    /// it, the accessor in a record comes from a separate lookup.
+    fn backend(&self) -> Option<AuditedBackend> {
+        None
+    }
 }
 
 tokio::task_local! {
@@ -43,6 +54,7 @@ tokio::task_local! {
 pub(crate) struct Auditor {
     sink: Arc<dyn AuditSink>,
     call: Backend,
+    audited: Option<AuditedBackend>,
     accessors: Mutex<Accessors>,
 }
 
@@ -61,7 +73,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Auditor {
     pub(crate) fn new(sink: Arc<dyn AuditSink>, call: &Backend) -> Arc<Self> {
-        Arc::new(Self { sink, call: Arc::clone(call), accessors: Mutex::default() })
+        Arc::new(Self { audited: sink.backend(), sink, call: Arc::clone(call), accessors: Mutex::default() })
     }
 
     fn begin(self: &Arc<Self>, source: String, entry: Entry) -> Pending {
@@ -85,11 +97,36 @@ impl Auditor {
         result
     }
 
-    /// Returns the backend for API requests. This backend adds each reply to the request's audit record.
-    pub(crate) fn api_backend(&self) -> Backend {
-        let call = Arc::clone(&self.call);
+    /// Makes a call for the request that the current task is handling, if any.
+    fn call_for_request(&self, call: Call) -> BoxFuture<'static, Reply> {
+        match CURRENT.try_with(Arc::clone) {
+            Ok(pending) => pending.call(call),
+            Err(_) => (self.call)(call),
+        }
+    }
+
+    /// Returns the backend for the requests that the HTTP server handles itself, with several calls.
+    pub(crate) fn task_backend(self: &Arc<Self>) -> Backend {
+        let auditor = Arc::clone(self);
         Arc::new(move |next| {
-            let reply = call(next);
+            // A change stream may report the failure of its first call as an event, with status 200.
+            let is_stream = matches!(next.request.unwrapped(), Request::Changes(_));
+            let reply = auditor.call_for_request(next);
+            Box::pin(async move {
+                let reply = reply.await;
+                if is_stream && reply.is_err() {
+                    note(|entry| entry.note_reply(&reply));
+                }
+                reply
+            })
+        })
+    }
+
+    /// Returns the backend for API requests. This backend adds each reply to the request's audit record.
+    pub(crate) fn api_backend(self: &Arc<Self>) -> Backend {
+        let auditor = Arc::clone(self);
+        Arc::new(move |next| {
+            let reply = auditor.call_for_request(next);
             Box::pin(async move {
                 let reply = reply.await;
                 note(|entry| entry.note_reply(&reply));
@@ -103,7 +140,7 @@ impl Auditor {
         let auditor = Arc::clone(self);
         Arc::new(move |call: Call| match audit::is_write(&call.request) {
             true => Box::pin(Arc::clone(&auditor).write_for_ui(call)),
-            false => (auditor.call)(call),
+            false => auditor.call_for_request(call),
         })
     }
 
@@ -114,9 +151,9 @@ impl Auditor {
         });
         let source = source.unwrap_or_default();
         let entry = Entry::of_ui_call(SystemTime::now(), source.clone(), &self.sink.view().config().acl, &call);
-        let pending = self.begin(source, entry);
+        let pending = Arc::new(self.begin(source, entry));
         let reply =
-            if pending.admit().await { (self.call)(call).await } else { Err(Error::Invalid(REFUSED.to_owned())) };
+            if pending.admit().await { pending.call(call).await } else { Err(Error::Invalid(REFUSED.to_owned())) };
         pending.update(|entry| entry.note_reply(&reply));
         pending.find_accessors().await;
         reply
@@ -132,8 +169,26 @@ impl Pending {
         self.update(|entry| entry.is_write() || self.auditor.sink.records_reads()) == Some(true)
     }
 
+    /// Makes a call, and adds its attribution to the record.
+    fn call(self: &Arc<Self>, call: Call) -> BoxFuture<'static, Reply> {
+        let is_needed = self.is_recorded() && self.update(|entry| entry.needs_attribution(&call)) == Some(true);
+        let Some(audited) = self.auditor.audited.as_ref().filter(|_| is_needed) else {
+            return (self.auditor.call)(call);
+        };
+        let answer = audited(call);
+        // A call that outlives the response, such as the watch on a stream's token, must not delay the record.
+        let pending = Arc::downgrade(self);
+        Box::pin(async move {
+            let (reply, attribution) = answer.await;
+            if let Some(pending) = pending.upgrade() {
+                pending.update(|entry| entry.note_attribution(attribution));
+            }
+            reply
+        })
+    }
+
     async fn find_accessors(&self) {
-        let Auditor { sink, call, accessors } = &*self.auditor;
+        let Auditor { sink, call, accessors, .. } = &*self.auditor;
         if !self.is_recorded() {
             return;
         }

@@ -94,6 +94,7 @@ impl Handler {
             header
         });
         let auditor = hooks.audit.clone().map(|sink| Auditor::new(sink, &call));
+        let call = auditor.as_ref().map_or(call, Auditor::task_backend);
         let (api_call, ui_call) = match &auditor {
             Some(auditor) => (auditor.api_backend(), auditor.ui_backend()),
             None => (Arc::clone(&call), Arc::clone(&call)),

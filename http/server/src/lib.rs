@@ -50,7 +50,7 @@ mod unknown_tokens;
 mod warnings;
 mod watchers;
 
-pub use audit::AuditSink;
+pub use audit::{AuditSink, AuditedBackend};
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
 // These items are re-exported for compatibility, because earlier releases exposed them from this crate.

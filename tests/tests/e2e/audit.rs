@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::acl::ask;
 use super::disk_full::SmallDisk;
-use super::ui::{GUARDED, ROOT, guard};
+use super::ui::{GUARDED, ROOT, guard, write};
 use super::ui_actions::post;
 
 pub(super) const PROMETHEUS: &str = r#"-hcl=telemetry { prometheus_retention_time = "1m" }"#;
@@ -323,8 +323,8 @@ fn actions_and_forms_of_the_web_ui_are_recorded_without_secrets() {
         "catalog.deregister success: node c1, service web-c1",
         &format!("acl.change.set_policy success: policy new, policy {}", policy["ID"].as_str().unwrap()),
         &format!("acl.change.set_role success: role renamed, role {role_id}"),
-        &format!("acl.change.update_token success: token {}-***, token {accessor}", &accessor[..8]),
-        &format!("acl.change.delete_token success: token {}-***", &accessor[..8]),
+        &format!("acl.change.update_token success: token {accessor}"),
+        &format!("acl.change.delete_token success: token {accessor}"),
     ];
     assert_eq!(records.iter().map(details).collect::<Vec<_>>(), expected);
     assert_eq!(records[0]["accessor"], reader["AccessorID"]);
@@ -334,6 +334,43 @@ fn actions_and_forms_of_the_web_ui_are_recorded_without_secrets() {
     for secret in ["hidden", "aGlkZGVu", ROOT, reader_secret, &secret, &session] {
         assert!(!text.contains(secret), "{secret}: {text}");
     }
+}
+
+#[test]
+fn job_is_recorded_with_its_real_outcome() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = Agent::start(&["-dev", GUARDED, &audit(directory.path(), "", "")]);
+    until("the agent is in the catalog", || {
+        ask(&agent, ROOT, "GET", "/v1/catalog/nodes", "").text().contains("Address").then_some(())
+    });
+    // Each additional rule takes the job one step further.
+    let mut rules =
+        r#"exec = "write" agent_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#.to_owned();
+    let mut accessors = Vec::new();
+    for (kind, status) in [("query", 403), ("session", 403), ("key", 403), ("event", 200)] {
+        rules = format!(r#"{rules} {kind}_prefix "" {{ policy = "write" }}"#);
+        write(&agent, "/v1/acl/policy", &json!({ "Name": kind, "Rules": rules }));
+        let token = write(&agent, "/v1/acl/token", &json!({ "Policies": [{ "Name": kind }] }));
+        let answer = ask(&agent, token["SecretID"].as_str().unwrap(), "PUT", "/v1/exec", r#"{"Command": "true"}"#);
+        assert_eq!(answer.status, status, "{kind}: {}", answer.text());
+        accessors.push(token["AccessorID"].clone());
+    }
+    ask(&agent, ROOT, "PUT", "/v1/exec", r#"{"Name": "reboot", "Filter": "Node == none"}"#);
+    ask(&agent, ROOT, "PUT", "/v1/exec", r#"{"Command": "true", "DryRun": true}"#);
+    stop_when_recorded(agent, directory.path(), "start_job", 6);
+
+    let mut records = records(directory.path());
+    records.retain(|record| record["operation"] == "start_job");
+    let expected = [
+        "denied: ",
+        "denied: ",
+        "denied: ",
+        "success: ",
+        "failed: command reboot, filter Node == none",
+        "success: dry-run true",
+    ];
+    assert_eq!(records.iter().map(details).collect::<Vec<_>>(), expected.map(|it| format!("start_job {it}")));
+    assert!(records.iter().zip(&accessors).all(|(record, accessor)| record["accessor"] == *accessor), "{records:?}");
 }
 
 #[test]

@@ -4,10 +4,14 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::io::Errno;
+
+use super::inherited;
 use crate::settings::{AuditSink, PartialConfig};
 
 /// The file name to use if the `log_file` setting is a directory. The audit log uses `AUDIT_NAME` instead.
@@ -20,6 +24,9 @@ const AUDIT_AGE: Duration = Duration::from_hours(24);
 /// The width of the timestamp in the name of a rotated file. A fixed width makes the names sort chronologically.
 const DIGITS: usize = 19;
 
+/// The retry interval for a write to a full descriptor that another program has made non-blocking.
+const FULL_PAUSE: Duration = Duration::from_millis(5);
+
 /// The settings of a log file.
 #[derive(Clone, Debug)]
 pub(crate) struct LogFile {
@@ -30,6 +37,9 @@ pub(crate) struct LogFile {
     name: &'static str,
     /// The permissions of a new file.
     mode: u32,
+    /// Whether this is the audit log. The audit log rotates the target of a symbolic link, and does not wait for the
+    /// reader of a named pipe.
+    is_audit: bool,
     max_bytes: Option<u64>,
     max_age: Duration,
     /// The number of rotated files to keep, or `None` to keep all.
@@ -42,6 +52,12 @@ pub(crate) struct RotatingFile {
     settings: LogFile,
     file: File,
     created_at: SystemTime,
+    /// Whether the path stands for an open descriptor. Such a file is never reopened, rotated or truncated.
+    is_descriptor: bool,
+    /// The length in bytes of the whole lines that failed durable writes have delivered and could not remove.
+    delivered: usize,
+    /// Whether a failed durable write has delivered a part of a line.
+    has_partial_line: bool,
 }
 
 impl LogFile {
@@ -55,6 +71,7 @@ impl LogFile {
             name: NAME,
             // The file is not world-readable, because logs contain names and addresses.
             mode: 0o640,
+            is_audit: false,
             max_bytes: Some(config.log_rotate_bytes()? as u64).filter(|bytes| *bytes > 0),
             max_age: if age.is_zero() { PartialConfig::default().log_rotate_duration()? } else { age },
             kept: Some(config.log_rotate_max_files()?)
@@ -70,6 +87,7 @@ impl LogFile {
             setting: "the audit log",
             name: AUDIT_NAME,
             mode,
+            is_audit: true,
             max_bytes: sink.rotate_bytes.filter(|bytes| *bytes > 0).map(|bytes| bytes as u64),
             max_age: sink.rotate_duration.filter(|age| !age.is_zero()).unwrap_or(AUDIT_AGE),
             kept: sink.rotate_max_files.filter(|most| *most > 0),
@@ -83,10 +101,36 @@ impl LogFile {
 
     /// Opens the file for appending.
     pub(crate) fn open(&self) -> Result<RotatingFile, String> {
-        let path = self.path();
-        let (file, created_at) = open(&path, self.mode)
-            .map_err(|error| format!("cannot open {} {}: {error}", self.setting, path.display()))?;
-        Ok(RotatingFile { settings: Self { path, ..self.clone() }, file, created_at })
+        let settings = Self { path: self.path(), ..self.clone() };
+        let inherited = inherited::open(&settings.path);
+        let is_descriptor = inherited.is_some() || inherited::is_descriptor(&settings.path);
+        let file = inherited
+            .unwrap_or_else(|| settings.open_path())
+            .map_err(|error| format!("cannot open {} {}: {error}", self.setting, settings.path.display()))?;
+        Ok(RotatingFile {
+            settings,
+            created_at: created_at(&file),
+            file,
+            is_descriptor,
+            delivered: 0,
+            has_partial_line: false,
+        })
+    }
+
+    /// Opens `path` for appending, and creates the file if necessary.
+    fn open_path(&self) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.append(true).mode(self.mode);
+        if !self.is_audit || !fs::metadata(&self.path).is_ok_and(|named| named.file_type().is_fifo()) {
+            return options.create(true).open(&self.path);
+        }
+        match options.custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(&self.path) {
+            Ok(pipe) => Ok(fcntl_setfl(&pipe, OFlags::APPEND).map(|()| pipe)?),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => {
+                Err(io::Error::other("the named pipe has no reader"))
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -97,19 +141,75 @@ impl RotatingFile {
         self.file.write_all(lines.as_bytes()).and(rotated)
     }
 
-    /// Appends whole lines and syncs them to disk. For a regular file, a failed call leaves none of the lines in the
-    /// file.
-    pub(crate) fn write_durably(&mut self, lines: &str, now: SystemTime) -> io::Result<()> {
-        self.maybe_rotate(lines.len() as u64, now)?;
+    /// Appends whole lines and syncs them to disk, even if rotation fails. Returns the error of the rotation, if any.
+    ///
+    /// After a failure, the next call must start with the same lines. A failed call removes its lines from the file.
+    /// If that is impossible, as in a pipe or an append-only file, the next call skips the lines that were delivered.
+    pub(crate) fn write_durably(&mut self, lines: &str, now: SystemTime) -> io::Result<Option<io::Error>> {
+        let skipped = self.delivered;
+        let lines = &lines[skipped..];
+        let rotated = self.maybe_rotate(lines.len() as u64, now);
         let before = self.file.metadata()?;
-        if !before.is_file() {
-            return self.file.write_all(lines.as_bytes());
+        let rotation_error = match rotated {
+            // The file was deleted, so its lines would be lost.
+            Err(error) if before.nlink() == 0 => return Err(error),
+            rotated => rotated.err(),
+        };
+        if self.is_descriptor || !before.is_file() {
+            self.write_to_stream(lines)?;
+        } else if let Err(error) = self.write_to_disk(lines, before.len()) {
+            if self.file.set_len(before.len()).is_ok() {
+                self.delivered = skipped;
+            }
+            return Err(error);
         }
-        // A crash may have left a partial line. Terminate it, so that it does not merge with the next line.
-        let start = if self.is_torn(before.len()) { "\n" } else { "" };
-        let written = self.file.write_all([start, lines].concat().as_bytes()).and_then(|()| self.file.sync_data());
-        // If truncation also fails, the retry duplicates some lines.
-        written.inspect_err(|_| drop(self.file.set_len(before.len())))
+        self.delivered = 0;
+        Ok(rotation_error)
+    }
+
+    /// Appends lines to a regular file of `length` bytes, and syncs the file.
+    fn write_to_disk(&mut self, lines: &str, length: u64) -> io::Result<()> {
+        // A crash may have left a partial line.
+        self.has_partial_line = self.is_torn(length);
+        self.deliver(lines)?;
+        self.file.sync_data()
+    }
+
+    /// Writes lines to a destination that may have other writers.
+    fn write_to_stream(&mut self, lines: &str) -> io::Result<()> {
+        // The agent's ordinary log takes the same lock, and therefore cannot split a long line.
+        let _console = inherited::is_stdout(&self.file).then(|| io::stdout().lock());
+        // A pipe keeps only short writes in one piece.
+        lines.split_inclusive('\n').try_for_each(|line| self.deliver(line))
+    }
+
+    /// Writes lines and tracks the progress. First terminates a partial line, so that it does not merge with the next.
+    fn deliver(&mut self, lines: &str) -> io::Result<()> {
+        if self.has_partial_line {
+            self.file.write_all(b"\n")?;
+        }
+        let mut written = 0;
+        let mut result = Ok(());
+        while written < lines.len() && result.is_ok() {
+            match self.file.write(&lines.as_bytes()[written..]) {
+                Ok(0) => result = Err(io::ErrorKind::WriteZero.into()),
+                Ok(bytes) => written += bytes,
+                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                    std::thread::sleep(FULL_PAUSE)
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        let whole = lines.as_bytes()[..written].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        self.delivered += whole;
+        self.has_partial_line = whole < written;
+        result
+    }
+
+    /// Returns whether limits are configured for a destination that cannot be rotated.
+    pub(crate) fn ignores_limits(&self) -> bool {
+        let is_stream = self.is_descriptor || self.file.metadata().is_ok_and(|own| !own.is_file());
+        is_stream && (self.settings.max_bytes.is_some() || self.settings.kept.is_some())
     }
 
     /// Returns whether the file ends in the middle of a line. `length` is the file's size in bytes.
@@ -127,37 +227,45 @@ impl RotatingFile {
 
     /// Starts a new file if the current one is too old, would grow too large, or has been moved by another program.
     fn maybe_rotate(&mut self, more: u64, now: SystemTime) -> io::Result<()> {
-        let LogFile { path, mode, max_bytes, max_age, .. } = &self.settings;
-        let own = self.file.metadata()?;
-        if !own.is_file() {
-            // A device or pipe, such as /dev/stderr, must not be renamed.
+        let LogFile { path, is_audit, max_bytes, max_age, .. } = &self.settings;
+        if self.is_descriptor {
             return Ok(());
         }
-        if !fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
-            (self.file, self.created_at) = open(path, *mode)?;
+        let own = self.file.metadata()?;
+        // Only a regular file is recreated. The reader of a named pipe creates the pipe.
+        if fs::metadata(path).map_or(own.is_file(), |named| (named.dev(), named.ino()) != (own.dev(), own.ino())) {
+            self.file = self.settings.open_path()?;
+            self.created_at = created_at(&self.file);
+            return Ok(());
+        }
+        if !own.is_file() {
+            // A device or pipe must not be renamed.
             return Ok(());
         }
         let is_old = now.duration_since(self.created_at).is_ok_and(|age| age >= *max_age);
         let is_due = is_old || max_bytes.is_some_and(|most| own.len() + more > most);
         if own.len() == 0 {
             self.created_at = now;
-        } else if is_due && !path.is_symlink() {
+        } else if is_due && (*is_audit || !path.is_symlink()) {
+            // A symbolic link stays in place, and leads to the new file.
+            let path = &if path.is_symlink() { fs::canonicalize(path)? } else { path.clone() };
             let nanoseconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
             let mut free = (nanoseconds..).map(|time| rotated(path, time)).filter(|name| !name.exists());
             fs::rename(
                 path,
                 free.next().expect("the search for an unused file name tries timestamps until it finds one"),
             )?;
-            (self.file, self.created_at) = (open(path, *mode)?.0, now);
-            self.remove_oldest()?;
+            self.file = self.settings.open_path()?;
+            self.created_at = now;
+            self.remove_oldest(path)?;
         }
         Ok(())
     }
 
     /// Removes the oldest rotated files until their number is within the limit. Ignores files that are not named like
     /// rotated files.
-    fn remove_oldest(&self) -> io::Result<()> {
-        let LogFile { path, kept: Some(kept), .. } = &self.settings else { return Ok(()) };
+    fn remove_oldest(&self, path: &Path) -> io::Result<()> {
+        let Some(kept) = self.settings.kept else { return Ok(()) };
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let start = path.file_stem().unwrap_or_default().len() + 1;
         let time_of = |name: OsString| {
@@ -167,7 +275,7 @@ impl RotatingFile {
         let mut times: Vec<u128> =
             fs::read_dir(directory)?.filter_map(|entry| time_of(entry.ok()?.file_name())).collect();
         times.sort_unstable();
-        times.iter().rev().skip(*kept).try_for_each(|time| fs::remove_file(rotated(path, *time)))
+        times.iter().rev().skip(kept).try_for_each(|time| fs::remove_file(rotated(path, *time)))
     }
 }
 
@@ -176,11 +284,9 @@ pub(crate) fn names_directory(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir()
 }
 
-/// Opens a file for appending and returns it with its creation time.
-fn open(path: &Path, mode: u32) -> io::Result<(File, SystemTime)> {
-    let file = OpenOptions::new().append(true).create(true).mode(mode).open(path)?;
-    let created_at = file.metadata()?.created().unwrap_or_else(|_| SystemTime::now());
-    Ok((file, created_at))
+/// Returns a file's creation time, or the current time if the file system does not record it.
+fn created_at(file: &File) -> SystemTime {
+    file.metadata().and_then(|metadata| metadata.created()).unwrap_or_else(|_| SystemTime::now())
 }
 
 /// Returns the path that a file gets when it is rotated at the given time.
@@ -248,6 +354,54 @@ mod tests {
         assert_eq!(contents(directory.path()), ["torn\na\nb\n"]);
         directory.close().unwrap();
         assert!(file.write_durably("c\n", now).is_err());
+    }
+
+    fn audit_file(path: &Path) -> Result<RotatingFile, String> {
+        let sink = AuditSink { rotate_bytes: Some(1), rotate_max_files: Some(1), ..AuditSink::default() };
+        LogFile::for_audit(path, 0o600, &sink).open()
+    }
+
+    #[test]
+    fn durable_write_appends_if_rotation_fails() {
+        let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        // The name of the rotated file would be too long.
+        let mut file = audit_file(&directory.path().join("a".repeat(250))).unwrap();
+        assert_eq!(["a\n", "b\n"].map(|line| file.write_durably(line, now).unwrap().is_some()), [false, true]);
+        assert_eq!(contents(directory.path()), ["a\nb\n"]);
+    }
+
+    #[test]
+    fn audit_log_rotates_the_target_of_a_link_unless_it_is_a_descriptor() {
+        let [links, files] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let linked = |name: &str, target: &Path| {
+            std::os::unix::fs::symlink(target, links.path().join(name)).unwrap();
+            audit_file(&links.path().join(name)).unwrap()
+        };
+        let mut file = linked("file", &files.path().join(AUDIT_NAME));
+        for line in ["a\n", "b\n", "c\n"] {
+            assert!(file.write_durably(line, SystemTime::now()).unwrap().is_none());
+        }
+        assert_eq!(contents(files.path()), ["b\n", "c\n"]);
+        assert_eq!(contents(links.path()), ["c\n"]);
+        assert!(!file.ignores_limits() && linked("stream", Path::new("/dev/stderr")).ignores_limits());
+    }
+
+    #[test]
+    fn named_pipe_needs_a_reader_and_gets_no_line_twice() {
+        let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let path = directory.path().join("pipe");
+        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        assert!(audit_file(&path).unwrap_err().contains("has no reader"));
+        let mut reader = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        let mut file = audit_file(&path).unwrap();
+        let reading = std::thread::spawn(move || io::Read::read_exact(&mut reader, &mut [0; 3]).unwrap());
+        let long = "b".repeat(2 << 20) + "\n";
+        assert!(file.write_durably(&format!("a\n{long}"), now).is_err());
+        reading.join().unwrap();
+        fs::remove_file(&path).unwrap();
+        fs::write(&path, "").unwrap();
+        file.write_durably(&format!("a\n{long}"), now).unwrap();
+        assert!(contents(directory.path()) == [long]);
     }
 
     #[test]

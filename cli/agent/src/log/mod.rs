@@ -3,6 +3,7 @@
 
 pub(crate) mod console;
 mod file;
+mod inherited;
 pub(crate) mod json_line;
 mod listeners;
 mod rate_limit;

@@ -296,6 +296,9 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Size of the audit records that are not yet on disk."),
         row(Gauge, "lictor.audit.failing", "", |r| maybe(r.audit.as_ref().map(|audit| audit.failure.is_some())),
             "1 while the audit log cannot be written or its disk is too slow, otherwise 0."),
+        row(Gauge, "lictor.audit.rotation_failing", "",
+            |r| maybe(r.audit.as_ref().map(|audit| audit.rotation_failure.is_some())),
+            "1 while the audit log is written but cannot be rotated, otherwise 0."),
     ]),
     ("Scheduled snapshots (servers only)", &[
         row(Gauge, "lictor.backup.age_seconds", "", |r| maybe(r.backups.and_then(|backups| backups.age()).map(|age| age.as_secs_f64())),

@@ -1,6 +1,9 @@
 //! Looks up and caches the accessors (public IDs) of ACL tokens. Audit records contain accessors instead of token
 //! secrets.
 //!
+//! A lookup is the fallback for a request that ends without an attribution: the request is rejected before it is
+//! authorized, its client disconnects, or a server is older than protocol 11. Rate limits do not apply to lookups.
+//!
 //! The lookup runs before the request, because the request may delete its own token. The lookup is a linearizable read,
 //! so any agent finds a newly created token. If the read fails, the last known accessor is used. If no accessor is
 //! known, the lookup falls back to a stale read from any server.
@@ -29,6 +32,9 @@ const BACKOFF: Duration = Duration::from_secs(10);
 
 /// The maximum number of cached tokens.
 const CAPACITY: usize = 16_384;
+
+/// The maximum number of cached secrets that belong to no token.
+const UNKNOWN_CAPACITY: usize = 1024;
 
 /// A cache key: the hash of a datacenter name and a token secret.
 pub(super) type Key = [u8; 32];
@@ -64,15 +70,28 @@ impl Found {
 pub struct Accessors {
     /// The lookup results and their expiry times.
     results: BTreeMap<Key, (Found, Instant)>,
+    /// The results for secrets that belong to no token. They are kept apart, so that made-up secrets evict no accessor.
+    unknown: BTreeMap<Key, (Found, Instant)>,
 }
 
 impl Accessors {
     fn insert(&mut self, key: Key, found: Found, until: Instant) {
-        if self.results.len() >= CAPACITY && !self.results.contains_key(&key) {
+        let (results, capacity) = match found {
+            Found::Nothing => {
+                self.results.remove(&key);
+                (&mut self.unknown, UNKNOWN_CAPACITY)
+            }
+            _ => (&mut self.results, CAPACITY),
+        };
+        if results.len() >= capacity && !results.contains_key(&key) {
             // The keys are hashes, so this evicts an arbitrary token.
-            self.results.pop_first();
+            results.pop_first();
         }
-        self.results.insert(key, (found, until));
+        results.insert(key, (found, until));
+    }
+
+    fn get(&self, key: &Key) -> Option<&(Found, Instant)> {
+        self.results.get(key).or_else(|| self.unknown.get(key))
     }
 }
 
@@ -112,6 +131,12 @@ impl Lookup {
         self.stage == Stage::Done
     }
 
+    /// Ends the lookup with the accessor from an authorization decision.
+    pub(super) const fn settle(&mut self, accessor: Uuid) {
+        self.found = Found::Token(accessor);
+        self.stage = Stage::Done;
+    }
+
     /// Restarts the lookup of the token's accessor ID, bypassing the cache. Does nothing if the accessor ID is already
     /// known.
     pub(super) fn retry(&mut self) {
@@ -137,7 +162,7 @@ impl Lookup {
     /// Returns the next call to make, or `None` if the lookup has finished.
     pub(super) fn poll(&mut self, cache: &Accessors, now: Instant) -> Option<Call> {
         if self.stage == Stage::Cache {
-            (self.found, self.stage) = match cache.results.get(&self.key()) {
+            (self.found, self.stage) = match cache.get(&self.key()) {
                 Some((found, until)) if now < *until => (*found, Stage::Done),
                 cached => {
                     (Found::Unconfirmed(cached.and_then(|(found, _)| found.accessor())), self.first_query_stage())
@@ -173,8 +198,11 @@ impl Lookup {
                 cache.insert(self.key(), self.found, now + CACHE_TTL);
             }
             // Keep the last known accessor of a deleted token, so that the record shows who still uses the token.
-            Some(None) if self.found.accessor().is_some() => {}
-            Some(None) => self.found = Found::Nothing,
+            Some(None) if self.found.accessor().is_some() => cache.insert(self.key(), self.found, now + CACHE_TTL),
+            Some(None) => {
+                self.found = Found::Nothing;
+                cache.insert(self.key(), self.found, now + CACHE_TTL);
+            }
             None => cache.insert(self.key(), Found::Unconfirmed(self.found.accessor()), now + BACKOFF),
         }
     }

@@ -14,7 +14,7 @@ pub const REFUSED: &str = "the write was refused, because this agent cannot writ
 /// The size limit of a batch in bytes. Once a batch exceeds this size, no further line is added.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// The timeout for a write. If a write takes longer, the disk counts as failing.
+/// The timeout for opening or writing the file. After this time, the log counts as failing.
 const STALL: Duration = Duration::from_secs(5);
 
 /// The state of the audit log, for metrics and `lictor status`.
@@ -29,6 +29,8 @@ pub struct Health {
     pub queued_bytes: usize,
     /// The reason why records currently cannot be written, if any.
     pub failure: Option<String>,
+    /// The reason why the file could not be rotated before the last write, if any. Records are still appended.
+    pub rotation_failure: Option<String>,
 }
 
 /// The queue of audit log lines that are not yet on disk.
@@ -41,6 +43,8 @@ pub struct Backlog {
     gap: Option<(u64, SystemTime, SystemTime)>,
     /// The number of lines in the write in progress, and the time at which the write started.
     writing: Option<(usize, Instant)>,
+    /// The time at which the current attempt to open the file started.
+    opening: Option<Instant>,
     health: Health,
 }
 
@@ -51,11 +55,22 @@ impl Backlog {
     /// Creates an empty queue that holds up to `capacity` bytes.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        Self { capacity, lines: VecDeque::new(), gap: None, writing: None, health: Health::default() }
+        Self { capacity, lines: VecDeque::new(), gap: None, writing: None, opening: None, health: Health::default() }
+    }
+
+    /// Records that an attempt to open the file starts. An attempt that hangs counts as a failure.
+    pub const fn begin_opening(&mut self, now: Instant) {
+        self.opening = Some(now);
+    }
+
+    /// Handles the result of rotating the file. `failure` is the error, if any.
+    pub fn handle_rotated(&mut self, failure: Option<String>) {
+        self.health.rotation_failure = failure;
     }
 
     /// Handles the result of opening the file at startup. `failure` is the error, if any.
     pub fn handle_opened(&mut self, failure: Option<String>) {
+        self.opening = None;
         self.health.failure = failure;
     }
 
@@ -101,7 +116,7 @@ impl Backlog {
     }
 
     /// Handles the result of writing a batch of audit records. After a failure, the whole batch is retried, so the
-    /// caller must not leave a partial batch in the file.
+    /// caller must remove a partial batch from the file, or skip that part of the next batch.
     pub fn handle_written(&mut self, result: Result<(), String>) {
         let Some((count, _)) = self.writing.take() else { return };
         if result.is_ok() {
@@ -121,10 +136,15 @@ impl Backlog {
     /// the queue is reserved for requests that are already in progress.
     #[must_use]
     pub fn health(&self, now: Instant) -> Health {
-        let is_stalled = self.writing.is_some_and(|(_, since)| now.since(since) >= STALL);
+        let busy_since = self.opening.or(self.writing.map(|(_, since)| since));
+        let is_stalled = busy_since.is_some_and(|since| now.since(since) >= STALL);
         let is_slow = is_stalled || self.health.queued_bytes > self.capacity / 2;
-        let slow = || is_slow.then(|| "the disk is too slow or does not respond".to_owned());
-        Health { failure: self.health.failure.clone().or_else(slow), ..self.health }
+        let slow = || {
+            is_slow.then(|| {
+                "the disk is too slow or does not respond, or the reader of the pipe has stopped reading".to_owned()
+            })
+        };
+        Health { failure: self.health.failure.clone().or_else(slow), ..self.health.clone() }
     }
 }
 
@@ -138,12 +158,24 @@ mod tests {
         (0..5).for_each(|n| backlog.push(SystemTime::UNIX_EPOCH, format!("{n}\n")));
         assert_eq!(backlog.poll_batch(now).as_deref(), Some("0\n1\n2\n"));
         backlog.handle_written(Err("full".to_owned()));
-        assert_eq!(backlog.health(now), Health { written: 0, lost: 2, queued_bytes: 6, failure: Some("full".into()) });
+        assert_eq!(
+            backlog.health(now),
+            Health { written: 0, lost: 2, queued_bytes: 6, failure: Some("full".into()), rotation_failure: None }
+        );
         assert_eq!(backlog.poll_batch(now).as_deref(), Some("0\n1\n2\n"));
         backlog.handle_written(Ok(()));
         assert!(backlog.poll_batch(now).unwrap().contains(r#""count":2"#));
         backlog.handle_written(Ok(()));
         assert!(backlog.is_empty() && backlog.health(now).failure.is_none());
+    }
+
+    #[test]
+    fn hanging_open_counts_as_a_failure() {
+        let (mut backlog, now) = (Backlog::new(100), Instant::ZERO);
+        backlog.begin_opening(now);
+        assert!(backlog.health(now).failure.is_none() && backlog.health(now + STALL).failure.is_some());
+        backlog.handle_opened(None);
+        assert!(backlog.health(now + STALL).failure.is_none());
     }
 
     #[test]

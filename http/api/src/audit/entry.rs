@@ -4,6 +4,7 @@ use std::fmt::{self, Write as _};
 use std::time::{Duration, SystemTime};
 
 use http::{Method, StatusCode};
+use lictor_core::api::audit::Attribution;
 use lictor_core::api::txn::OpError;
 use lictor_core::api::{
     Call, Error, Reply, Request, Response, acl, agent, catalog, coordinate, exec, history, session,
@@ -18,8 +19,10 @@ use uuid::Uuid;
 use super::accessors::{self, Accessors, Found, Lookup};
 use super::names::{snake_case, variants};
 use super::objects::{self, Object};
+use super::redaction::Redaction;
 use crate::endpoints::agent::ready;
 use crate::form::ServerTask;
+use crate::job_start::Verdict;
 use crate::params::Params;
 use crate::response::Refusal;
 use crate::routes;
@@ -28,6 +31,12 @@ use crate::{cross_origin, path};
 
 /// The maximum number of objects in a record. It equals the default limit on the number of operations in a transaction.
 const MAX_OBJECTS: usize = 128;
+
+/// The maximum total length of the names in a record, in bytes. Each object gets an equal share.
+const NAMES_BYTES: usize = 64 << 10;
+
+/// The maximum length of a datacenter's name in a record, in bytes.
+const DATACENTER_BYTES: usize = 512;
 
 /// Returns whether the audit log treats a request as a write. A request counts as a write unless it is known to be
 /// read-only.
@@ -106,7 +115,11 @@ pub struct Entry {
     auth: Auth,
     /// The secret of the request's effective token, or empty if there is none.
     secret: String,
+    /// The accessor of the token that the request was checked against. It takes precedence over `caller`.
+    decided: Option<Uuid>,
     caller: Option<Lookup>,
+    /// The IDs that the servers have recognized as those of ACL records. They are recorded in full.
+    public_ids: Vec<Uuid>,
     objects: Vec<Object>,
     /// The lookups that find the accessor (public ID) of each token in a legacy ACL request. Such a request identifies
     /// tokens by their secrets, which must not be logged.
@@ -147,7 +160,9 @@ impl Entry {
             is_heartbeat: false,
             auth,
             secret: secret.to_owned(),
+            decided: None,
             caller: None,
+            public_ids: Vec::new(),
             objects: Vec::new(),
             tokens: Vec::new(),
             outcome: None,
@@ -181,7 +196,7 @@ impl Entry {
                 format!("{method} /v1/{}{}", route.path, route.name)
             }
             _ if page.is_some() => {
-                entry.objects.extend(page.map(|_| Object::new("page", &decoded)));
+                entry.objects = objects::of_page(&decoded, &params);
                 format!("{method} /ui/")
             }
             _ => format!("{method} (no route)"),
@@ -233,7 +248,46 @@ impl Entry {
 
     /// Records the job that the request starts.
     pub fn note_job(&mut self, command: &CommandSpec, options: &Options) {
+        self.datacenter.clone_from(&options.datacenter);
         self.objects = objects::of_job(command, options);
+    }
+
+    /// Records whether the job has started. The status of the response does not show every failure.
+    pub fn note_job_start(&mut self, verdict: &Verdict) {
+        match verdict {
+            Verdict::Started => self.conclude(Outcome::Success),
+            Verdict::Denied(error) => self.note_error(error),
+            Verdict::Failed(cause) => {
+                self.error = cause.as_ref().map(variants);
+                self.conclude(Outcome::Failed);
+            }
+            Verdict::Unknown => self.conclude(Outcome::Unknown),
+        }
+    }
+
+    /// Returns whether the record needs the attribution of `call`, because the call carries the request's token.
+    #[must_use]
+    pub fn needs_attribution(&self, call: &Call) -> bool {
+        match call.token.as_deref() {
+            _ if self.auth == Auth::Disabled => false,
+            None | Some("") => self.auth != Auth::Token,
+            Some(secret) => secret == self.secret || self.auth == Auth::Anonymous && secret == acl::ANONYMOUS,
+        }
+    }
+
+    /// Records the authorization decision about one of the request's calls. Call this method before
+    /// [`note_reply`](Self::note_reply).
+    pub fn note_attribution(&mut self, attribution: Attribution) {
+        self.decided = attribution.accessor.or(self.decided);
+        if let (Some(accessor), Some(caller)) = (self.decided, &mut self.caller) {
+            caller.settle(accessor);
+        }
+        let Some(record) = attribution.record else { return };
+        if let Some(token) = self.tokens.first_mut() {
+            token.settle(record);
+        } else if !self.public_ids.contains(&record) {
+            self.public_ids.push(record);
+        }
     }
 
     /// Records the agent's reply.
@@ -254,7 +308,10 @@ impl Entry {
             _ => Outcome::Success,
         });
         if self.is_write {
-            self.objects.extend(objects::of_response(response));
+            let changed = objects::of_response(response);
+            // The response to an update repeats the ID from the request, and proves that the ID is public.
+            self.objects.retain(|named| !changed.first().is_some_and(|first| first.is_same(named)));
+            self.objects.extend(changed);
         }
         // An update already names its token in the request, so avoid recording the token twice.
         if let Response::TokenSet { id, .. } = response
@@ -297,8 +354,15 @@ impl Entry {
             }
             _ if self.outcome.is_some() => {}
             Some(error) => self.note_error(error),
+            // The web UI redirects after it has done what was asked. The API redirects with other statuses.
+            None if status == StatusCode::SEE_OTHER => self.conclude(Outcome::Success),
             None => self.conclude(outcome_of(status)),
         }
+    }
+
+    /// Records the status of a page that the web UI sends as a live update, which always has status 200.
+    pub fn note_page(&mut self, status: StatusCode) {
+        self.conclude(outcome_of(status));
     }
 
     fn conclude(&mut self, outcome: Outcome) {
@@ -325,7 +389,7 @@ impl Entry {
     /// Returns the next call that is needed to resolve a token's secret to its public accessor ID, if any. Pass the
     /// reply to [`handle_lookup`](Self::handle_lookup).
     pub fn poll_lookup(&mut self, accessors: &Accessors, now: Instant) -> Option<Call> {
-        if self.caller.is_none() && matches!(self.auth, Auth::Token | Auth::DefaultToken) {
+        if self.caller.is_none() && self.decided.is_none() && matches!(self.auth, Auth::Token | Auth::DefaultToken) {
             self.caller = Some(Lookup::new(&self.secret, self.datacenter.as_deref()));
         }
         self.caller.iter_mut().chain(&mut self.tokens).find_map(|lookup| lookup.poll(accessors, now))
@@ -346,6 +410,15 @@ impl Entry {
     }
 
     fn identity(&self) -> (Auth, Option<Uuid>) {
+        if let Some(accessor) = self.decided {
+            // The agent's own tokens may have changed since the request arrived.
+            let auth = match self.auth {
+                _ if accessor == acl::ANONYMOUS_ACCESSOR => Auth::Anonymous,
+                Auth::Anonymous | Auth::DefaultToken => Auth::DefaultToken,
+                _ => Auth::Token,
+            };
+            return (auth, Some(accessor));
+        }
         match (self.auth, self.caller.as_ref().map(|caller| caller.found)) {
             (Auth::Anonymous, _) => (self.auth, Some(acl::ANONYMOUS_ACCESSOR)),
             (Auth::Disabled | Auth::RecoveryToken, _) => (self.auth, None),
@@ -362,7 +435,9 @@ impl Entry {
     pub fn line(&self, node: &str) -> String {
         let (auth, accessor) = self.identity();
         let tokens = self.tokens.iter().filter_map(|token| Some(Object::public("token", token.found.accessor()?)));
-        let named = self.objects.iter().take(MAX_OBJECTS).map(|object| object.redacted(&self.secret));
+        let name_bytes = NAMES_BYTES / self.objects.len().clamp(1, MAX_OBJECTS);
+        let redaction = Redaction { secret: &self.secret, public: &self.public_ids, name_bytes };
+        let named = self.objects.iter().take(MAX_OBJECTS).map(|object| object.redacted(redaction));
         let line = Line {
             time: humantime::format_rfc3339_micros(self.time).to_string(),
             node,
@@ -372,7 +447,10 @@ impl Entry {
             access: if self.is_write { "write" } else { "read" },
             operation: &self.operation,
             endpoint: &self.endpoint,
-            datacenter: self.datacenter.as_ref().map(|name| objects::redacted(name, &self.secret)),
+            datacenter: self
+                .datacenter
+                .as_ref()
+                .map(|name| Redaction { name_bytes: DATACENTER_BYTES, ..redaction }.apply(name)),
             objects: named.chain(tokens).collect(),
             omitted_objects: self.objects.len().checked_sub(MAX_OBJECTS).filter(|omitted| *omitted > 0),
             outcome: self.outcome.unwrap_or(Outcome::Unknown),

@@ -5,6 +5,9 @@
 //! and after running the request, the driver makes the calls that [`Entry::poll_lookup`] returns. Finally, the driver
 //! adds [`Entry::line`] to the [`Backlog`].
 //!
+//! The accessor in a record comes from the authorization decision, which the driver passes to
+//! [`Entry::note_attribution`]. The lookups are the fallback for a request whose decision does not reach this agent.
+//!
 //! A record is built from an allowlist, and never contains a body, a query string or an error message. A new kind of
 //! request is therefore recorded without changes to this module, and cannot leak a value.
 
@@ -13,6 +16,7 @@ mod backlog;
 mod entry;
 mod names;
 mod objects;
+mod redaction;
 
 pub use accessors::Accessors;
 pub use backlog::{Backlog, Health, REFUSED};

@@ -9,19 +9,14 @@ use lictor_core::api::{
 };
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
-use lictor_core::log_text::{redact, truncate};
+use lictor_core::log_text::redact;
 use serde::Serialize;
 use uuid::Uuid;
 
 use super::names::variants;
+use super::redaction::{MASK, Redaction, UUID_PREFIX};
 use crate::form::Route;
-
-/// The maximum length of a name in bytes.
-const NAME_BYTES: usize = 512;
-
-/// The length of a UUID in text form. The audit log records only the first `UUID_PREFIX` bytes of the UUID.
-const UUID_BYTES: usize = 36;
-const UUID_PREFIX: usize = 8;
+use crate::params::Params;
 
 /// An object in a record.
 #[derive(Clone, Debug, Serialize)]
@@ -59,29 +54,16 @@ impl Object {
         Self { verb: Some(variants(verb)), ..self }
     }
 
-    /// Returns a copy that is safe to write to the audit log. Unless the object's name is public, masks `secret` in the
-    /// name and truncates the name.
-    pub(super) fn redacted(&self, secret: &str) -> Self {
-        let name = if self.is_public { self.name.clone() } else { redacted(&self.name, secret) };
+    /// Returns whether both objects have the same type, name and verb.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        (self.kind, &self.name, &self.verb) == (other.kind, &other.name, &other.verb)
+    }
+
+    /// Returns a copy that is safe to write to the audit log.
+    pub(super) fn redacted(&self, redaction: Redaction<'_>) -> Self {
+        let name = if self.is_public { self.name.clone() } else { redaction.apply(&self.name) };
         Self { name, verb: self.verb.clone(), ..*self }
     }
-}
-
-/// Masks `secret` and other recognizable secrets in client-supplied text, and truncates the result.
-pub(super) fn redacted(text: &str, secret: &str) -> String {
-    truncate(&shorten_uuids(&redact(text, &[secret])), NAME_BYTES).into_owned()
-}
-
-/// Truncates every UUID in `text` to its first digits, because a UUID may be a secret. For example, the keys of
-/// semaphores and `exec` jobs contain session IDs. A client may also send a token secret in place of an ID.
-fn shorten_uuids(text: &str) -> String {
-    let is_uuid = |bytes: &[u8]| Uuid::try_parse_ascii(bytes).is_ok();
-    let (mut shortened, mut rest) = (String::new(), text);
-    while let Some(start) = rest.as_bytes().windows(UUID_BYTES).position(is_uuid) {
-        shortened.extend([&rest[..start + UUID_PREFIX], "-***"]);
-        rest = &rest[start + UUID_BYTES..];
-    }
-    shortened + rest
 }
 
 /// Describes an object for the audit log, keeping only the start of its ID. Use this if knowing the full ID grants
@@ -113,6 +95,31 @@ pub(super) fn in_path(route: &Route, name: &[u8]) -> Option<Object> {
     };
     // A prepared query may be addressed by its ID, which `redacted` truncates.
     Some(Object::new(kind, name.strip_suffix(route.name_suffix().as_bytes()).unwrap_or(name)))
+}
+
+/// Returns the page of the web UI at `path`, and the object that the page's `?name=` parameter selects.
+pub(super) fn of_page(path: &[u8], params: &Params<'_>) -> Vec<Object> {
+    let mut page = Object::new("page", path);
+    // The path starts with `/ui/<datacenter>/`.
+    let segments: Vec<&[u8]> = path.split(|byte| *byte == b'/').skip(3).take(5).collect();
+    let kind = match segments[..] {
+        [b"keys", b"history"] | [b"kv", b"edit"] => "key",
+        [b"keys", _] => "prefix",
+        [b"kv", ..] => "key-or-prefix",
+        [b"services", ..] => "service",
+        [b"nodes", ..] => "node",
+        [b"acls", b"tokens", id] | [b"acls", b"tokens", id, b"edit"]
+            if id == b"create" || Uuid::try_parse_ascii(id).is_ok() =>
+        {
+            return vec![page];
+        }
+        _ => {
+            // The URLs of Consul's UI may contain a token's secret.
+            page.name = redact(&page.name, &[]).into_owned();
+            return vec![page];
+        }
+    };
+    [page].into_iter().chain(params.first("name").map(|name| Object::new(kind, name))).collect()
 }
 
 /// Returns the objects that a request names.
@@ -202,7 +209,9 @@ fn of_agent(request: &agent::Request) -> Vec<Object> {
     use agent::Request as Agent;
     let maintenance = |enable: bool| ("maintenance", if enable { "on" } else { "off" });
     match request {
-        Agent::Join { addresses, .. } => addresses.iter().map(|address| Object::new("address", address)).collect(),
+        Agent::Join { addresses, .. } => {
+            addresses.iter().map(|address| Object::new("address", &*redact(address, &[]))).collect()
+        }
         Agent::RegisterService(it) | Agent::ReplaceService(it) => named([("service", id_or_name(&it.id, &it.name))]),
         Agent::DeregisterService { id } => named([("service", id)]),
         Agent::ServiceMaintenance { id, enable, .. } => named([("service", id), maintenance(*enable)]),
@@ -250,6 +259,8 @@ fn of_auth_change(change: &AuthChange) -> Vec<Object> {
         AuthChange::DeleteMethod(name) => named([("auth-method", name)]),
         AuthChange::SetRule(rule) => named([("auth-method", &rule.auth_method)]),
         AuthChange::DeleteRule(id) => with_id("binding-rule", *id),
+        // The client may have put its credential into the wrong field.
+        AuthChange::Login(login) if login.auth_method == login.bearer_token => named([("auth-method", MASK)]),
         AuthChange::Login(login) => named([("auth-method", &login.auth_method)]),
         _ => Vec::new(),
     }
@@ -290,17 +301,21 @@ pub(super) fn of_response(response: &Response) -> Vec<Object> {
     }
 }
 
-/// Returns the targets of an `exec` job. If the job runs a named command, the result includes the command's name. The
+/// Returns the targets of an `exec` job, the name of its command if it has one, and a mark if it is a dry run. The
 /// command line is omitted because it may contain secrets.
 pub(super) fn of_job(command: &CommandSpec, options: &Options) -> Vec<Object> {
     let name = if let CommandSpec::Named { name, .. } = command { name.as_str() } else { "" };
-    named([
+    let mut objects = named([
         ("command", name),
         ("node-filter", &options.node),
         ("service-filter", &options.service),
         ("tag-filter", &options.tag),
         ("service", &options.service_name),
-    ])
+        ("filter", &options.filter),
+        ("dry-run", if options.dry_run { "true" } else { "" }),
+    ]);
+    objects.extend(options.node_meta.iter().map(|(key, value)| Object::new("node-meta", format!("{key}:{value}"))));
+    objects
 }
 
 #[cfg(test)]
@@ -308,10 +323,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_bounded_and_have_no_secrets() {
-        let name = |bytes: &[u8]| Object::new("key", bytes).redacted("hunter2").name;
-        assert_eq!(name("é/adf4238a-882b-9ddc-4a9d-5b6758e4159e/job".as_bytes()), "é/adf4238a-***/job");
-        assert_eq!(name(b"a/hunter2/\xff"), "a/***/\\xff");
-        assert!(name(&[b'x'; 5000]).ends_with("x... (5000 bytes)"));
+    fn pages_name_their_objects_but_no_token() {
+        let names = |path: &[u8], query| {
+            Vec::from_iter(of_page(path, &Params::parse(query)).into_iter().map(|object| object.name))
+        };
+        assert_eq!(names(b"/ui/dc1/keys/export", "name=a/acls/b/"), ["/ui/dc1/keys/export", "a/acls/b/"]);
+        assert_eq!(names(b"/ui/dc1/kv/a/acls/\xff", ""), ["/ui/dc1/kv/a/acls/\\xff"]);
+        assert_eq!(names(b"/ui/dc1/acls/hunter2", "name=hunter2"), ["/ui/dc1/acls/***"]);
     }
 }

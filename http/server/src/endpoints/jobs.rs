@@ -2,6 +2,8 @@
 //!
 //! `PUT` starts a job and streams one JSON object per line until the job ends. If the client disconnects, the job is cancelled. `GET` lists
 //! finished jobs.
+//!
+//! The response to `PUT` begins once the job has started or failed, so that a denied job gets status 403.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -11,13 +13,14 @@ use std::task::Poll;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
+use lictor_api::job_start::{JobStart, Verdict};
 use lictor_core::api::acl::Permission;
 use lictor_core::api::{Error, Reply};
 use lictor_core::exec::coordinator::{Answer, Coordinator, CoordinatorEvent, Options, Outcome, RequestError};
 use lictor_core::exec::layout::CommandSpec;
 use serde_json::{Value, json};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use warp::http::StatusCode;
 
 use crate::backend::Backend;
@@ -85,11 +88,12 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     let description = exec::describe(&command, &options);
     let coordinator = coordinator(command, options).map_err(Refusal::into_response)?;
     let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
+    let (decided, mut verdict) = oneshot::channel();
     let (ended, call) = (Arc::clone(&jobs.ended), Arc::clone(&exchange.context.call));
     tokio::spawn(async move {
         // Keep the stream open until the job is recorded, so that a client that has read to the end finds the job in the list.
         let keep_open = lines.clone();
-        let job = run(coordinator, description, lines, call).await;
+        let job = run(coordinator, description, lines, decided, call).await;
         let mut ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
         if ended.len() == FINISHED_JOBS {
             ended.pop_front();
@@ -111,7 +115,23 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
             Err(error) => Some((Ok(last_lines(&error)), None)),
         }
     });
-    Ok(response::lines(lines))
+    // Keep reading while waiting, because the lines about skipped nodes can fill the buffer.
+    let mut lines = Box::pin(lines.fuse());
+    let mut early = Vec::new();
+    let verdict = loop {
+        tokio::select! {
+            biased;
+            verdict = &mut verdict => break verdict.unwrap_or(Verdict::Unknown),
+            Some(line) = lines.next() => early.push(line),
+        }
+    };
+    crate::audit::note(|entry| entry.note_job_start(&verdict));
+    if let Verdict::Denied(error) = verdict {
+        // Wait until the job has removed its session and released its permit.
+        lines.count().await;
+        return Err(response::failed(&error));
+    }
+    Ok(response::lines(stream::iter(early).chain(lines)))
 }
 
 /// Returns the final JSON lines of a response, reporting that the job failed with `error`. These lines are sent if the
@@ -130,15 +150,38 @@ fn coordinator(command: CommandSpec, options: Options) -> Result<Coordinator, Re
     Coordinator::new(command, options).map_err(|error| Refusal::bad_request(error.to_string()))
 }
 
-/// Runs a job to completion and returns its description for the list of finished jobs.
-async fn run(coordinator: Coordinator, mut job: Value, lines: mpsc::Sender<Bytes>, call: Backend) -> Value {
+/// Runs a job to completion and returns its description for the list of finished jobs. Sends the verdict about
+/// the job's start to `decided`.
+async fn run(
+    coordinator: Coordinator,
+    mut job: Value,
+    lines: mpsc::Sender<Bytes>,
+    decided: oneshot::Sender<Verdict>,
+    call: Backend,
+) -> Value {
     job["Began"] = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().into();
+    let starting = Mutex::new(Some((JobStart::default(), decided)));
+    let starting = || starting.lock().unwrap_or_else(PoisonError::into_inner);
     let ask = |request| {
-        let answer = call(request);
-        async move { answer_of(answer.await) }
+        let announces = starting().as_mut().is_some_and(|(start, _)| start.note_call(&request));
+        let reply = call(request);
+        async move {
+            let reply = reply.await;
+            if let (Err(error), Some((start, _))) = (&reply, &mut *starting()) {
+                start.note_error(announces, error);
+            }
+            answer_of(reply)
+        }
     };
     let (mut writer, mut result) = (EventWriter::default(), json!({}));
     let report = |event: CoordinatorEvent| {
+        let verdict = starting().as_ref().and_then(|(start, _)| start.verdict(&event));
+        if let Some(verdict) = verdict
+            && let Some((_, decided)) = starting().take()
+        {
+            // The client may have disconnected.
+            let _ = decided.send(verdict);
+        }
         match &event {
             CoordinatorEvent::Session(id) => result["ID"] = id.to_string().into(),
             CoordinatorEvent::Finished(summary) => result["Summary"] = summary_json(summary),

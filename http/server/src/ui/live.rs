@@ -99,6 +99,7 @@ async fn next_page(visitor: Visitor<'_>, seen: Cursor) -> Markup {
             let page = render(visitor, None).await;
             let cursor = seen.with_page(&page);
             if cursor.page != seen.page {
+                crate::audit::note(|entry| entry.note_page(page.content.status));
                 return frame::page_update(&page, cursor);
             }
             (page.cooldown, page.sources)

@@ -102,7 +102,7 @@ struct Audit {
     rng: Rng,
     agents: Vec<Audited>,
     open: BTreeMap<CallId, Exchange>,
-    /// The accessors that servers have returned for the management token, as JSON strings.
+    /// The accessors that servers have stored or returned for the management token, as JSON strings.
     accessors: BTreeSet<String>,
     counts: Recorded,
 }
@@ -133,6 +133,15 @@ impl Exchange {
 impl Audit {
     fn new_agent(&self) -> Audited {
         Audited { accessors: Accessors::default(), log: Log::new(self.settings.backlog_bytes), hangs_for: 0 }
+    }
+
+    /// Records the accessor that the management token has in each running server's store.
+    fn note_stored_accessors(&mut self, world: &World) {
+        let tokens = world
+            .hosts
+            .iter()
+            .filter_map(|host| host.agent.as_ref()?.store().token(host.config.acl.master_token.as_deref()?));
+        self.accessors.extend(tokens.map(|token| json!(token.accessor()).to_string()));
     }
 
     fn start_request(&mut self, world: &mut World) -> CheckOutcome {
@@ -168,6 +177,7 @@ impl Audit {
             None => return self.record(world, &exchange),
         };
         let ask = Ask::of(call.clone()).with_token(call.token).within(timeout);
+        let ask = if exchange.stage == Stage::Running { ask.audited() } else { ask };
         self.open.extend(world.ask(host, ask).map(|id| (id, exchange)));
         Ok(())
     }
@@ -231,6 +241,7 @@ impl Workload for Audit {
             return Ok(());
         }
         world.set_timer(POLL, 0);
+        self.note_stored_accessors(world);
         for agent in &mut self.agents {
             agent.log.check_health(world.now())?;
             agent.hangs_for = if self.rng.one_in(100) { 30 } else { agent.hangs_for.saturating_sub(1) };
@@ -241,10 +252,16 @@ impl Workload for Audit {
         if self.open.len() < MAX_OPEN_REQUESTS { self.start_request(world) } else { Ok(()) }
     }
 
-    fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, open: OpenCall, answer: Answer) -> CheckOutcome {
         let Some(mut exchange) = self.open.remove(&id) else { return Ok(()) };
         let reply = if let Answer::Reply(reply) = answer { Some(reply) } else { None };
         if exchange.stage == Stage::Running {
+            let attribution = open.attribution.unwrap_or_default();
+            if let Some(accessor) = attribution.accessor {
+                exchange.expected["accessor"] = json!(accessor);
+                self.note_stored_accessors(world);
+            }
+            exchange.entry.note_attribution(attribution);
             exchange.finish(reply);
         } else {
             if let Some(Ok(Response::Tokens(read))) = &reply

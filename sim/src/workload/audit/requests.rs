@@ -31,20 +31,19 @@ fn draw_key(rng: &mut Rng, has_unknown_token: bool) -> (String, String) {
         // Only whole words are masked.
         3 => same(format!("audit/x{UNKNOWN_TOKEN}")),
         4 => same(format!("audit/{UNKNOWN_TOKEN}x")),
-        5 => ("audit/token=abc".to_owned(), "audit/token=***".to_owned()),
+        5 => same("audit/acls/token=abc".to_owned()),
         _ => same(format!("audit/{}", rng.below(3))),
     }
 }
 
 /// Generates an unusual KV key to send in a JSON body. Returns the key and its expected form in the audit record. That
-/// form may be truncated or have a password masked.
+/// form may have a secret masked.
 fn draw_unusual_key(rng: &mut Rng) -> (String, String) {
     let long = |bytes: usize| format!("audit/{}", "k".repeat(bytes - 6));
-    match rng.below(5) {
-        0 => (long(512), long(512)),
-        1 => (long(513), long(512) + "... (513 bytes)"),
-        2 => (long(511) + "é", long(511) + "... (513 bytes)"),
-        3 => ("audit/db://app:pw@host/".to_owned(), "audit/db://app:***@host/".to_owned()),
+    match rng.below(4) {
+        0 => (long(513), long(513)),
+        1 => ("audit/a&token=classified".to_owned(), "audit/a&token=***".to_owned()),
+        2 => ("audit/eyJhbGciOiJub25lIn0.e30.classified/a".to_owned(), "audit/***/a".to_owned()),
         _ => ("audit/two\nlines\u{2028}".to_owned(), "audit/two\nlines\u{2028}".to_owned()),
     }
 }

@@ -7,8 +7,12 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use lictor_api::audit::{Accessors, Backlog, Entry};
 use lictor_api::{Api, Options, Peer, Translation};
+use lictor_core::api::Reply;
 use lictor_core::api::acl::{Token, TokenSpec};
-use lictor_core::api::{Call, Reply};
+use lictor_core::api::rate_limit::Rate;
+use lictor_core::config::Config;
+use lictor_core::id::CallId;
+use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use serde_json::{Value, json};
@@ -25,19 +29,30 @@ struct Audited {
     accessors: BTreeMap<u64, Accessors>,
     backlog: Backlog,
     requests: usize,
+    /// Whether accessors are looked up. Without lookups, a record depends on the attribution alone.
+    looks_up: bool,
 }
 
 impl Audited {
     fn start(seed: u64) -> Self {
-        let mut cluster = joined_datacenters(seed, replicating);
+        Self::start_with(seed, replicating)
+    }
+
+    fn start_with(seed: u64, configure: impl Fn(&mut Config)) -> Self {
+        let mut cluster = joined_datacenters(seed, configure);
         cluster.create_policy("app");
         let token = cluster.create_token(with_policy("app"));
         cluster.await_copy(&token.id, true);
-        Self { cluster, accessors: BTreeMap::new(), backlog: Backlog::new(Backlog::CAPACITY), requests: 0 }
+        Self {
+            cluster,
+            accessors: BTreeMap::new(),
+            backlog: Backlog::new(Backlog::CAPACITY),
+            requests: 0,
+            looks_up: true,
+        }
     }
 
-    fn ask(&mut self, host: u64, call: Call, limit: Duration) -> Option<Reply> {
-        let call = self.cluster.call_with(host, call);
+    fn wait(&mut self, call: CallId, limit: Duration) -> Option<Reply> {
         if self.cluster.run_until(limit, |cluster| cluster.has_reply(call)) {
             return Some(self.cluster.wait_for_reply(call));
         }
@@ -46,8 +61,11 @@ impl Audited {
     }
 
     fn find_accessors(&mut self, host: u64, entry: &mut Entry) {
-        while let Some(call) = entry.poll_lookup(self.accessors.entry(host).or_default(), self.cluster.now()) {
-            let reply = self.ask(host, call, entry.lookup_timeout());
+        while self.looks_up
+            && let Some(call) = entry.poll_lookup(self.accessors.entry(host).or_default(), self.cluster.now())
+        {
+            let call = self.cluster.call_with(host, call);
+            let reply = self.wait(call, entry.lookup_timeout());
             entry.handle_lookup(self.accessors.entry(host).or_default(), self.cluster.now(), reply.as_ref());
         }
     }
@@ -70,7 +88,9 @@ impl Audited {
             Translation::Ask(question) => {
                 entry.note_call(&question.call);
                 self.find_accessors(host, &mut entry);
-                let reply = self.ask(host, question.call.clone(), SECOND * 30);
+                let call = self.cluster.call_audited(host, question.call.clone());
+                let reply = self.wait(call, SECOND * 30);
+                entry.note_attribution(self.cluster.take_attribution(call).unwrap_or_default());
                 reply.inspect(|reply| entry.note_reply(reply)).map(|reply| question.respond(reply))
             }
             Translation::Respond(response) | Translation::Unsupported(response) => Some(response),
@@ -134,8 +154,50 @@ fn acknowledged_write_has_one_audit_record_with_its_accessor() {
 }
 
 #[test]
+fn decision_names_the_accessor_on_every_path() {
+    let mut audited = Audited { looks_up: false, ..Audited::start(4) };
+    for host in HOSTS {
+        let [token, deleted] = [(); 2].map(|()| audited.cluster.create_token(with_policy("app")));
+        for request in ["kv/k?dc=dc1", "kv/k?dc=dc2", "kv/forbidden", "agent/maintenance?enable=true", "event/fire/a"] {
+            audited.send(host, &token.id, &format!("PUT {request}"), &format!("{host} {request}"));
+        }
+        audited.send(host, &token.id, "POST acl/logout", "");
+        for record in audited.records(&[&token.id]) {
+            assert_eq!(record["accessor"], json!(token.accessor()), "{record}");
+        }
+        // The first request names the token's secret by mistake.
+        for id in [deleted.id.clone(), deleted.accessor().to_string()] {
+            audited.send(host, ROOT, &format!("DELETE acl/token/{id}"), "");
+        }
+        assert_eq!(audited.records(&[&deleted.id])[1]["objects"][0]["name"], json!(deleted.accessor()), "host {host}");
+    }
+}
+
+/// Configures servers whose protocol has no attributions.
+fn without_attribution(config: &mut Config) {
+    replicating(config);
+    if config.server {
+        config.protocol = Protocol::V10;
+    }
+}
+
+#[test]
+fn lookup_of_the_accessor_is_not_rate_limited() {
+    let mut audited = Audited::start_with(5, |config| {
+        without_attribution(config);
+        config.limits.rates.reads = Some(Rate::new(0.0, 0));
+        config.limits.rates.client = Some(Rate::new(0.0, 0));
+    });
+    let token = audited.cluster.create_token(with_policy("app"));
+    for host in HOSTS {
+        audited.send(host, &token.id, "PUT kv/k", &host.to_string());
+        assert_eq!(audited.records(&[])[0]["accessor"], json!(token.accessor()), "host {host}");
+    }
+}
+
+#[test]
 fn audit_record_names_a_local_token_of_another_datacenter() {
-    let mut audited = Audited::start(1);
+    let mut audited = Audited::start_with(1, without_attribution);
     let spec = json!({ "Local": true, "Policies": [{ "Name": "app" }] }).to_string();
     let token: Value = serde_json::from_slice(&audited.send(14, ROOT, "PUT acl/token", &spec).unwrap()).unwrap();
     let secret = token["SecretID"].as_str().unwrap();
