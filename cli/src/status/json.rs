@@ -18,7 +18,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
     };
     let (summary, servers) = screen::servers(cluster);
     let (alive, failed) = screen::count_clients(cluster);
-    let replication = cluster.replication.as_ref().filter(|replication| replication.enabled);
+    let replication = cluster.replication.as_ref();
     json!({
         "Status": status,
         "Summary": summary,

@@ -46,12 +46,15 @@ pub(super) fn of(cluster: &Cluster) -> String {
         // Writing to a `String` cannot fail.
         let _ = writeln!(screen, "This agent is out of sync with the catalog: {}", one_line(cause));
     }
-    if let Some(replication) = cluster.replication.as_ref().filter(|replication| replication.enabled)
+    if let Some(replication) = &cluster.replication
         && let Some(cause) = replication.last_error_message.as_ref().filter(|cause| !cause.is_empty())
     {
-        let (source, cause) = (one_line(&replication.source_datacenter), one_line(cause));
+        let source = match replication.source_datacenter.as_str() {
+            "" => "the primary datacenter".to_owned(),
+            name => format!("datacenter {}", one_line(name)),
+        };
         let _ =
-            writeln!(screen, "This datacenter is failing to replicate ACL tokens from datacenter {source}: {cause}");
+            writeln!(screen, "This datacenter is failing to replicate ACL tokens from {source}: {}", one_line(cause));
     }
     screen
 }

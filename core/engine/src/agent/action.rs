@@ -59,6 +59,8 @@ pub(crate) enum InternalCall {
     Token(Question),
     /// The leader's token replication request. It asks the primary datacenter for all tokens or for recent changes.
     TokenList,
+    /// A request for the primary datacenter's ACL index, which shows whether this server's replica is behind.
+    AclIndex,
     /// An operation on the gossip encryption keys of another datacenter.
     Keys { operation: u64, datacenter: String },
     /// A prepared query that is sent to another datacenter for failover. The ticket identifies the client's call.

@@ -195,6 +195,10 @@ impl Agent {
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
                 InternalCall::Token(question) => self.handle_token_reply(question, &reply),
                 InternalCall::TokenList => self.leadership.handle_replication(self.cx.now, &self.store, reply),
+                InternalCall::AclIndex => {
+                    let replicated = self.store.replicated_index();
+                    self.calls.replica_lag.handle_reply(self.cx.now, &self.cx.config, replicated, &reply);
+                }
                 InternalCall::Keys { operation, datacenter } => {
                     self.membership.handle_remote_keys(operation, &datacenter, reply);
                     self.poll_membership();

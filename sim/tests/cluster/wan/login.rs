@@ -1,7 +1,8 @@
 //! Tests logins and local tokens, which each datacenter stores separately.
 
 use lictor_core::api::acl::{
-    AuthChange, AuthMethod, BindingRule, Change, Login, Query, Records, Request, Token, TokenSpec,
+    AuthChange, AuthMethod, BindingRule, Change, Grants, Link, Login, Permission, Policy, Query, Records, Request,
+    Role, RuleSet, Token, TokenSpec,
 };
 use lictor_core::api::agent::{self, ServiceDefinition};
 use lictor_core::api::{Call, Error, ReadOptions, Reply, Response};
@@ -234,4 +235,80 @@ fn global_token_is_deleted_although_the_target_datacenter_is_unreachable() {
     cluster.cut_off_primary();
     let delete = Request::Change(Box::new(Change::DeleteToken(token.accessor())));
     assert_eq!(ask_there(&mut cluster, 4, "dc2", delete), DONE);
+}
+
+/// Makes `dc2` replicate with a new token that has only the necessary permission. Returns the token and its policy.
+fn replicate_with_narrow_token(cluster: &mut Cluster) -> (Token, Policy) {
+    let rules = RuleSet::new(r#"acl = "write""#.to_owned(), Vec::new());
+    let policy = Policy { rules, ..cluster.create_policy("replication") };
+    cluster.change_acl(Change::SetPolicy(policy.clone()));
+    let token = cluster.create_token(with_policy("replication"));
+    cluster.set_replication_token(&token.id);
+    (token, policy)
+}
+
+#[test]
+fn revocation_takes_effect_within_the_ttl_although_replication_has_stopped() {
+    for way in 0..3 {
+        let mut cluster = started(10 + way, |_| {});
+        let (replicator, permission) = replicate_with_narrow_token(&mut cluster);
+        let policy = cluster.create_policy("revoked");
+        let role = Role { name: "role".to_owned(), grants: with_policy("revoked").grants, ..Role::default() };
+        cluster.change_acl(Change::SetRole(role));
+        let global = cluster.create_token(with_policy("revoked"));
+        cluster.await_copy(&global.id, true);
+        let roles = vec![Link { name: "role".to_owned(), ..Link::default() }];
+        let with_role = TokenSpec { grants: Grants { roles, ..Grants::default() }, ..TokenSpec::default() };
+        let specs = [with_policy("revoked"), with_role, with_policy("app"), with_policy("global-management")];
+        let [direct, indirect, unchanged, manager] = specs.map(|spec| {
+            let create = Change::CreateToken(TokenSpec { local_to: Some(String::new()), ..spec });
+            tokens(cluster.ask_as(14, ROOT, Request::Change(Box::new(create)))).remove(0)
+        });
+        cluster.run(SECOND * 2);
+        let uses: Vec<_> = [&global, &direct, &indirect].iter().flat_map(|it| DC2.map(|at| (at, &it.id))).collect();
+        let mut streams = Vec::new();
+        for &(at, secret) in &uses {
+            assert_eq!(cluster.use_token(at, secret), DONE);
+            let hold = Call { token: Some(secret.clone()), ..Call::new(Request::Hold(Permission::ReadAgent)) };
+            streams.push(cluster.call_with(at, hold));
+        }
+
+        match way {
+            0 => cluster.set_replication_token(""),
+            1 => drop(cluster.change_acl(Change::DeleteToken(replicator.accessor()))),
+            _ => drop(cluster.change_acl(Change::DeletePolicy(permission.id))),
+        }
+        cluster.change_acl(Change::DeletePolicy(policy.id));
+        cluster.run(SECOND * 10);
+        for &(at, secret) in &uses {
+            for reply in [cluster.use_token(at, secret), cluster.ask_as(at, secret, put("k", "1"))] {
+                assert!(matches!(reply, Err(Error::Lacks { .. })), "{way} {at}: {reply:?}");
+            }
+        }
+        assert!(streams.into_iter().all(|call| cluster.wait_for_reply(call).is_err()));
+        assert_eq!(cluster.ask_as(14, &manager.id, put("k", "1")), DONE);
+        let status = format!("{:?}", cluster.ask(14, Request::Replication));
+        assert!(status.contains("acl.tokens.replication") && status.contains("are refused"), "{status}");
+
+        cluster.set_replication_token(ROOT);
+        cluster.run(SECOND * 5);
+        for at in DC2 {
+            assert_eq!(cluster.use_token(at, &unchanged.id), DONE);
+            assert!(cluster.use_token(at, &direct.id).is_err());
+        }
+    }
+}
+
+#[test]
+fn records_that_are_not_replicated_do_not_make_the_replica_stale() {
+    let mut cluster = started(13, |_| {});
+    replicate_with_narrow_token(&mut cluster);
+    add_method(&mut cluster, 14, "local", Duration::ZERO);
+    add_method(&mut cluster, 4, "local", Duration::ZERO);
+    let token = login(&mut cluster, 14);
+    for _ in 0..15 {
+        login(&mut cluster, 4);
+        cluster.run(SECOND);
+        assert_eq!(cluster.ask_as(14, &token.id, put("k", "1")), DONE);
+    }
 }

@@ -10,6 +10,7 @@
 //! | `resend.rs` | the policy for unresponsive servers, and the limits on a reply |
 //! | `tokens.rs` | token resolution on agents that do not store tokens |
 //! | `token_cache.rs` | the bounded map in which `tokens.rs` caches its answers |
+//! | `replica_lag.rs` | the check that replicated policies still follow the primary datacenter |
 //! | `permissions.rs` | the tokens of waiting calls, which are resolved again when they may have changed |
 //! | `dedup.rs` | deduplication of forwarded writes |
 //! | `activity.rs` | the record of completed operations, for metrics |
@@ -23,6 +24,7 @@ pub(super) mod failover;
 pub(super) mod internal;
 mod limits;
 mod permissions;
+pub(super) mod replica_lag;
 pub(super) mod resend;
 pub(super) mod shared;
 pub(super) mod target;
@@ -200,6 +202,7 @@ pub(super) struct Calls {
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
     pub(super) tokens: KnownTokens,
+    pub(super) replica_lag: replica_lag::ReplicaLag,
     pub(super) permissions: PermissionWatches,
     pub(super) activity: Activity,
     /// The attributions of the audited calls. An entry lasts from the call's arrival until its reply is sent, or until
@@ -584,7 +587,7 @@ impl Calls {
             Some(Instant::ZERO)
         } else {
             let tokens = Instant::earlier(self.tokens.poll_timeout(), self.permissions.poll_timeout());
-            Instant::earlier(self.deadlines.next(), tokens)
+            Instant::earlier(self.deadlines.next(), Instant::earlier(tokens, self.replica_lag.poll_timeout()))
         }
     }
 

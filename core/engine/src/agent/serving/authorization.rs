@@ -34,21 +34,22 @@ impl Agent {
     /// must first query a server that stores the tokens.
     pub(super) fn authorize(&self, call: &Call) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
-        if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) || self.has_own_token(call)
-        {
-            return Some(authorize::authorize(config, &self.store, self.cx.now, call.token.as_deref(), &call.request));
+        let from_store =
+            || authorize::authorize(config, &self.store, self.cx.now, call.token.as_deref(), &call.request);
+        if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) {
+            return Some(from_store());
+        }
+        match (authorize::Need::of(&call.request), call.token.as_deref()) {
+            // A token needs no policy to read itself or to log out.
+            (authorize::Need::OwnToken(secret), _) if self.store.is_stored_locally(secret) => return Some(from_store()),
+            (authorize::Need::OwnToken(_), _) => {}
+            (_, Some(secret)) if self.store.is_stored_locally(secret) => {
+                return Some(self.check_replica(secret).and_then(|()| from_store()));
+            }
+            _ => {}
         }
         let authority = self.authority_of(caller_token(config, call))?;
         Some(authority.and_then(|authority| authorize::check(config, &self.store, &call.request, authority)))
-    }
-
-    /// Returns whether a call's ACL token is a local token, which only this datacenter stores.
-    fn has_own_token(&self, call: &Call) -> bool {
-        let secret = match authorize::Need::of(&call.request) {
-            authorize::Need::OwnToken(secret) => Some(secret),
-            _ => call.token.as_deref(),
-        };
-        secret.is_some_and(|secret| self.store.is_stored_locally(secret))
     }
 
     /// Authorizes a request about this agent. Returns `None` if a server must resolve the token first.
@@ -88,7 +89,8 @@ impl Agent {
             || self.store.is_stored_locally(token)
         {
             return Some(
-                authorize::authority(config, &self.store, self.cx.now, Some(token))
+                self.check_replica(token)
+                    .and_then(|()| authorize::authority(config, &self.store, self.cx.now, Some(token)))
                     .map_err(|error| self.qualify(error)),
             );
         }

@@ -31,12 +31,6 @@ fn subject_of(call: &Call) -> Option<Subject<'_>> {
 }
 
 impl Agent {
-    /// Returns whether this agent is a server in a secondary datacenter.
-    fn is_secondary_server(&self) -> bool {
-        let config = &self.cx.config;
-        config.server && config.acl.is_on() && !authorize::keeps_tokens(config)
-    }
-
     /// Returns whether this secondary datacenter may have local tokens. This is the case if it stores ACL records of
     /// its own, or has replicated the primary datacenter's policies.
     fn may_store_tokens(&self) -> bool {
@@ -131,6 +125,7 @@ impl Agent {
             Subject::NewLocal(token) => {
                 token.local_to.as_ref() == Some(&self.cx.config.datacenter)
                     && self.can_issue_tokens()
+                    && !self.has_stale_replica()
                     && self.store.has_links(&token.grants)
             }
         };

@@ -20,6 +20,7 @@
 //! | `authorization.rs` | determines a caller's permissions |
 //! | `local_tokens.rs` | chooses the datacenter that serves a request about a token |
 //! | `resolution.rs` | resolves tokens through another agent or datacenter |
+//! | `stale_replica.rs` | refuses local tokens while the replicated policies are stale |
 
 mod advance;
 mod audit;
@@ -35,6 +36,7 @@ mod read;
 mod resolution;
 mod retry;
 mod revocation;
+mod stale_replica;
 mod wake;
 mod write;
 mod write_history;

@@ -110,6 +110,7 @@ impl Agent {
         match (evaluation, room) {
             (Evaluation::Answer(mut reply), _) => {
                 self.name_token_datacenter(&mut reply);
+                self.restrict_resolved(&open.call.request, &mut reply);
                 self.calls.reply(ticket, reply);
             }
             (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),

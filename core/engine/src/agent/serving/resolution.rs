@@ -56,17 +56,19 @@ impl Agent {
         self.cx.act(Action::Call(InternalCall::Token(question), call));
     }
 
-    /// Performs two background steps of ACL token resolution:
+    /// Performs the background steps of ACL token resolution:
     ///
     /// - During an outage, periodically sends a test lookup to find out whether tokens can be resolved again.
     /// - Records the log index from which the replicated tokens are valid. A restarted server must apply its log up to
     ///   that index before it uses them.
+    /// - Checks that the replica still follows the primary datacenter.
     pub(in crate::agent) fn poll_tokens(&mut self) {
         if self.raft.leader().is_some() && self.raft.has_state() {
             let (last, valid_from) = (self.raft.log().last().index, &mut self.calls.tokens.replica_valid_from);
             // Take the minimum, because the leader may truncate this server's log.
             *valid_from = Some(valid_from.map_or(last, |index| index.min(last)));
         }
+        self.probe_primary();
         if let Some(id) = self.calls.tokens.poll_probe(self.cx.now) {
             self.resolve_token(id, false);
         }
@@ -94,8 +96,8 @@ impl Agent {
         }
     }
 
-    /// Forces a full reply to a token lookup if this server has not heard from the leader recently. Only a full reply
-    /// tells the caller how stale the data is.
+    /// Forces a full reply to a token lookup if this server has not heard from the leader recently, or if the token
+    /// depends on the replica. Only a full reply tells the caller how stale the data is.
     ///
     /// The server normally omits the token if it matches the fingerprint of the caller's cached copy, so this method
     /// removes that fingerprint from the request.
@@ -103,7 +105,8 @@ impl Agent {
         if let Request::Acl(acl::Request::Resolve { id, known, .. }) = &mut call.request
             && self.cx.config.server
             && (authorize::keeps_tokens(&self.cx.config) || self.store.is_stored_locally(id))
-            && self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
+            && (self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
+                || self.depends_on_replica(id))
         {
             *known = None;
         }

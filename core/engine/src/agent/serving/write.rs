@@ -33,7 +33,7 @@ impl Agent {
                 self.calls.reply(ticket, health.map(Response::Health).ok_or(Error::NoLeader));
             }
             Request::Acl(acl::Request::Replication) => {
-                let status = self.leadership.token_replication(self.cx.now);
+                let status = self.replication_status();
                 self.calls.reply(ticket, status.map(Response::TokenReplication).ok_or(Error::NoLeader));
             }
             Request::Acl(acl::Request::Change(change))

@@ -9,7 +9,7 @@ use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
 use super::Tokens;
-use crate::api::acl::{Grants, Link, Token};
+use crate::api::acl::{GLOBAL_MANAGEMENT, Grants, Link, Token};
 use crate::id::Index;
 use crate::state::store::Store;
 use crate::time::Duration;
@@ -107,6 +107,14 @@ impl Store {
     /// Returns whether a token is stored in this datacenter only.
     pub(crate) fn is_stored_locally(&self, secret: &str) -> bool {
         self.tokens.origins.is_local(secret)
+    }
+
+    /// Returns whether a token is stored in this datacenter only, and links to a role or policy that can change.
+    pub(crate) fn is_local_with_links(&self, secret: &str) -> bool {
+        self.token(secret).and_then(|token| token.details.as_deref()).is_some_and(|details| {
+            let Grants { policies, roles, .. } = &details.grants;
+            details.stored_locally && (!roles.is_empty() || policies.iter().any(|link| link.id != GLOBAL_MANAGEMENT))
+        })
     }
 
     /// Returns the token with this accessor.
