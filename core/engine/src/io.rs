@@ -236,6 +236,12 @@ pub struct Fetch {
     pub timeout: Duration,
 }
 
+impl Fetch {
+    /// The start of the error that a driver reports if the body exceeds [`limit`](Self::limit). The agent does not
+    /// treat this error as an outage of the server.
+    pub const TOO_LARGE: &str = "the response exceeds the limit";
+}
+
 /// An action for the driver to carry out.
 #[derive(Clone, Debug)]
 pub enum Output {

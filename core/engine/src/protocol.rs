@@ -21,7 +21,8 @@
 //!   - Key history can be enabled for a prefix. Log commands then include a timestamp and an author.
 //!   - An agent reads replies on the connections that it has opened.
 //! - Version 11 adds [packets](crate::io::Packet), which carry the [identity](crate::identity) of the sender's cluster,
-//!   and the [attribution](crate::api::audit::Attribution) of audited calls.
+//!   and the [attribution](crate::api::audit::Attribution) of audited calls. The leader also shares the fetched keys of
+//!   auth methods through the log.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see

@@ -75,7 +75,7 @@ impl Issuer {
             }
             "/moved" => ("302 Found\r\nlocation: /keys", String::new()),
             "/loop" => ("302 Found\r\nlocation: /loop", String::new()),
-            "/huge" => ("200 OK", " ".repeat(300 << 10)),
+            "/huge" => ("200 OK", " ".repeat(2 << 20)),
             "/page" => ("200 OK", "<p>confidential</p>".to_owned()),
             _ => ("404 Not Found", "confidential".to_owned()),
         }

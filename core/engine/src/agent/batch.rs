@@ -16,7 +16,7 @@ use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
 use crate::state::store::kv::Sweeping;
-use crate::state::store::{Command, StoreChange};
+use crate::state::store::{Command, StoreChange, acl};
 use crate::time::Duration;
 
 /// The interval between sweeps. A sweep processes part of the store's backlog of deferred work, and trims the in-memory
@@ -164,6 +164,12 @@ impl Agent {
             && to > self.store.protocol()
         {
             self.cx.notify(Notice::Servers(ServerEvent::InForce { version: to }));
+        }
+        if let Command::Acl(acl::Command::Auth { command, stamp }) = &command
+            && let acl::AuthCommand::ShareKeys(keys) = &**command
+        {
+            let is_own = self.raft.term_start_index().is_some_and(|start| index > start);
+            self.logins.keys.handle_shared(&self.cx, keys, stamp.time, is_own);
         }
         self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
         if let Some(changes) = &mut self.change_journal {

@@ -257,6 +257,7 @@ impl Agent {
         self.storage.handle_installed(&mut self.cx, receipt);
         self.handle_change(&StoreChange::Everything);
         self.journal.reload(&self.store);
+        self.logins.keys.clear();
         for ticket in self.calls.proposed_up_to(meta.position.index) {
             // It is unknown whether the snapshot includes the proposal.
             self.calls.reply(ticket, Err(Error::LeadershipLost));

@@ -1,12 +1,17 @@
 //! Downloads small documents with the HTTP client that health checks use.
 
+use std::error::Error as _;
+use std::io::{self, Read as _};
+
 use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap, HeaderValue};
+use lictor_core::io::Fetch;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::{Client, GoUrl, Method, Step, Tls, TlsOptions, credentials, with_cause};
+use super::{Answer, Client, GoUrl, Method, Step, Tls, TlsOptions, credentials, with_cause};
 
 /// The maximum number of redirects that a download follows.
 const REDIRECTS: usize = 3;
@@ -15,7 +20,7 @@ impl Client {
     /// Sends a GET request and returns the response body. An HTTPS server's certificate must be issued by a CA in
     /// `ca_pem`, or by a system CA if `ca_pem` is empty. The caller is responsible for the timeout.
     ///
-    /// Fails unless the status is 200 and the body has at most `limit` bytes. An error never quotes the body.
+    /// Fails unless the status is 200 and the decoded body has at most `limit` bytes. An error never quotes the body.
     pub(crate) async fn download(&self, url: &str, ca_pem: &str, limit: usize) -> Result<Bytes, String> {
         let mut client = self.clone();
         if !ca_pem.is_empty() {
@@ -34,17 +39,40 @@ impl Client {
                 }
                 Some(next) => step = next,
                 None if status != StatusCode::OK => return Err(format!("the server responded with status {status}")),
-                None => {
-                    let body = answer.read_up_to(limit.saturating_add(1)).await.map_err(|error| with_cause(&error))?;
-                    let is_within_limit = body.len() <= limit;
-                    return is_within_limit
-                        .then(|| body.into())
-                        .ok_or_else(|| format!("the response exceeds the limit of {limit} bytes"));
-                }
+                None => return read_body(&mut answer, limit).await,
             }
         }
         Err(format!("stopped after {REDIRECTS} redirects"))
     }
+}
+
+/// Reads a body, and decompresses it if it has the gzip encoding. Object stores send that encoding unasked.
+async fn read_body(answer: &mut Answer, limit: usize) -> Result<Bytes, String> {
+    let headers = answer.response.headers();
+    let encoding = headers.get(header::CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase());
+    let ends_at_close =
+        !headers.contains_key(header::CONTENT_LENGTH) && !headers.contains_key(header::TRANSFER_ENCODING);
+    let mut body = Vec::new();
+    let reading = answer.read(|chunk| {
+        body.extend_from_slice(chunk);
+        body.len() <= limit
+    });
+    if let Err(error) = reading.await {
+        // Many servers close without a TLS `close_notify`. That is safe here, because truncated JSON does not parse.
+        let kind = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+        if !ends_at_close || kind != Some(io::ErrorKind::UnexpectedEof) {
+            return Err(with_cause(&error));
+        }
+    }
+    if body.len() <= limit && matches!(encoding.as_deref(), Some(b"gzip" | b"x-gzip")) {
+        let compressed = std::mem::take(&mut body);
+        let mut decoder = MultiGzDecoder::new(&compressed[..]).take((limit as u64).saturating_add(1));
+        decoder.read_to_end(&mut body).map_err(|error| format!("the response is not valid gzip: {error}"))?;
+    }
+    if body.len() > limit {
+        return Err(format!("{} of {limit} bytes", Fetch::TOO_LARGE));
+    }
+    Ok(body.into())
 }
 
 fn first_request(url: &str) -> Result<Step, String> {

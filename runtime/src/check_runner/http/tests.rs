@@ -88,7 +88,8 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, log: &Mutex<Vec<
     if answer.ends_with('…') {
         std::future::pending::<()>().await;
     }
-    let _ = stream.shutdown().await;
+    // An HTTP/1.0 response imitates a server that sends no TLS `close_notify`.
+    let _ = if answer.starts_with("HTTP/1.0") { stream.flush().await } else { stream.shutdown().await };
 }
 
 fn get(url: impl Into<String>) -> Request {
@@ -330,7 +331,11 @@ async fn self_signed(name: &str, is_ca: rcgen::IsCa) -> (Server, CertificateDer<
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = config.with_no_client_auth().with_single_cert(vec![cert.der().clone()], key).unwrap();
-    let answer = |_: &str| "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nsecret".to_owned();
+    let answer = |line: &str| match line {
+        "GET /abrupt HTTP/1.1" => "HTTP/1.0 200 OK\r\n\r\nsecret".to_owned(),
+        "GET /truncated HTTP/1.1" => "HTTP/1.0 200 OK\r\ncontent-length: 6\r\n\r\nsec".to_owned(),
+        _ => "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nsecret".to_owned(),
+    };
     let server = Server::start_with(Some(TlsAcceptor::from(Arc::new(config))), answer).await;
     (server, cert.der().clone())
 }
@@ -472,6 +477,8 @@ async fn download_trusts_only_the_given_authority_and_limits_the_body() {
     let client = Client { proxies: Arc::default(), ..Client::new(tasks, Resolver::new()) };
     assert_eq!(client.download(&url, &pem(&certificate), 6).await.unwrap(), "secret");
     assert!(client.download(&url, &pem(&certificate), 5).await.unwrap_err().contains("limit of 5 bytes"));
+    assert_eq!(client.download(&format!("{url}abrupt"), &pem(&certificate), 6).await.unwrap(), "secret");
+    assert!(client.download(&format!("{url}truncated"), &pem(&certificate), 6).await.is_err());
     for authorities in [pem(&unrelated), String::new()] {
         assert!(client.download(&url, &authorities, 6).await.unwrap_err().starts_with("tls: "));
     }

@@ -142,7 +142,7 @@ impl Drill {
                 }
             }
             Step::Login => {
-                // Only the leader caches keys, so a new leader needs the JWKS endpoint.
+                // A new leader may lack the keys: older protocols do not share them, and snapshots omit them.
                 if world.leader() != self.informed_leader {
                     clients.provider.outage = None;
                 }

@@ -1,7 +1,10 @@
-//! The leader's cache of fetched public keys for auth methods.
+//! The cache of fetched public keys for auth methods.
 //!
 //! Anyone can attempt a login, so the cache limits how many fetches logins can trigger. Each URL has at most one fetch
 //! in progress, and at most one fetch starts per [`PAUSE`].
+//!
+//! Only the leader fetches keys. It shares them through the log, so that its successor can bridge an outage of the
+//! issuer and does not revive a withdrawn key.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,7 @@ use crate::agent::context::Context;
 use crate::api::acl::KeyUrl;
 use crate::io::{Fetch, Notice, Output};
 use crate::rules::jwt::{Discovery, KeySet, MAX_DOCUMENT_BYTES};
-use crate::state::store::acl::MAX_METHODS;
+use crate::state::store::acl::{FetchedKeys, MAX_METHODS};
 use crate::time::{Duration, Instant};
 
 /// The timeout of a fetch, including the fetch of its discovery document.
@@ -20,9 +23,14 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// The minimum interval between the starts of two fetches from the same URL.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The maximum age of cached keys. Older keys are fetched again, so that a key stops working after the issuer has
-/// withdrawn it.
-const MAX_AGE: Duration = Duration::from_secs(300);
+/// The age at which keys are fetched again, so that a key stops working after the issuer has withdrawn it.
+const RENEW_AFTER: Duration = Duration::from_secs(300);
+
+/// The age at which keys stop working, even if the issuer is down.
+const MAX_AGE: Duration = Duration::from_secs(3600);
+
+/// How long after a failed fetch logins assume that the issuer is still down, and do not wait for the next fetch.
+const OUTAGE: Duration = Duration::from_secs(10);
 
 /// The maximum number of URLs whose keys are cached. It exceeds the limit on auth methods, to leave room for the URLs
 /// of methods that are not yet committed.
@@ -34,7 +42,16 @@ pub(super) struct Keys {
     pub(super) set: KeySet,
     /// The issuer in the discovery document, if there is one.
     pub(super) issuer: Option<String>,
-    fetched: Instant,
+    renew_at: Instant,
+    expires: Instant,
+    /// The time at which this server last committed the same keys to the log.
+    shared: Option<Instant>,
+}
+
+impl Keys {
+    fn is_same(&self, other: &Self) -> bool {
+        self.issuer == other.issuer && self.set.has_same_keys(&other.set)
+    }
 }
 
 /// A fetch in progress.
@@ -56,7 +73,7 @@ struct Outcome {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// The keys from the last successful fetch.
+    /// The usable keys of the issuer's last key set, which may be none.
     keys: Option<Keys>,
     attempt: Option<Attempt>,
     last: Option<Outcome>,
@@ -71,16 +88,30 @@ impl Entry {
         self.last.as_ref().is_some_and(|last| last.result.is_err())
     }
 
+    /// Replaces the keys with those of the fetch in progress. Returns the new keys if the other servers need them.
+    fn replace(&mut self, now: Instant, set: KeySet) -> Option<&Keys> {
+        let Attempt { started, issuer, .. } = self.attempt.as_ref()?;
+        let mut keys = Keys {
+            set,
+            issuer: issuer.clone(),
+            renew_at: *started + RENEW_AFTER,
+            expires: *started + MAX_AGE,
+            shared: None,
+        };
+        keys.shared = self.keys.take().filter(|old| old.is_same(&keys)).and_then(|old| old.shared);
+        // Anyone can trigger a fetch, so unchanged keys are shared only often enough to renew the servers' copies.
+        Some(&*self.keys.insert(keys)).filter(|keys| keys.shared.is_none_or(|at| now >= at + RENEW_AFTER / 2))
+    }
+
     /// Completes the fetch in progress. Only the first of a series of failures is logged.
-    fn finish(&mut self, cx: &mut Context, source: &KeyUrl, result: Result<KeySet, String>) {
-        let Some(Attempt { started, issuer, .. }) = self.attempt.take() else { return };
-        let result = result.map(|set| self.keys = Some(Keys { set, issuer, fetched: started }));
+    fn finish(&mut self, cx: &mut Context, source: &KeyUrl, result: Result<(), String>) {
+        let Some(Attempt { started, .. }) = self.attempt.take() else { return };
         if let Err(reason) = &result
             && !self.has_failed()
         {
             cx.notify(Notice::KeyFetchFailed { url: without_secrets(&source.url), reason: reason.clone() });
         }
-        self.last = Some(Outcome { started, finished: cx.now, result });
+        self.last = Some(Outcome { started, finished: cx.now.min(started + TIMEOUT), result });
     }
 }
 
@@ -95,15 +126,17 @@ pub(super) enum Refresh {
 
 /// The cached keys, indexed by URL.
 #[derive(Debug, Default)]
-pub(super) struct KeyCache {
+pub(in crate::agent) struct KeyCache {
     entries: BTreeMap<KeyUrl, Entry>,
     last_id: u64,
+    /// The result of the last fetch, if the other servers need it.
+    unshared: Option<FetchedKeys>,
 }
 
 impl KeyCache {
-    /// Returns the cached keys, regardless of their age.
-    pub(super) fn get(&self, source: &KeyUrl) -> Option<&Keys> {
-        self.entries.get(source)?.keys.as_ref()
+    /// Returns the cached keys, unless they have reached [`MAX_AGE`].
+    pub(super) fn get(&self, now: Instant, source: &KeyUrl) -> Option<&Keys> {
+        self.entries.get(source)?.keys.as_ref().filter(|keys| now < keys.expires)
     }
 
     /// Returns whether the cache is pausing between two fetches. This is the case if no fetch is in progress and the
@@ -117,19 +150,17 @@ impl KeyCache {
     /// returns the time to wait until. While the issuer is down, logins use the old keys without waiting.
     pub(super) fn renew(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Option<Instant> {
         let entry = self.entries.get(source)?;
-        entry.keys.as_ref().filter(|keys| cx.now >= keys.fetched + MAX_AGE)?;
-        let has_failed = entry.has_failed();
+        entry.keys.as_ref().filter(|keys| cx.now >= keys.renew_at)?;
+        let is_down = entry.last.as_ref().is_some_and(|last| last.result.is_err() && cx.now < last.finished + OUTAGE);
         match self.refresh(cx, source, since) {
-            Refresh::Wait(until) if !has_failed => Some(until),
+            Refresh::Wait(until) if !is_down => Some(until),
             _ => None,
         }
     }
 
     /// Requests fresh keys, meaning keys that were fetched at or after `since`. Starts a fetch if the limits allow one.
     pub(super) fn refresh(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Refresh {
-        if self.entries.len() >= MAX_URLS && !self.entries.contains_key(source) {
-            self.evict_oldest();
-        }
+        self.make_room_for(source);
         let entry = self.entries.entry(source.clone()).or_default();
         if entry.attempt.as_ref().is_some_and(|attempt| attempt.started + TIMEOUT <= cx.now) {
             entry.finish(cx, source, Err(format!("no response within {} s", TIMEOUT.as_secs())));
@@ -153,13 +184,19 @@ impl KeyCache {
     }
 
     /// Handles the answer to an [`Output::Fetch`]. Returns whether a fetch has completed.
-    pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
+    pub(in crate::agent) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
         let is_open = |entry: &Entry| entry.attempt.as_ref().is_some_and(|attempt| attempt.id == id);
         let Some((source, entry)) = self.entries.iter_mut().find(|(_, entry)| is_open(entry)) else { return false };
         let discovering = entry.attempt.as_mut().filter(|attempt| source.is_discovery && attempt.issuer.is_none());
-        let result = match (body, discovering) {
+        // The outer error is an outage, which keeps the cached keys. The inner error withdraws them.
+        let answer = match (body, discovering) {
+            // The issuer is up, and the cached keys may be missing from the part that was not read.
+            (Err(reason), None) if reason.starts_with(Fetch::TOO_LARGE) => Ok(Err(reason)),
             (Err(reason), _) => Err(with_remedy(reason, source)),
-            (Ok(body), None) => KeySet::from_jwks(&body).map_err(|why| why.to_string()),
+            (Ok(body), None) => match KeySet::read_jwks(&body) {
+                Ok(set) => Ok(set.map(|set| (set, body)).map_err(|why| why.to_string())),
+                Err(why) => Err(why.to_string()),
+            },
             (Ok(body), Some(attempt)) => match Discovery::parse(&source.url, &body) {
                 Err(why) => Err(why.to_string()),
                 Ok(document) => {
@@ -170,11 +207,59 @@ impl KeyCache {
                 }
             },
         };
+        let result = answer.and_then(|usable| {
+            let result = usable.as_ref().map(|_| ()).map_err(String::clone);
+            let (set, document) = usable.unwrap_or_default();
+            let shared = |keys: &Keys| FetchedKeys { source: source.clone(), issuer: keys.issuer.clone(), document };
+            self.unshared = entry.replace(cx.now, set).map(shared);
+            result
+        });
         entry.finish(cx, source, result);
         true
     }
 
-    fn evict_oldest(&mut self) {
+    /// Takes the keys that the leader should append to the log.
+    pub(in crate::agent) const fn take_unshared(&mut self) -> Option<FetchedKeys> {
+        self.unshared.take()
+    }
+
+    /// Handles keys from the log, which a leader received at the wall-clock time `received`. `is_own` says that this
+    /// server is still that leader, so its cache is at least as new.
+    pub(in crate::agent) fn handle_shared(
+        &mut self,
+        cx: &Context,
+        shared: &FetchedKeys,
+        received: Duration,
+        is_own: bool,
+    ) {
+        let age = cx.config.time_of_day(cx.now).map_or(MAX_AGE, |time| time.abs_diff(received));
+        let keys = Keys {
+            set: KeySet::from_jwks(&shared.document).unwrap_or_default(),
+            issuer: shared.issuer.clone(),
+            // A new leader always tries the issuer first, so wall clocks matter only during an outage.
+            renew_at: cx.now,
+            expires: cx.now + MAX_AGE.saturating_sub(age).saturating_sub(TIMEOUT),
+            shared: None,
+        };
+        self.make_room_for(&shared.source);
+        let cached = &mut self.entries.entry(shared.source.clone()).or_default().keys;
+        if !is_own {
+            *cached = Some(keys);
+        } else if let Some(own) = cached.as_mut().filter(|own| own.is_same(&keys)) {
+            own.shared = Some(cx.now);
+        }
+    }
+
+    /// Forgets all keys. A server that installs a snapshot skips log entries, which may have withdrawn a key.
+    pub(in crate::agent) fn clear(&mut self) {
+        self.entries.clear();
+    }
+
+    /// Evicts the oldest entry if the cache is full and lacks `source`.
+    fn make_room_for(&mut self, source: &KeyUrl) {
+        if self.entries.len() < MAX_URLS || self.entries.contains_key(source) {
+            return;
+        }
         let oldest = self.entries.iter().min_by_key(|(_, entry)| (entry.keys.is_some(), entry.last_start()));
         if let Some(source) = oldest.map(|(source, _)| source.clone()) {
             self.entries.remove(&source);

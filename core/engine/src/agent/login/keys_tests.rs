@@ -51,7 +51,7 @@ fn old_keys_outlast_an_outage_of_the_issuer() {
     cache.refresh(&mut cx, &source, Instant::ZERO);
     answer(&mut cx, &mut cache, JWKS);
     assert_eq!(cache.renew(&mut cx, &source, Instant::ZERO), None);
-    let opened = Instant::ZERO + MAX_AGE;
+    let opened = Instant::ZERO + RENEW_AFTER;
     cx.now = opened;
     assert_eq!(cache.renew(&mut cx, &source, opened), Some(opened + TIMEOUT));
     let unanswered = fetches(&mut cx)[0].id;
@@ -62,7 +62,32 @@ fn old_keys_outlast_an_outage_of_the_issuer() {
     cx.now = opened;
     assert_eq!(cache.renew(&mut cx, &source, opened), None, "later logins do not wait");
     answer(&mut cx, &mut cache, "<html>");
-    assert!(cache.get(&source).is_some());
+    assert!(cache.get(cx.now, &source).is_some());
+    let opened = cx.now + OUTAGE;
+    cx.now = opened;
+    assert_eq!(cache.renew(&mut cx, &source, opened), Some(opened + TIMEOUT), "the issuer may have recovered");
+    assert!(cache.get(Instant::ZERO + MAX_AGE, &source).is_none());
+}
+
+#[test]
+fn keys_are_shared_when_they_change_and_keep_their_age() {
+    let (mut cx, mut leader, source) = start(false);
+    let mut follower = KeyCache::default();
+    cx.set_time_of_day(MAX_AGE);
+    for (body, is_shared) in [(JWKS, true), (JWKS, false), ("{}", false), (r#"{"keys": null}"#, true), (JWKS, true)] {
+        let now = cx.now + PAUSE;
+        cx.now = now;
+        leader.refresh(&mut cx, &source, now);
+        answer(&mut cx, &mut leader, body);
+        let shared = leader.take_unshared();
+        assert_eq!(shared.is_some(), is_shared, "{body}");
+        if let Some(shared) = shared {
+            leader.handle_shared(&cx, &shared, MAX_AGE / 2, true);
+            follower.handle_shared(&cx, &shared, MAX_AGE / 2, false);
+        }
+        assert!(follower.get(now, &source).unwrap().is_same(leader.get(now, &source).unwrap()));
+        assert!(follower.get(now + MAX_AGE / 2, &source).is_none());
+    }
 }
 
 #[test]
@@ -72,7 +97,7 @@ fn discovery_provides_the_issuer_and_the_key_set() {
     let document = r#"{"issuer": "https://issuer.test", "jwks_uri": "https://issuer.test/keys"}"#;
     assert_eq!(answer(&mut cx, &mut cache, document), "https://issuer.test/.well-known/openid-configuration");
     assert_eq!(answer(&mut cx, &mut cache, JWKS), "https://issuer.test/keys");
-    assert_eq!(cache.get(&source).unwrap().issuer.as_deref(), Some("https://issuer.test"));
+    assert_eq!(cache.get(cx.now, &source).unwrap().issuer.as_deref(), Some("https://issuer.test"));
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! The leader's handling of auth methods: validating methods and binding rules, verifying JWTs, and evaluating binding
 //! rules.
 //!
-//! None of this state is replicated. Only the results are written to the log, so a server can apply the log without any
-//! key or JWT.
+//! Only the results change the store, so a server can apply the log without any key or JWT.
 //!
 //! | file | subject |
 //! |---|---|
@@ -18,7 +17,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use binding::{Binding, Bound};
-use bytes::Bytes;
 use keys::{KeyCache, Refresh};
 use rate::{RateLimit, Waiters};
 
@@ -87,7 +85,7 @@ struct Compiled {
 /// The caches and rate limits for logins.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
-    keys: KeyCache,
+    pub(super) keys: KeyCache,
     rate: RateLimit,
     pub(super) waiters: Waiters,
     /// The compiled methods, by name. The cache is valid while the store's [`auth_index`](Store::auth_index) equals
@@ -120,12 +118,6 @@ impl Logins {
             }
         };
         Ok(Command::Auth { command: Box::new(command), stamp })
-    }
-
-    /// Handles the result of fetching an auth method's public keys. Returns `true` if the caller should retry the
-    /// requests that are waiting for keys.
-    pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
-        self.keys.handle_fetched(cx, id, body)
     }
 
     /// Validates an auth method, and checks that its public keys can be fetched. If an update omits the method's type,
@@ -208,7 +200,7 @@ impl Logins {
         if let Some(until) = self.keys.renew(cx, source, opened) {
             return Err(Stop::AwaitKeys(until));
         }
-        if let Some(keys) = self.keys.get(source).filter(|keys| keys.set.candidates(jwt) > 0) {
+        if let Some(keys) = self.keys.get(cx.now, source).filter(|keys| keys.set.candidates(jwt) > 0) {
             match verify(&mut self.rate, cx.now, jwt, &keys.set, method) {
                 Ok(claims) => return Ok((claims, keys.issuer.clone())),
                 // The issuer may have replaced a key without changing its ID.

@@ -155,7 +155,8 @@ impl Agent {
 
     /// Handles the result of a key fetch, and restarts the calls that are waiting for keys.
     pub(in crate::agent) fn handle_fetched(&mut self, id: u64, body: Result<Bytes, String>) {
-        if self.logins.handle_fetched(&mut self.cx, id, body) {
+        if self.logins.keys.handle_fetched(&mut self.cx, id, body) {
+            self.share_keys();
             for ticket in self.calls.in_stage(|open| open.stage == Stage::FetchingKeys) {
                 self.restart(ticket);
             }

@@ -18,7 +18,7 @@ use crate::raft::{Change, ChangeError, Entry, Position};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::Command;
-use crate::state::store::acl::Stamp;
+use crate::state::store::acl::{self as stored_acl, AuthCommand, Stamp};
 
 impl Agent {
     /// Serves an authorized write on the leader.
@@ -100,6 +100,19 @@ impl Agent {
                     Err(error) => self.calls.reply(ticket, Err(error)),
                 }
             }
+        }
+    }
+
+    /// Proposes the keys that were just fetched, if the other servers need them. If the proposal is lost, the next fetch
+    /// repeats it.
+    pub(super) fn share_keys(&mut self) {
+        if let Some(keys) = self.logins.keys.take_unshared()
+            && self.raft.is_leader()
+            && self.store.protocol() >= Protocol::V11
+        {
+            let stamp = Stamp::new(uuid::Uuid::nil(), self.cx.config.time_of_day(self.cx.now));
+            let command = Box::new(AuthCommand::ShareKeys(keys));
+            self.propose_command(&Command::Acl(stored_acl::Command::Auth { command, stamp }));
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::rules::jwt::{self, Algorithm, Claims, Expectations, Identity, KeySet};
@@ -26,7 +27,7 @@ const KEYS: [&str; 13] = [
 ];
 
 /// A URL from which the leader fetches keys.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct KeyUrl {
     pub(crate) url: String,
     /// The trusted CA certificates in PEM format. If it is empty, the system's CAs are used.

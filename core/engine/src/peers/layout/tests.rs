@@ -13,6 +13,7 @@ const FRAMES_7: &str = include_str!("../../../samples/frames-7.txt");
 const FRAMES_8: &str = include_str!("../../../samples/frames-8.txt");
 const FRAMES_9: &str = include_str!("../../../samples/frames-9.txt");
 const FRAMES_10: &str = include_str!("../../../samples/frames-10.txt");
+const COMMANDS_11: &str = include_str!("../../../samples/commands-11.txt");
 const COMMANDS_10: &str = include_str!("../../../samples/commands-10.txt");
 const COMMANDS_9: &str = include_str!("../../../samples/commands-9.txt");
 const COMMANDS_2: &str = include_str!("../../../samples/commands-2.txt");
@@ -83,6 +84,7 @@ fn commands_match_the_samples_of_each_version() {
         (Protocol::V8, COMMANDS_8),
         (Protocol::V9, COMMANDS_9),
         (Protocol::V10, COMMANDS_10),
+        (Protocol::V11, COMMANDS_11),
     ] {
         let commands = known_in::<Command>(version).filter_map(|(name, command)| {
             let (bytes, needed) = command.encode();

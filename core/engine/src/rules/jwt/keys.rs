@@ -1,5 +1,7 @@
 //! The public keys of an auth method, read from PEM or from a JSON Web Key Set (JWKS, RFC 7517).
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,7 +15,7 @@ pub struct KeySet {
     keys: Vec<Key>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     /// The ID of the key (`kid`). A key without an ID is tried for every JWT.
     id: Option<String>,
@@ -42,28 +44,40 @@ impl KeySet {
     /// Reads a JWKS. Keys that are unsupported or meant for encryption are skipped.
     ///
     /// # Errors
-    /// Fails if the document is malformed or too large, has no usable key, or has more than [`MAX_KEYS`] usable keys.
+    /// Fails if the document is malformed or too large, or has no usable key.
     pub fn from_jwks(body: &[u8]) -> Result<Self, Error> {
+        Self::read_jwks(body)?
+    }
+
+    /// Reads a JWKS. The outer error means that the body is not a key set, and the inner error that the set has no
+    /// usable key.
+    pub(crate) fn read_jwks(body: &[u8]) -> Result<Result<Self, Error>, Error> {
         #[derive(Deserialize)]
         struct Document {
-            keys: Vec<Value>,
+            /// The field is required, but Go writes an empty list as `null`.
+            #[serde(deserialize_with = "Option::deserialize")]
+            keys: Option<Vec<Value>>,
         }
         const WHAT: &str = "key set";
 
         let document: Document = parse_document(WHAT, body)?;
         let mut keys = Vec::new();
         let mut problem = "the list is empty";
-        for entry in &document.keys {
+        for entry in document.keys.iter().flatten() {
             match json_key(entry) {
-                Ok(_) if keys.len() == MAX_KEYS => return Err(Error::TooManyKeys),
                 Ok(public) => keys.push(Key { id: entry["kid"].as_str().map(str::to_owned), public }),
                 Err(reason) => problem = reason,
             }
         }
         if keys.is_empty() {
-            return Err(Error::InvalidDocument { what: WHAT, problem: format!("it has no usable key: {problem}") });
+            return Ok(Err(Error::InvalidDocument { what: WHAT, problem: format!("it has no usable key: {problem}") }));
         }
-        Ok(Self { keys })
+        Ok(Ok(Self { keys }))
+    }
+
+    /// Returns whether two sets have the same keys, in any order.
+    pub(crate) fn has_same_keys(&self, other: &Self) -> bool {
+        BTreeSet::from_iter(&self.keys) == BTreeSet::from_iter(&other.keys)
     }
 
     /// Returns the number of keys that [`Jwt::verify`] would try. This is an upper bound on the number of signature
@@ -73,10 +87,11 @@ impl KeySet {
         self.matching(jwt).count()
     }
 
-    /// Returns the keys whose ID and type match the JWT's header.
+    /// Returns up to [`MAX_KEYS`] keys whose ID and type match the JWT's header. Exact matches come first.
     pub(super) fn matching<'a>(&'a self, jwt: &'a Jwt) -> impl Iterator<Item = &'a PublicKey> {
-        let has_id = |key: &&Key| jwt.key_id.is_none() || key.id.is_none() || key.id == jwt.key_id;
-        self.keys.iter().filter(has_id).map(|key| &key.public).filter(|key| key.fits(jwt.algorithm))
+        let exact = self.keys.iter().filter(|key| key.id == jwt.key_id);
+        let possible = self.keys.iter().filter(|key| key.id.is_some() != jwt.key_id.is_some());
+        exact.chain(possible).map(|key| &key.public).filter(|key| key.fits(jwt.algorithm)).take(MAX_KEYS)
     }
 }
 

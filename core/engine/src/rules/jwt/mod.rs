@@ -27,9 +27,9 @@ pub use token::Jwt;
 pub const MAX_JWT_BYTES: usize = 16 * 1024;
 
 /// The maximum size of a JSON Web Key Set (JWKS) or an OpenID Connect discovery document.
-pub const MAX_DOCUMENT_BYTES: usize = 256 * 1024;
+pub const MAX_DOCUMENT_BYTES: usize = 1024 * 1024;
 
-/// The maximum number of keys per auth method. It limits the number of signature checks that one login can cause.
+/// The maximum number of keys in an auth method's configuration, and of signature checks that one login can cause.
 pub const MAX_KEYS: usize = 64;
 
 /// Decodes the URL-safe base64 of JWTs and key sets. Some issuers add padding, although RFC 7515 omits it.

@@ -8,7 +8,7 @@ pub(super) const UNSUPPORTED_TYPE: &str = "only RSA, ECDSA with P-256 or P-384, 
 pub(super) const UNSUPPORTED_P521: &str = "P-521 keys (ES512) are not supported: use P-256 or P-384";
 
 /// A public key whose size has been validated.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PublicKey {
     /// An RSA key. The numbers are big-endian, without leading zeros.
     Rsa {

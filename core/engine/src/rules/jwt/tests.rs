@@ -156,7 +156,11 @@ fn a_key_set_is_searched_by_key_id_and_skips_unusable_keys() {
     assert_eq!(outcome(json!([7, {"kty": "oct", "k": "AAAA"}, key])), Ok(()));
     assert_eq!(outcome(json!([with("kid", Value::Null)])), Ok(()));
     assert_eq!(outcome(json!([with("kid", json!("other"))])), Err(Error::NoMatchingKey));
-    assert_eq!(outcome(json!(vec![&key; MAX_KEYS + 1])), Err(Error::TooManyKeys));
+    let mut many = vec![with("kid", Value::Null); 1000];
+    many.iter_mut().for_each(|other| other["e"] = json!("Aw"));
+    many.push(key.clone());
+    assert_eq!(outcome(json!(many)), Ok(()));
+    assert_eq!(jwks(&json!({"keys": many})).unwrap().candidates(&Jwt::parse(&jwt).unwrap()), MAX_KEYS);
     let oversized = json!([with("x5c", json!("a".repeat(MAX_DOCUMENT_BYTES)))]);
     for keys in [json!([]), json!([with("use", json!("enc"))]), json!("private text"), oversized] {
         let error = outcome(keys).unwrap_err();

@@ -5,6 +5,7 @@
 //! `Command` variant uses that tag.
 
 use super::{Command, acl, expiry, kv, prepared, txn, v1};
+use crate::api::acl::KeyUrl;
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::protocol::Protocol;
 
@@ -63,6 +64,8 @@ pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
 structs! {
     acl::Stamp { id, secret, time, reset_index }
     acl::VerifiedLogin { token, rules, method_created }
+    acl::FetchedKeys { source, issuer, document }
+    KeyUrl { url, ca_pem, is_discovery }
     expiry::Stamp { clock, restored_at }
     v1::Registration { node, service, checks }
     v1::Check {
@@ -116,6 +119,7 @@ enums! {
     }
     acl::AuthCommand {
         0 SetMethod(method), 1 DeleteMethod(name), 2 SetRule(rule), 3 DeleteRule(id), 4 Login(login),
-        5 CreateLocalToken(token), 6 ExpireLocalTokens
+        5 CreateLocalToken(token), 6 ExpireLocalTokens;
+        V11: 7 ShareKeys(keys)
     }
 }

@@ -23,7 +23,8 @@ const RULE: &str = "login/key-cache";
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_secs(1);
-const MAX_AGE: Duration = Duration::from_secs(300);
+const RENEW_AFTER: Duration = Duration::from_secs(300);
+const MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// The URL of the key set in the discovery document.
 const KEYS_URL: &str = "https://keys.test/set";
@@ -106,7 +107,7 @@ impl Story {
         let fetches = std::mem::take(&mut self.rig.fetches);
         let found: Vec<_> =
             fetches.iter().map(|it| (&*it.url, &it.ca_pem, it.limit, it.timeout, self.ids.contains(&it.id))).collect();
-        let expected = vec![(url, &self.ca_pem, 256 << 10, TIMEOUT, false)];
+        let expected = vec![(url, &self.ca_pem, 1 << 20, TIMEOUT, false)];
         same(RULE, format_args!("the fetches for {what}"), &found, &expected)?;
         self.ids.push(fetches[0].id);
         self.quiet(what)
@@ -256,10 +257,10 @@ impl Story {
         self.answered(id, "a replaced key with the same ID", UNBOUND)
     }
 
-    /// Checks logins after the cached keys reach their maximum age. In the first round, the issuer has withdrawn a key.
+    /// Checks logins after the cached keys are due for renewal. In the first round, the issuer has withdrawn a key.
     /// In the second round, the issuer is down.
     fn age(&mut self) -> CheckOutcome {
-        self.approach(MAX_AGE)?;
+        self.approach(RENEW_AFTER)?;
         let id = self.log_in(2, "b")?;
         self.answered(id, "a key that is almost too old", UNBOUND)?;
         self.rig.wait(NANOSECOND)?;
@@ -268,7 +269,7 @@ impl Story {
         self.serve(3, "c")?;
         self.answered(id, "a withdrawn key", NO_KEY)?;
 
-        self.reach(MAX_AGE)?;
+        self.reach(RENEW_AFTER)?;
         let id = self.log_in(3, "c")?;
         self.began("old keys")?;
         self.fail(true, true)?;
@@ -283,6 +284,29 @@ impl Story {
         self.fail(true, false)?;
         let problem = format!("error fetching keys from {}", self.settings().0);
         self.answered(id, "a new key during an outage", Verdict::Invalid(&problem))
+    }
+
+    /// Checks that a cached key stops working after a long outage, and when the issuer serves no usable key.
+    fn revoke(&mut self) -> CheckOutcome {
+        self.reach(MAX_AGE)?;
+        let id = self.log_in(3, "c")?;
+        self.began("expired keys")?;
+        let reason = self.fail(true, false)?;
+        self.answered(id, "an expired key during an outage", Verdict::Invalid(&reason))?;
+        self.rig.wait(PAUSE)?;
+        let id = self.log_in(3, "c")?;
+        self.began("the end of an outage")?;
+        self.serve(3, "c")?;
+        self.answered(id, "a key after an outage", UNBOUND)?;
+
+        self.reach(RENEW_AFTER)?;
+        let id = self.log_in(3, "c")?;
+        self.began("old keys")?;
+        self.discover()?;
+        let keys = *self.rng.pick(&["[]", "null", r#"[{"kty": "oct"}]"#]);
+        self.respond(Ok(format!(r#"{{"keys": {keys}}}"#)))?;
+        same(RULE, "the warnings about an empty key set", &std::mem::take(&mut self.rig.warnings).len(), &1)?;
+        self.answered(id, "the last key after its withdrawal", Verdict::Invalid("no usable key"))
     }
 
     /// Checks the limit on the number of logins that wait for a key fetch. Auth method writes are exempt from the
@@ -333,6 +357,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
         story.check_claims()?;
         story.rotate()?;
         story.age()?;
+        story.revoke()?;
         if rng.one_in(6) {
             story.crowd()?;
             story.displace()?;

@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::change::{MAX_EXPIRED_PER_COMMAND, Writer};
 use super::{Command, Stamp, TokenTopic};
-use crate::api::acl::{AuthMethod, BindingRule, Change, Grants, Records, Syntax, Token, TokenSpec};
+use crate::api::acl::{AuthMethod, BindingRule, Change, Grants, KeyUrl, Records, Syntax, Token, TokenSpec};
 use crate::api::{Error, Reply, Response};
 use crate::id::Index;
 
@@ -34,6 +35,18 @@ pub enum AuthCommand {
     /// Deletes a batch of expired local tokens, earliest first. Expiry is judged by the leader's wall-clock time in the
     /// command's `Stamp`.
     ExpireLocalTokens,
+    /// Passes an issuer's public keys to the caches of all servers. The store does not keep the keys.
+    ShareKeys(FetchedKeys),
+}
+
+/// The public keys that the leader has fetched for an auth method.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchedKeys {
+    pub(crate) source: KeyUrl,
+    /// The issuer in the discovery document, if there is one.
+    pub(crate) issuer: Option<String>,
+    /// The JSON Web Key Set, or nothing if the issuer has no usable key.
+    pub(crate) document: Bytes,
 }
 
 /// The result of verifying a JWT and evaluating the binding rules.
@@ -78,6 +91,7 @@ impl fmt::Display for AuthCommand {
             Self::Login(login) => write!(f, "login method={:?}", login.token.auth_method),
             Self::CreateLocalToken(token) => write!(f, "create-local-token name={:?}", token.description),
             Self::ExpireLocalTokens => f.write_str("expire-local-tokens"),
+            Self::ShareKeys(keys) => write!(f, "share-keys bytes={}", keys.document.len()),
         }
     }
 }
@@ -123,6 +137,7 @@ impl Writer<'_> {
                 self.note_auth(self.tables.auth.changed == Index(0));
                 Records::Tokens(vec![self.set(token)])
             }
+            AuthCommand::ShareKeys(_) => return Ok(Response::Done(true)),
             AuthCommand::ExpireLocalTokens => {
                 let expired = self.tables.origins.local_expiries.iter().take_while(|(time, _)| *time <= stamp.time);
                 return self

@@ -40,7 +40,7 @@ use uuid::Uuid;
 pub use change::{Command, Stamp};
 pub(super) use feed::RECORD_TOMBSTONE;
 pub(crate) use login::unknown_method;
-pub use login::{AuthCommand, VerifiedLogin};
+pub use login::{AuthCommand, FetchedKeys, VerifiedLogin};
 pub(crate) use methods::MAX_METHODS;
 pub use query::TokenTopic;
 pub(super) use replica::Replica;
