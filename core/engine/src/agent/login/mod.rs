@@ -134,6 +134,7 @@ impl Logins {
             method.kind.clone_from(&before.kind);
         }
         let config = method.jwt_config().map_err(invalid)?;
+        JwtConfig::check_units(&method.config).map_err(|why| invalid(format!("Invalid Auth Method: {why}")))?;
         check_locality(cx, &method)?;
         let (ttl, shortest) = (method.max_token_ttl, cx.config.limits.token_ttl_min);
         if !ttl.is_zero() && ttl < shortest {
@@ -160,15 +161,28 @@ impl Logins {
         check_locality(cx, method)?;
         let jwt = Jwt::parse(&login.bearer_token)?;
         let compiled = self.compile(store, method)?;
-        let config = &compiled.config;
-        jwt.check_algorithm(&config.algorithms)?;
-        let (claims, issuer) = match &config.source {
+        jwt.check_algorithm(&compiled.config.algorithms)?;
+        let (claims, issuer) = match &compiled.config.source {
             KeySource::Fixed(keys) => (verify(&mut self.rate, cx.now, &jwt, keys, &compiled)?, None),
             KeySource::Remote(source) => self.verify_remotely(cx, &jwt, (source, &compiled), opened)?,
         };
+        // Anyone can replay an expired or foreign JWT, and its signature costs as much as a wrong one.
+        Self::bind(cx, store, (method, &compiled), login, (&claims, issuer.as_deref()))
+            .inspect_err(|_| self.rate.record_failure(cx.now, &method.name))
+    }
+
+    /// Validates the claims of a JWT whose signature is valid, and evaluates the binding rules.
+    fn bind(
+        cx: &Context,
+        store: &Store,
+        (method, compiled): (&AuthMethod, &Compiled),
+        login: &Login,
+        (claims, issuer): (&Claims, Option<&str>),
+    ) -> Result<VerifiedLogin, Stop> {
+        let config = &compiled.config;
         let time = cx.config.time_of_day(cx.now);
         let time = time.ok_or_else(|| invalid("cannot verify the JWT: the leader has no wall-clock time"))?;
-        let identity = config.identity(&claims, issuer.as_deref(), time)?;
+        let identity = config.identity(claims, issuer, time)?;
         let (datacenter, mut bound) = (&cx.config.datacenter, Bound::default());
         for binding in &compiled.bindings {
             let applied = binding.apply(config, &identity, datacenter, &mut bound);

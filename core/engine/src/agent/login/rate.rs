@@ -1,7 +1,7 @@
 //! Rate limits for logins. A login needs no token and is verified on the leader's agent thread, so unlimited logins
 //! could overload the leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::api::Error;
 use crate::error::Busy;
@@ -18,36 +18,45 @@ const BURST: Duration = Duration::from_secs(2);
 /// logins can be verified at once.
 const MAX_WAITERS: usize = 512;
 
+/// The number of logins per auth method that can wait even beyond [`MAX_WAITERS`], so that a flood at one method does
+/// not block a key rotation at another.
+const RESERVED_WAITERS: usize = 8;
+
 const BUSY: Error = Error::Busy { what: Busy::Logins, limit: PER_SECOND as u64 };
 
-/// The logins that are waiting for keys. Finished logins are removed lazily.
+/// The logins that are waiting for keys, each with its auth method. Finished logins are removed lazily.
 #[derive(Debug, Default)]
-pub(in crate::agent) struct Waiters(BTreeSet<Ticket>);
+pub(in crate::agent) struct Waiters(BTreeMap<Ticket, String>);
 
 impl Waiters {
     /// Adds a login to the set of waiting logins. If the set is full, first removes the logins for which `is_waiting`
-    /// returns false. Fails if the set is still full.
-    pub(in crate::agent) fn admit(&mut self, ticket: Ticket, is_waiting: impl Fn(Ticket) -> bool) -> Result<(), Error> {
+    /// returns false. Fails if the set is still full and the method has used its reserve.
+    pub(in crate::agent) fn admit(
+        &mut self,
+        ticket: Ticket,
+        method: &str,
+        is_waiting: impl Fn(Ticket) -> bool,
+    ) -> Result<(), Error> {
         self.0.remove(&ticket);
-        if self.0.len() == MAX_WAITERS {
-            self.0.retain(|other| is_waiting(*other));
+        if self.0.len() >= MAX_WAITERS {
+            self.0.retain(|other, _| is_waiting(*other));
         }
-        if self.0.len() == MAX_WAITERS {
+        if self.0.len() >= MAX_WAITERS && self.0.values().filter(|other| *other == method).count() >= RESERVED_WAITERS {
             return Err(BUSY);
         }
-        self.0.insert(ticket);
+        self.0.insert(ticket, method.to_owned());
         Ok(())
     }
 }
 
 /// A token bucket for signature checks. Instead of a token count, it stores the time at which it will be full again.
 ///
-/// An auth method that has recently received an invalid signature may use only half of the bucket. A flood of invalid
+/// An auth method that has recently refused a JWT for any reason may use only half of the bucket. A flood of invalid
 /// JWTs for one method therefore leaves capacity for the other methods.
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
     full_at: Instant,
-    /// For each auth method, the last time that a JWT had an invalid signature.
+    /// For each auth method, the last time that a JWT was refused after a signature check.
     failed_at: BTreeMap<String, Instant>,
 }
 
@@ -65,7 +74,7 @@ impl RateLimit {
         Ok(())
     }
 
-    /// Records an invalid signature.
+    /// Records a signature check that led to no token.
     pub(super) fn record_failure(&mut self, now: Instant, method: &str) {
         self.failed_at.retain(|_, at| now < *at + BURST);
         self.failed_at.insert(method.to_owned(), now);
@@ -79,9 +88,10 @@ mod tests {
     #[test]
     fn waiting_login_keeps_its_place_until_it_ends() {
         let mut waiters = Waiters::default();
-        assert_eq!((0..1000).filter(|n| waiters.admit(Ticket(*n), |_| true).is_ok()).count(), MAX_WAITERS);
-        assert_eq!(waiters.admit(Ticket(0), |_| true), Ok(()));
-        assert_eq!(waiters.admit(Ticket(1000), |other| other != Ticket(0)), Ok(()));
+        assert_eq!((0..1000).filter(|n| waiters.admit(Ticket(*n), "a", |_| true).is_ok()).count(), MAX_WAITERS);
+        assert_eq!(waiters.admit(Ticket(0), "a", |_| true), Ok(()));
+        assert_eq!(waiters.admit(Ticket(1000), "a", |other| other != Ticket(0)), Ok(()));
+        assert_eq!((2000..3000).filter(|n| waiters.admit(Ticket(*n), "b", |_| true).is_ok()).count(), RESERVED_WAITERS);
     }
 
     #[test]

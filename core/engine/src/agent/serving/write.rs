@@ -88,13 +88,15 @@ impl Agent {
             return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
         }
         let stamp = Stamp::new(self.rng.uuid(), self.cx.config.time_of_day(self.cx.now));
-        let is_login = matches!(**change, acl::AuthChange::Login(_));
         match self.logins.prepare(&mut self.cx, &self.store, (change, *opened), stamp) {
             Ok(command) => self.append(ticket, &Command::Acl(command)),
             Err(Stop::Refuse(error)) => self.calls.reply(ticket, Err(error)),
             Err(Stop::AwaitKeys(until)) => {
                 let is_waiting = |other| self.calls.get(other).is_some_and(|open| open.stage == Stage::FetchingKeys);
-                let admitted = if is_login { self.logins.waiters.admit(ticket, is_waiting) } else { Ok(()) };
+                let admitted = match &**change {
+                    acl::AuthChange::Login(login) => self.logins.waiters.admit(ticket, &login.auth_method, is_waiting),
+                    _ => Ok(()),
+                };
                 match admitted {
                     Ok(()) => self.calls.enter(ticket, Stage::FetchingKeys, Some(until)),
                     Err(error) => self.calls.reply(ticket, Err(error)),

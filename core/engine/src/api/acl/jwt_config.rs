@@ -91,6 +91,19 @@ impl JwtConfig {
         })
     }
 
+    /// Fails if a leeway is a number that was probably meant as seconds. Stored methods may have such a number, so
+    /// [`parse`](Self::parse) accepts it.
+    pub(crate) fn check_units(json: &str) -> Result<(), String> {
+        for (key, value) in Object::parse(json)?.0 {
+            if let Some(number @ 1..1_000_000_000) = value.as_u64().filter(|_| key.ends_with("Leeway")) {
+                return Err(format!(
+                    "{key} is {number} nanoseconds, which is less than a second: add a unit, as in \"{number}s\""
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether `ClaimMappings` maps a claim to this name.
     pub(crate) fn maps_value(&self, name: &str) -> bool {
         self.values.values().any(|mapped| mapped == name)
@@ -112,7 +125,10 @@ impl JwtConfig {
             not_before_leeway: self.not_before_leeway,
             clock_skew_leeway: self.clock_skew_leeway,
         };
-        for issuer in discovered.into_iter().chain([self.issuer.as_str()]) {
+        // Google omits the scheme in some of its JWTs.
+        let spelled =
+            discovered.map(|url| url.strip_prefix("https://").filter(|rest| *rest == claims.issuer()).unwrap_or(url));
+        for issuer in spelled.into_iter().chain([self.issuer.as_str()]) {
             claims.check(&expected(issuer), time_of_day.as_secs())?;
         }
         claims.map(&self.values, &self.lists)

@@ -17,19 +17,26 @@ impl Selector {
         if text.is_empty() { Ok(Expression::All(Vec::new())) } else { parse(CLAIMS, text) }.map(Self)
     }
 
-    /// Returns whether the selector matches the identity. Unlike an ordinary filter expression, a selector never
-    /// matches if it reads a missing claim. Otherwise `value.team != "guests"` would grant access to a JWT without a
-    /// `team` claim.
+    /// Returns whether the selector matches the identity. Unlike in an ordinary filter expression, a test of a missing
+    /// claim is neither true nor false. Otherwise `value.team != "guests"` would grant access to a JWT without a `team`
+    /// claim.
     pub(crate) fn matches(&self, identity: &Identity) -> bool {
         evaluate(&self.0, identity) == Some(true)
     }
 }
 
-/// Evaluates an expression from left to right. Returns `None` if it reads an absent claim.
+/// Evaluates an expression in three-valued logic. Returns `None` if the result depends on an absent claim.
 fn evaluate(expression: &Expression, identity: &Identity) -> Option<bool> {
     let until = |all: &[Expression], decisive: bool| {
-        let mut results = all.iter().map(|one| evaluate(one, identity));
-        results.find(|result| *result != Some(!decisive)).unwrap_or(Some(!decisive))
+        let mut result = Some(!decisive);
+        for one in all {
+            match evaluate(one, identity) {
+                Some(value) if value == decisive => return Some(decisive),
+                Some(_) => {}
+                None => result = None,
+            }
+        }
+        result
     };
     match expression {
         Expression::Any(all) => until(all, true),
@@ -62,6 +69,9 @@ mod tests {
             (r#""task" in value and "service" not in value"#, true),
             (r#"value.task matches "^w" and "ops" in list.groups and "groups" in list"#, true),
             (r#"value.task == "web" or value.team == "a""#, true),
+            (r#"value.team == "a" or value.task == "web""#, true),
+            (r#"not (value.team == "a" and value.task == "db")"#, true),
+            (r#"not (value.team == "a" or value.task == "db")"#, false),
             (r#""op" in list.groups or list.groups is empty"#, false),
             (r#"value.team != "guests""#, false),
             (r#"not value.team == "guests""#, false),

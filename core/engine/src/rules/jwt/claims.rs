@@ -9,6 +9,9 @@ use super::error::{Error, excerpt};
 const DEFAULT_LEEWAY_SECONDS: i64 = 150;
 const DEFAULT_CLOCK_SKEW_SECONDS: i64 = 60;
 
+/// 2^53, from which on a floating-point number no longer represents every integer.
+const INEXACT_FROM: f64 = 9_007_199_254_740_992.0;
+
 /// The claims of a JWT whose signature is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims(pub(super) Value);
@@ -52,11 +55,16 @@ impl Claims {
     /// Fails with the first requirement that the claims do not meet.
     pub fn check(&self, expected: &Expectations<'_>, unix_seconds: u64) -> Result<(), Error> {
         self.check_time(expected, i64::try_from(unix_seconds).unwrap_or(i64::MAX))?;
-        let issuer = self.0["iss"].as_str().unwrap_or_default();
+        let issuer = self.issuer();
         if !expected.issuer.is_empty() && issuer != expected.issuer {
             return Err(Error::WrongIssuer(excerpt(issuer)));
         }
         self.check_audience(expected)
+    }
+
+    /// Returns the `iss` claim, or an empty string if there is none.
+    pub(crate) fn issuer(&self) -> &str {
+        self.0["iss"].as_str().unwrap_or_default()
     }
 
     fn check_time(&self, expected: &Expectations<'_>, now: i64) -> Result<(), Error> {
@@ -103,21 +111,21 @@ impl Claims {
     ///
     /// # Errors
     /// Fails if a claim in `values` is an object or a list. Also fails if a claim in `lists` is an object or contains
-    /// one.
+    /// one, and if a number is too large to be exact.
     pub fn map(&self, values: &BTreeMap<String, String>, lists: &BTreeMap<String, String>) -> Result<Identity, Error> {
         let mut identity = Identity::default();
         for (claim, name) in values {
             let value = self.find(claim);
             if !value.is_null() {
                 let text = scalar(value).ok_or_else(|| {
-                    invalid(claim, "a string, a number or a boolean: map lists with ListClaimMappings")
+                    invalid(claim, "a string, a 64-bit integer or a boolean: map lists with ListClaimMappings")
                 })?;
                 identity.values.insert(name.clone(), text);
             }
         }
         for (claim, name) in lists.iter().filter(|(claim, _)| !self.find(claim).is_null()) {
             let texts: Option<Vec<String>> = elements(self.find(claim)).iter().map(scalar).collect();
-            let mut texts = texts.ok_or_else(|| invalid(claim, "a list of strings, numbers or booleans"))?;
+            let mut texts = texts.ok_or_else(|| invalid(claim, "a list of strings, 64-bit integers or booleans"))?;
             texts.retain(|text| !text.is_empty());
             identity.lists.insert(name.clone(), texts);
         }
@@ -156,12 +164,15 @@ fn elements(value: &Value) -> &[Value] {
     }
 }
 
-/// Converts a string, boolean or number to text. A number is truncated to an integer.
+/// Converts a string, boolean or number to text. A number is truncated to an integer. Returns `None` if parsing may
+/// have rounded that integer, because different claims would then get the same identity.
 fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(flag) => Some(flag.to_string()),
-        Value::Number(number) if number.is_f64() => number.as_f64().map(|number| (number as i64).to_string()),
+        Value::Number(number) if number.is_f64() => {
+            number.as_f64().filter(|number| number.abs() < INEXACT_FROM).map(|number| (number as i64).to_string())
+        }
         Value::Number(number) => Some(number.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
     }

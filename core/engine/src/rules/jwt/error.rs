@@ -57,7 +57,9 @@ pub enum Error {
     )]
     NoStart(u64),
     /// The JWT's issuer differs from the one that the auth method expects.
-    #[error("the JWT has the issuer {0:?}, which the auth method does not accept: check BoundIssuer")]
+    #[error(
+        "the JWT has the issuer {0:?}, which the auth method does not accept: check BoundIssuer or OIDCDiscoveryURL"
+    )]
     WrongIssuer(String),
     /// The JWT contains none of the auth method's audiences.
     #[error("the aud claim of the JWT contains none of the auth method's BoundAudiences")]

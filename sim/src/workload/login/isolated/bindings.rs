@@ -78,9 +78,8 @@ fn add_binding(rng: &mut Rng, rig: &mut Rig, method: &str) -> Result<Binding, St
 fn granted(bindings: &[Binding], task: Option<&str>, is_admin: bool) -> Option<Vec<String>> {
     let (mut grants, mut access) = (BTreeSet::new(), BTreeMap::new());
     let (is_other, is_either) = (task.is_some_and(|task| task != "Web"), is_admin || task == Some("Web"));
-    // A selector is evaluated from left to right, and never matches if it reads a missing claim.
-    let matches =
-        [true, true, task.is_some(), is_other, is_admin, is_other, is_either, task.is_some() && is_either, !is_admin];
+    // A selector does not match if its result depends on a missing claim.
+    let matches = [true, true, task.is_some(), is_other, is_admin, is_other, is_either, is_either, !is_admin];
     for &Binding { kind, pattern, .. } in bindings.iter().filter(|binding| matches[binding.selector]) {
         if let Some((_, read, written)) = TEMPLATES.iter().find(|template| template.0 == kind) {
             for resource in *read {

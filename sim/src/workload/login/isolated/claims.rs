@@ -110,11 +110,13 @@ fn check_mappings(rng: &mut Rng) -> CheckOutcome {
     let number = rng.u64();
     let text = number.to_string();
     // Each claim has its result as a value and as a list. `None` means that the mapping fails.
-    let cases: [(Value, _, Option<&[&str]>); 8] = [
+    let cases: [(Value, _, Option<&[&str]>); 10] = [
         (json!("Web"), Some("Web"), Some(&["Web"])),
         (json!(""), Some(""), Some(&[])),
         (json!(false), Some("false"), Some(&["false"])),
         (json!(-2.75), Some("-2"), Some(&["-2"])),
+        (json!(1e20), None, None),
+        (json!([-1e16]), None, None),
         (json!(number), Some(&text), Some(&[&text])),
         (json!(["b", "", 7, true]), None, Some(&["b", "7", "true"])),
         (json!(["a", ["b"]]), None, None),

@@ -230,7 +230,9 @@ impl Story {
             let id = self.rig.send([call])?;
             self.answered(id, "a login with another issuer or audience", verdict)?;
         }
-        Ok(())
+        let call = self.login(0, "a", Some(("iss", self.url.trim_start_matches("https://"))));
+        let id = self.rig.send([call])?;
+        self.answered(id, "an issuer without its scheme", UNBOUND)
     }
 
     /// Checks logins while the identity provider rotates its signing key. When this method returns, the provider is

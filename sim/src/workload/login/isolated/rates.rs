@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::super::provider;
 use super::rig::{
-    NANOSECOND, NO_KEY, Rig, SECOND, UNBOUND, Verdict, log_in, method, same, sign, static_keys, timeless, with_token,
+    NANOSECOND, NO_KEY, Rig, SECOND, UNBOUND, Verdict, log_in, method, rule, same, sign, static_keys, timeless,
+    with_token,
 };
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
@@ -19,7 +20,7 @@ const RULE: &str = "login/limits";
 /// The time that the rate limiter needs to allow one more signature check. The limit is 256 checks per second.
 const CHECK: Duration = Duration::from_nanos(1_000_000_000 / 256);
 
-/// The duration of the penalty for a wrong signature. During the penalty, the affected auth method may use only half of
+/// The duration of the penalty for a refused JWT. During the penalty, the affected auth method may use only half of
 /// the rate limit's burst.
 const PENALTY: Duration = Duration::from_secs(2);
 
@@ -31,6 +32,8 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
         config["JWTValidationPubKeys"] = json!(vec![&pem; cost as usize]);
         rig.write(AuthChange::SetMethod(method(&cost.to_string(), &config)))?;
     }
+    // Only the first method grants anything.
+    rig.write(AuthChange::SetRule(rule(&costs[0].to_string(), "service", "web")))?;
     let forged = format!("{}.AAAA", jwt.rsplit_once('.').unwrap_or_default().0);
     // The credit is the number of available checks, multiplied by `CHECK`.
     let (mut credit, mut penalty_ends) = (CHECK * 512, [Instant::ZERO; 3]);
@@ -56,10 +59,17 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
             continue;
         }
         credit -= cost;
-        if is_forged {
+        let verdict = if is_forged {
+            NO_KEY
+        } else if number == 0 {
+            Verdict::Accepted
+        } else {
+            UNBOUND
+        };
+        if verdict != Verdict::Accepted {
             penalty_ends[number] = rig.now + PENALTY;
         }
-        (if is_forged { NO_KEY } else { UNBOUND }).check(RULE, &what, &reply)?;
+        verdict.check(RULE, &what, &reply)?;
     }
     Ok(())
 }
