@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use lictor_core::{jwt, text_file};
+use lictor_core::{jwt, log_text, text_file};
 use tempfile::NamedTempFile;
 
 use crate::acl::key_and_value;
@@ -107,7 +107,9 @@ fn log_in(args: LoginArgs) -> Result<(), CommandError> {
 fn read_jwt(path: &Path) -> Result<String, CommandError> {
     // Allow extra space, because the file may be in UTF-16 and may have whitespace around the JWT.
     let limit = 4 * jwt::MAX_JWT_BYTES as u64;
-    let failed = |why: String| CommandError(format!("Error reading bearer token file {}: {why}", path.display()));
+    // The option may hold the JWT itself by mistake.
+    let name = log_text::redact(&path.to_string_lossy(), &[]).into_owned();
+    let failed = |why: String| CommandError(format!("Error reading bearer token file {name}: {why}"));
     let bytes = if path == Path::new("-") {
         lictor_runtime::read_all(io::stdin().lock(), limit)
     } else {

@@ -45,7 +45,7 @@ const ROUTE_WORDS: [&str; 10] = [
 ];
 
 /// Replaces the secrets in a text with `***`. This covers passwords in URLs, tokens in query strings, headers and
-/// paths, and whole-word occurrences of the `known` secrets.
+/// paths, JWTs, and whole-word occurrences of the `known` secrets.
 ///
 /// ```
 /// use lictor_core::log_text::redact;
@@ -54,7 +54,7 @@ const ROUTE_WORDS: [&str; 10] = [
 /// ```
 #[must_use]
 pub fn redact<'t>(text: &'t str, known: &[&str]) -> Cow<'t, str> {
-    let mut secrets: Vec<Range<usize>> = passwords(text).chain(tokens(text)).collect();
+    let mut secrets: Vec<Range<usize>> = passwords(text).chain(tokens(text)).chain(jwts(text)).collect();
     for secret in known.iter().filter(|secret| !secret.is_empty()) {
         let is_word = |range: &Range<usize>| {
             !text[..range.start].ends_with(char::is_alphanumeric)
@@ -101,6 +101,31 @@ fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
             url.rfind('@').filter(|_| !is_host)
         })?;
         (colon < end).then_some(start + colon + 1..start + end)
+    })
+}
+
+/// Returns the byte ranges of the JWTs in `text`. A JWT has three base64url parts, the first of which is a JSON object.
+fn jwts(text: &str) -> impl Iterator<Item = Range<usize>> {
+    /// The encodings of `{` followed by a quote or by whitespace.
+    const STARTS: [&[u8]; 5] = [b"eyJ", b"eyA", b"ewo", b"ew0", b"ewk"];
+    /// The encoded length of `{"alg":"none"}`.
+    const SHORTEST_HEADER: usize = 19;
+
+    let mut next = 0;
+    text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric() && !b"-_.=".contains(byte)).filter_map(move |word| {
+        let end = next + word.len();
+        let mut at = std::mem::replace(&mut next, end + 1);
+        let headers = word.rsplitn(3, |byte| *byte == b'.').nth(2)?;
+        for part in headers.split(|byte| *byte == b'.') {
+            if let Some(start) = part.windows(SHORTEST_HEADER).position(|header| STARTS.contains(&&header[..3]))
+                // Host names such as `framework-scheduler-canary.service.consul` have no uppercase letters.
+                && part[start..].iter().any(u8::is_ascii_uppercase)
+            {
+                return Some(at + start..end);
+            }
+            at += part.len() + 1;
+        }
+        None
     })
 }
 

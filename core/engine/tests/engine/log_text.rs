@@ -20,6 +20,7 @@ fn only_secrets_are_masked() {
         ),
         ("/ui/dc1/acls/s3 /ui/dc1/acls/tokens/s4", "/ui/dc1/acls/*** /ui/dc1/acls/tokens/***"),
         ("/v1/acl/token/self?token=s3", "/v1/acl/token/self?token=***"),
+        ("ä \"eyJhbGciOiJFZERTQSJ9.e30.c2ln\" /a.b%20eyAiYWxnIjogIkVkRFNBIn0=.e30=.c-_n?c", "ä \"***\" /a.b%20***?c"),
         ("no key \"known\" in unknown", "no key \"***\" in unknown"),
     ] {
         assert_eq!(redact(text, &["known", ""]), redacted);
@@ -32,6 +33,8 @@ fn only_secrets_are_masked() {
         "/v1/agent/token/dns",
         "/v1/acl/tokens",
         "token=",
+        "framework-scheduler-canary.service.consul",
+        "keyJar.tar.gz",
     ] {
         assert_eq!(redact(plain, &[]), plain);
     }
