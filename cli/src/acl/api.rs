@@ -15,6 +15,9 @@ use crate::line::printable_json;
 /// The length of a complete ID, which is a UUID.
 pub(super) const ID_CHARS: usize = 36;
 
+/// The remedy for a missing record of a kind that each datacenter stores separately.
+const ELSEWHERE: &str = "If it is local to another datacenter, name that datacenter with -datacenter";
+
 /// Options shared by all `acl` commands.
 #[derive(Debug, clap::Args)]
 pub(super) struct Common {
@@ -133,10 +136,22 @@ impl Api {
         // succeeds.
         let is_missing = self.fetch(id).is_err_and(|CommandError(why)| why.contains("not found"));
         self.call(&format!("Error deleting {name} {id:?}"), |acl| acl.delete(self.kind, id))?;
+        if is_missing && self.kind == Kind::Token {
+            return Err(unknown_here(name, id));
+        }
         if is_missing {
             hint::always(format!("nothing was deleted, because the {name} {id:?} did not exist"));
         }
         Ok(format!("{:?} {id:?} deleted successfully", self.kind))
+    }
+
+    /// Reports that an auth method or binding rule did not exist. Fails if it may exist in another datacenter.
+    pub(super) fn report_missing(&self, name: &str, id: &str) -> Result<(), CommandError> {
+        if !self.client.call(|api| api.catalog().datacenters()).is_ok_and(|all| all.len() == 1) {
+            return Err(unknown_here(name, id));
+        }
+        hint::always(format!("nothing was deleted, because the {name} {id:?} did not exist"));
+        Ok(())
     }
 
     /// Returns a legacy token's rules, translated to policy syntax.
@@ -181,11 +196,19 @@ impl Api {
     }
 }
 
+/// Returns the error for deleting a record that this datacenter lacks. The record may still grant access elsewhere.
+fn unknown_here(name: &str, id: &str) -> CommandError {
+    CommandError(format!("Nothing was deleted: the {name} {id:?} is unknown in this datacenter. {ELSEWHERE}"))
+}
+
 /// Returns the single ID in `matches`. Fails if there are no matches or several. The error message includes `name` (the
 /// kind of record) and `sought` (the search term).
 pub(super) fn only_id(name: &str, sought: &str, mut matches: impl Iterator<Item = String>) -> Outcome {
     match (matches.next(), matches.next()) {
         (Some(id), None) => Ok(id),
+        (None, _) if matches!(name, "token" | "binding rule") => {
+            Err(CommandError(format!("Error determining {name} ID: no such {name}: {sought}. {ELSEWHERE}")))
+        }
         (None, _) => Err(CommandError(format!("Error determining {name} ID: no such {name}: {sought}"))),
         _ => Err(CommandError(format!(
             "Error determining {name} ID: more than one ID starts with {sought}; give a longer prefix"

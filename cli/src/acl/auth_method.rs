@@ -132,7 +132,7 @@ pub(super) fn run(command: Commands) -> Outcome {
             let is_missing = matches!(find(&api, &name), Ok(None));
             api.call(&format!("Error deleting auth method {name:?}"), |acl| acl.delete_auth_method(&name))?;
             if is_missing {
-                hint::always(format!("nothing was deleted, because the auth method {name:?} did not exist"));
+                api.report_missing("auth method", &name)?;
             }
             Ok(format!("Auth method {name:?} deleted successfully"))
         }

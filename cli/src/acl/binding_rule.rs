@@ -131,7 +131,7 @@ pub(super) fn run(command: Commands) -> Outcome {
             let is_missing = matches!(read(&api, &id), Ok(None));
             api.call(&format!("Error deleting binding rule {id:?}"), |acl| acl.delete_binding_rule(&id))?;
             if is_missing {
-                hint::always(format!("nothing was deleted, because the binding rule {id:?} did not exist"));
+                api.report_missing("binding rule", &id)?;
             }
             Ok(format!("Binding rule {id:?} deleted successfully"))
         }
