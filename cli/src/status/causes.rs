@@ -29,6 +29,8 @@ pub(super) struct Catalog {
     /// Whether some nodes or services were not looked up because of the [`LOOKUPS`] limit. If so, the report may
     /// understate the impact of a failure.
     pub(super) is_partial: bool,
+    /// Whether the token's rules can hide nodes or services, or `None` if the agent does not say.
+    pub(super) is_filtered: Option<bool>,
 }
 
 impl Catalog {
@@ -63,7 +65,15 @@ impl Catalog {
             }
         }
         critical.extend(copies);
-        Ok(Self { services, critical, report: findings.group(), is_partial: nodes.len().max(affected.len()) > LOOKUPS })
+        let visibility = client.call(|api| api.query::<Value>("operator/visibility").stale());
+        let is_filtered = visibility.ok().and_then(|answer| answer["Filtered"].as_bool());
+        Ok(Self {
+            services,
+            critical,
+            report: findings.group(),
+            is_partial: nodes.len().max(affected.len()) > LOOKUPS,
+            is_filtered,
+        })
     }
 
     /// Returns the table row for a failing node or service. The row shows the severity, the name, the impact on

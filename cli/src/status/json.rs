@@ -35,6 +35,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         "Audit": cluster.background.audit_json(),
         "Causes": cluster.catalog.as_ref().map(|catalog| catalog.report.causes.iter().map(|cause| catalog.json(cause)).collect::<Vec<_>>()),
         "CausesPartial": cluster.catalog.as_ref().map(|catalog| catalog.is_partial),
+        "Filtered": cluster.catalog.as_ref().and_then(|catalog| catalog.is_filtered),
         "SyncFailure": cluster.sync_failure,
         "ReplicationFailure": replication.and_then(|it| it.last_error_message.as_ref()).filter(|it| !it.is_empty()),
     })

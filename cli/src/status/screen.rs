@@ -218,6 +218,9 @@ fn services(cluster: &Cluster) -> String {
              Query /v1/health/service/NAME for the state of a service."
         );
     }
+    if catalog.is_filtered == Some(true) {
+        rows += "These counts are filtered: the ACL token cannot read all nodes and services.\n";
+    }
     let mut text = format!(" {}", counted(catalog.services, "service"));
     if critical.is_empty() {
         return text + if causes.is_empty() { ", nothing critical.\n" } else { ", nothing critical:\n" } + &rows;
@@ -357,7 +360,7 @@ mod tests {
             findings.add_instance("s3", service, service);
         }
         critical.iter().for_each(|check| findings.set_total(&check.service_name, 1));
-        Catalog { services: 4, report: findings.group(), critical, is_partial: false }
+        Catalog { services: 4, report: findings.group(), critical, ..Catalog::default() }
     }
 
     #[test]

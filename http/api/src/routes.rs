@@ -264,6 +264,8 @@ pub(crate) static SUBJECTS: Table = &[
              their defaults."),
         row("GET", "operator/usage", operator::usage, "dc stale consistent", "`operator:read`", "guide/operating.md",
             "Returns the number of nodes, services and service instances."),
+        row("GET", "operator/visibility", operator::visibility, "dc stale consistent", "", "guide/monitoring.md",
+            "Reports in `Filtered` whether the token's rules can hide nodes or services."),
         row("GET", "operator/autopilot/state", operator::state, "dc", "`operator:read`", "guide/operating.md",
             "Returns the health of the servers, keyed by ID. The HTTP status is 200 even if a server is unhealthy."),
         row("GET", "operator/autopilot/health", operator::health, "dc", "`operator:read`", "guide/operating.md#autopilot",

@@ -7,7 +7,7 @@ use lictor_tests::cluster::{client, joining, server_of};
 use lictor_tests::{Agent, binary, until};
 use serde_json::json;
 
-use super::acl::configured;
+use super::acl::{ask, configured};
 
 /// Runs `lictor status`, and returns its exit status and its combined output.
 fn status(address: &str, token: &str) -> (Option<i32>, String) {
@@ -87,6 +87,15 @@ fn health_is_unknown_if_it_cannot_be_read() {
     let agent = Agent::start(&configured(directory.path(), vec!["-dev".to_owned()], &config));
     wait_for(&agent, "root", 0, &["The only server is healthy"]);
     wait_for(&agent, "", 3, &["Permission denied", "operator = \"read\""]);
+
+    let catalog = r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;
+    for (name, rules, is_filtered) in [("narrow", "", true), ("wide", catalog, false)] {
+        let policy = json!({ "Name": name, "Rules": format!("operator = \"read\" {rules}") });
+        ask(&agent, "root", "PUT", "/v1/acl/policy", &policy.to_string());
+        let token = ask(&agent, "root", "PUT", "/v1/acl/token", &json!({ "Policies": [{ "Name": name }] }).to_string());
+        let (code, said) = status(&agent.address().to_string(), token.json()["SecretID"].as_str().unwrap());
+        assert_eq!((code, said.contains("counts are filtered")), (Some(0), is_filtered), "{said}");
+    }
 }
 
 #[test]

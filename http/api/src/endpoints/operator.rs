@@ -99,6 +99,19 @@ pub(crate) fn usage(form: Form<'_>) -> Parsing {
     form.call(Request::Usage { read: form.params.read_at_once()? }, Shape::Read)
 }
 
+/// Parses a request that asks whether the caller's view of the catalog is filtered. The answer depends only on the
+/// token's rules, so it does not reveal whether a hidden object exists.
+pub(crate) fn visibility(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| match reply {
+        Ok(Response::Activity(activity)) => {
+            Some(response::json(&json!({ "Filtered": !activity.sees_all_health }), target))
+        }
+        _ => None,
+    });
+    form.call(Request::Activity { events: 0, with_failing: false, read: form.params.read_at_once()? }, shape)
+}
+
 pub(crate) fn usage_json(read: &Read<Usage>, target: Target<'_>) -> HttpResponse {
     let Usage { nodes, services, instances, servers } = read.value;
     let mut json = json!(response::MetaJson::from(&read.meta));
