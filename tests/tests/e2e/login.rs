@@ -23,12 +23,12 @@ use super::security_page::{blocks, run};
 
 const PAGE: &str = include_str!("../../../docs/guide/login.md");
 
-fn key(number: u8) -> Ed25519KeyPair {
+pub(super) fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
 }
 
 /// Returns a JWT for the service `web` that is valid for an hour. `changes` overrides claims and the algorithm.
-fn jwt(key_number: u8, changes: &Value) -> String {
+pub(super) fn jwt(key_number: u8, changes: &Value) -> String {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     let mut claims = json!({ "iat": now, "exp": now + 3600, "aud": "lictor", "service": "web", "alg": "EdDSA" });
     claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -90,19 +90,19 @@ impl Issuer {
     }
 }
 
-fn acl_config() -> Value {
+pub(super) fn acl_config() -> Value {
     let tokens = json!({ "initial_management": ROOT, "agent": ROOT });
     json!({ "acl": { "enabled": true, "default_policy": "deny", "tokens": tokens }, "log_level": "trace" })
 }
 
-fn server(directory: &Path) -> Agent {
+pub(super) fn server(directory: &Path) -> Agent {
     let agent = Agent::start(&configured(directory, server_of(1, "server", directory), &acl_config()));
     wait_for_tokens(&agent);
     agent
 }
 
 /// Runs a command in `directory`. Returns its standard output if it succeeds, and otherwise its standard error.
-fn lictor(agent: &Agent, directory: &Path, arguments: &[&str]) -> Result<String, String> {
+pub(super) fn lictor(agent: &Agent, directory: &Path, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(binary::lictor());
     command.current_dir(directory).args(arguments);
     command.env("CONSUL_HTTP_ADDR", agent.address().to_string()).env("CONSUL_HTTP_TOKEN", ROOT);
@@ -118,7 +118,7 @@ fn set_method(agent: &Agent, config: &Value) -> Answer {
 
 /// Creates the auth method `ci` and a binding rule. The rule grants a service identity, whose name comes from the
 /// `service` claim.
-fn trust(agent: &Agent, config: &Value) {
+pub(super) fn trust(agent: &Agent, config: &Value) {
     let rule = json!({
         "AuthMethod": "ci", "Selector": "\"service\" in value", "BindType": "service", "BindName": "${value.service}",
     });
@@ -127,11 +127,11 @@ fn trust(agent: &Agent, config: &Value) {
     }
 }
 
-fn login(agent: &Agent, jwt: &str) -> Answer {
+pub(super) fn login(agent: &Agent, jwt: &str) -> Answer {
     agent.ask("POST", "/v1/acl/login", json!({ "AuthMethod": "ci", "BearerToken": jwt }).to_string().as_bytes())
 }
 
-fn secret(answer: &Answer) -> String {
+pub(super) fn secret(answer: &Answer) -> String {
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.json()["SecretID"].as_str().unwrap().to_owned()
 }

@@ -54,6 +54,7 @@ mod reload;
 mod replace;
 mod resolvers;
 mod restarts;
+mod revocation;
 mod round_trip;
 mod security_page;
 mod settings;
