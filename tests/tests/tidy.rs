@@ -228,6 +228,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "identity",
             "io",
             "jwt",
+            "log_text",
             "keyring",
             "layout",
             "packet",

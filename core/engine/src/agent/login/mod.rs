@@ -25,6 +25,7 @@ use crate::api::Error;
 use crate::api::acl::{AuthChange, AuthMethod, BindingRule, JwtConfig, KeySource, KeyUrl, Login, TokenSpec};
 use crate::duration;
 use crate::id::Index;
+use crate::log_text::{redact, truncate};
 use crate::rules::jwt::{self, Claims, Jwt, KeySet, MAX_JWT_BYTES};
 use crate::state::authorize;
 use crate::state::store::Store;
@@ -157,7 +158,9 @@ impl Logins {
         login: &Login,
         opened: Instant,
     ) -> Result<VerifiedLogin, Stop> {
-        let method = store.auth_method(&login.auth_method).ok_or_else(|| unknown_method(&login.auth_method))?;
+        // The caller may have swapped the name and the JWT.
+        let unknown = || unknown_method(&truncate(&redact(&login.auth_method, &[]), 256));
+        let method = store.auth_method(&login.auth_method).ok_or_else(unknown)?;
         check_locality(cx, method)?;
         let jwt = Jwt::parse(&login.bearer_token)?;
         let compiled = self.compile(store, method)?;

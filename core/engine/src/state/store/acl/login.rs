@@ -11,7 +11,6 @@ use super::{Command, Stamp, TokenTopic};
 use crate::api::acl::{AuthMethod, BindingRule, Change, Grants, KeyUrl, Records, Syntax, Token, TokenSpec};
 use crate::api::{Error, Reply, Response};
 use crate::id::Index;
-use crate::log_text::{redact, truncate};
 
 /// The maximum number of tokens per auth method. The number is limited because deleting a method deletes all of its
 /// tokens in one log entry.
@@ -78,9 +77,6 @@ impl VerifiedLogin {
 
 /// Returns the error for a login with an auth method that does not exist.
 pub(crate) fn unknown_method(name: &str) -> Error {
-    // The caller may have swapped the name and the JWT.
-    let name = redact(name, &[]);
-    let name = truncate(&name, 256);
     Error::LoginDenied(format!("{}: auth method {name:?} not found", Error::UnknownToken))
 }
 
