@@ -10,7 +10,7 @@ use lictor_core::time::Duration;
 use serde_json::{Value, json};
 
 use super::super::provider;
-use super::rig::{NANOSECOND, Rig, SECOND, UNBOUND, Verdict, log_in, method, same, sign, static_keys};
+use super::rig::{NANOSECOND, Rig, SECOND, UNBOUND, Verdict, as_root, log_in, method, same, sign, static_keys};
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::violation;
@@ -146,8 +146,19 @@ fn check_mappings(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
+/// Checks that a leeway without a unit is refused in a write, but stays valid in a stored method.
+fn check_missing_unit(rig: &mut Rig) -> CheckOutcome {
+    let mut config = static_keys();
+    config["ClockSkewLeeway"] = json!(300);
+    let method = method("m", &config);
+    same(RULE, "a stored leeway without a unit", &method.check(), &Ok(()))?;
+    let reply = rig.ask(as_root(AuthChange::SetMethod(method)))?;
+    Verdict::Invalid("ClockSkewLeeway is 300 nanoseconds").check(RULE, "a new leeway without a unit", &reply)
+}
+
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     let mut rig = Rig::single(rng)?;
     (0..10).try_for_each(|_| check_requirements(rng, &mut rig))?;
+    check_missing_unit(&mut rig)?;
     check_mappings(rng)
 }

@@ -66,7 +66,6 @@ fn edge_methods() -> Vec<(AuthMethod, Option<&'static str>)> {
         (with(json!({ "JWTSupportedAlgs": ["RS256", "HS256"] })), Some("JWTSupportedAlgs: ")),
         (with(json!({ "ListClaimMappings": { "a": "x", "b": "x" } })), Some("ListClaimMappings maps more than one")),
         (with(json!({ "ClockSkewLeeway": "soon" })), Some("ClockSkewLeeway must be a duration")),
-        (with(json!({ "ClockSkewLeeway": 300 })), Some("ClockSkewLeeway is 300 nanoseconds")),
         (with(json!({ "ExpirationLeeway": 1.5 })), Some("ExpirationLeeway must be a duration")),
     ]
 }
