@@ -257,7 +257,7 @@ impl Driver {
                         self.io.peers.send(to, *packet);
                     }
                     Outgoing::RemotePacket(to, datacenter, packet) => {
-                        self.io.peers.send_remote(to, &datacenter, *packet)
+                        self.io.peers.send_remote(to, &datacenter, *packet);
                     }
                     Outgoing::Attribution(id, attribution) => {
                         if let Some(auditor) = self.auditors.remove(&id) {

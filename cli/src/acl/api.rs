@@ -137,20 +137,21 @@ impl Api {
         let is_missing = self.fetch(id).is_err_and(|CommandError(why)| why.contains("not found"));
         self.call(&format!("Error deleting {name} {id:?}"), |acl| acl.delete(self.kind, id))?;
         if is_missing && self.kind == Kind::Token {
-            return Err(unknown_here(name, id));
-        }
-        if is_missing {
+            self.report_missing(name, id)?;
+        } else if is_missing {
             hint::always(format!("nothing was deleted, because the {name} {id:?} did not exist"));
         }
         Ok(format!("{:?} {id:?} deleted successfully", self.kind))
     }
 
-    /// Reports that an auth method or binding rule did not exist. Fails if it may exist in another datacenter.
+    /// Reports that a record of a kind that each datacenter stores separately did not exist. Fails if other datacenters
+    /// are known, because the record may still grant access there.
     pub(super) fn report_missing(&self, name: &str, id: &str) -> Result<(), CommandError> {
+        let why = format!("the {name} {id:?} is unknown in this datacenter. {ELSEWHERE}");
         if !self.client.call(|api| api.catalog().datacenters()).is_ok_and(|all| all.len() == 1) {
-            return Err(unknown_here(name, id));
+            return Err(CommandError(format!("Nothing was deleted: {why}")));
         }
-        hint::always(format!("nothing was deleted, because the {name} {id:?} did not exist"));
+        hint::always(format!("nothing was deleted, because {why}"));
         Ok(())
     }
 
@@ -194,11 +195,6 @@ impl Api {
     pub(super) fn render<T: Serialize + ?Sized>(&self, value: &T, pretty: impl FnOnce(&T, bool) -> String) -> String {
         if self.is_json { indented(&value) } else { pretty(value, self.has_meta) }
     }
-}
-
-/// Returns the error for deleting a record that this datacenter lacks. The record may still grant access elsewhere.
-fn unknown_here(name: &str, id: &str) -> CommandError {
-    CommandError(format!("Nothing was deleted: the {name} {id:?} is unknown in this datacenter. {ELSEWHERE}"))
 }
 
 /// Returns the single ID in `matches`. Fails if there are no matches or several. The error message includes `name` (the

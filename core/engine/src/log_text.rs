@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 /// The `tracing` target for rate-limited log lines. Use it for any line that an unauthorized client can trigger. The
 /// logger limits each call site separately.
 pub const RATE_LIMITED: &str = "lictor::rate_limited";
@@ -44,6 +47,12 @@ const ROUTE_WORDS: [&str; 10] = [
     "config_file_service_registration",
 ];
 
+/// The length of the shortest JWT header, `{"alg":"none"}`, in Base64.
+const HEADER_BYTES: usize = 19;
+
+/// The number of positions in a word at which a JWT header is tried. The limit keeps the search linear.
+const HEADER_ATTEMPTS: usize = 8;
+
 /// Replaces the secrets in a text with `***`. This covers passwords in URLs, tokens in query strings, headers and
 /// paths, JWTs, and whole-word occurrences of the `known` secrets.
 ///
@@ -54,7 +63,7 @@ const ROUTE_WORDS: [&str; 10] = [
 /// ```
 #[must_use]
 pub fn redact<'t>(text: &'t str, known: &[&str]) -> Cow<'t, str> {
-    let mut secrets: Vec<Range<usize>> = passwords(text).chain(tokens(text)).chain(jwts(text)).collect();
+    let mut secrets: Vec<Range<usize>> = credentials(text).chain(tokens(text)).collect();
     for secret in known.iter().filter(|secret| !secret.is_empty()) {
         let is_word = |range: &Range<usize>| {
             !text[..range.start].ends_with(char::is_alphanumeric)
@@ -87,6 +96,11 @@ pub fn truncate(text: &str, limit: usize) -> Cow<'_, str> {
     format!("{}... ({} bytes)", &text[..text.floor_char_boundary(limit)], text.len()).into()
 }
 
+/// Returns the byte ranges of the secrets that are recognizable wherever they occur: JWTs, and passwords in URLs.
+pub fn credentials(text: &str) -> impl Iterator<Item = Range<usize>> {
+    passwords(text).chain(jwts(text))
+}
+
 /// Returns the byte ranges of the URL passwords in `text`. Also finds passwords that contain unescaped special
 /// characters.
 fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
@@ -104,28 +118,36 @@ fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// Returns the byte ranges of the JWTs in `text`. A JWT has three base64url parts, the first of which is a JSON object.
+/// Returns the ranges of the JSON Web Tokens in `text`.
 fn jwts(text: &str) -> impl Iterator<Item = Range<usize>> {
-    /// The encodings of `{` followed by a quote or by whitespace.
-    const STARTS: [&[u8]; 5] = [b"eyJ", b"eyA", b"ewo", b"ew0", b"ewk"];
-    /// The encoded length of `{"alg":"none"}`.
-    const SHORTEST_HEADER: usize = 19;
+    let is_foreign = |letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '-' | '_' | '.' | '=');
+    split(text, is_foreign).filter_map(|(at, run)| {
+        let mut pairs = split(run, |letter| letter == '.').zip(run.split('.').skip(1));
+        let start = pairs.find_map(|((offset, word), next)| Some(offset + header_start(word, next)?))?;
+        Some(at + start..at + run.len())
+    })
+}
 
-    let mut next = 0;
-    text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric() && !b"-_.=".contains(byte)).filter_map(move |word| {
-        let end = next + word.len();
-        let mut at = std::mem::replace(&mut next, end + 1);
-        let headers = word.rsplitn(3, |byte| *byte == b'.').nth(2)?;
-        for part in headers.split(|byte| *byte == b'.') {
-            if let Some(start) = part.windows(SHORTEST_HEADER).position(|header| STARTS.contains(&&header[..3]))
-                // Host names such as `framework-scheduler-canary.service.consul` have no uppercase letters.
-                && part[start..].iter().any(u8::is_ascii_uppercase)
-            {
-                return Some(at + start..end);
-            }
-            at += part.len() + 1;
-        }
-        None
+/// Returns the position of the JWT header with which `word` ends, if any. `next` is the word after the dot.
+fn header_start(word: &str, next: &str) -> Option<usize> {
+    // Datacenter and service names may have been converted to lowercase, and then no longer decode.
+    let looks_like_json = |text: &str| text.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("eyj"));
+    let is_json = |text: &str| {
+        let decoded = URL_SAFE_NO_PAD.decode(text.trim_end_matches('='));
+        decoded.is_ok_and(|json| matches!(json.trim_ascii(), [b'{', .., b'}']))
+    };
+    let starts = (0..(word.len() + 1).saturating_sub(HEADER_BYTES))
+        .filter(|at| matches!(word.as_bytes()[*at..], [b'e', b'y' | b'w', ..]));
+    starts
+        .take(HEADER_ATTEMPTS)
+        .find(|at| is_json(&word[*at..]) || looks_like_json(&word[*at..]) && looks_like_json(next))
+}
+
+/// Splits `text` at separators, and returns each part with its position.
+fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = (usize, &str)> {
+    text.split_inclusive(is_separator).scan(0, move |end, part| {
+        *end += part.len();
+        Some((*end - part.len(), part.trim_end_matches(is_separator)))
     })
 }
 

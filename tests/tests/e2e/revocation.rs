@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use lictor_tests::cluster::{joining, server_of};
+use lictor_tests::cluster::{joining, own_address, server_of};
 use lictor_tests::{Agent, until};
 use ring::signature::KeyPair as _;
 use serde_json::{Value, json};
@@ -85,9 +85,6 @@ fn new_leader_has_the_newest_keys_while_the_issuer_is_down() {
 fn mistakes_are_reported_without_secrets() {
     let directory = tempfile::tempdir().unwrap();
     let agent = server(directory.path());
-    let delete = ["acl", "token", "delete", "-id=11111111-2222-3333-4444-555555555555"];
-    assert!(lictor(&agent, directory.path(), &delete).unwrap_err().contains("-datacenter"));
-
     let token = jwt(1, &json!({}));
     let swapped = json!({ "AuthMethod": token, "BearerToken": "ci" }).to_string();
     let answer = agent.ask("POST", "/v1/acl/login", swapped.as_bytes());
@@ -95,4 +92,53 @@ fn mistakes_are_reported_without_secrets() {
     agent.get(&format!("/v1/acl/auth-method/{token}"));
     until("the request is logged", || agent.output().contains("auth-method/***").then_some(()));
     assert!(!agent.output().contains(token.rsplit('.').next().unwrap()));
+}
+
+#[test]
+fn local_token_of_another_datacenter_is_not_revoked_silently() {
+    let directory = tempfile::tempdir().unwrap();
+    let addresses = [own_address(), own_address()];
+    let start = |number: usize| {
+        let mut config = acl_config();
+        config["primary_datacenter"] = "dc1".into();
+        config["acl"]["token_ttl"] = "2s".into();
+        config["acl"]["enable_token_replication"] = true.into();
+        config["acl"]["tokens"]["replication"] = ROOT.into();
+        let mut options = server_of(1, &format!("n{number}"), directory.path());
+        options.extend([
+            format!("-datacenter=dc{number}"),
+            format!("-bind={}", addresses[number - 1]),
+            format!("-retry-join-wan={}", addresses[0]),
+            "-serf-wan-port=8302".to_owned(),
+        ]);
+        let agent = Agent::start(&configured(directory.path(), options, &config));
+        wait_for_tokens(&agent);
+        agent
+    };
+    let run = |agent: &Agent, line: &str| lictor(agent, directory.path(), &line.split(' ').collect::<Vec<_>>());
+    let primary = start(1);
+    // With one datacenter, an unknown token does not exist, so scripts can repeat a deletion.
+    run(&primary, "acl token delete -id=11111111-2222-3333-4444-555555555555").unwrap();
+    run(&primary, r#"acl policy create -name=reader -rules=operator="read""#).unwrap();
+
+    let secondary = start(2);
+    until("the policy is replicated", || {
+        ask(&secondary, ROOT, "GET", "/v1/acl/replication", "").json()["ReplicatedIndex"]
+            .as_u64()
+            .filter(|index| *index > 0)
+    });
+    let local = json!({ "Local": true, "Policies": [{ "Name": "reader" }] }).to_string();
+    let local = ask(&secondary, ROOT, "PUT", "/v1/acl/token", &local);
+    let read = || ask(&secondary, &secret(&local), "GET", "/v1/operator/raft/configuration", "").status;
+    let delete = format!("acl token delete -id={}", local.json()["AccessorID"].as_str().unwrap());
+    assert!(run(&primary, &delete).unwrap_err().contains("-datacenter"));
+    assert_eq!(read(), 200);
+
+    run(&secondary, "acl set-agent-token replication wrong").unwrap();
+    until("the frozen replica is not used", || {
+        ask(&primary, ROOT, "PUT", "/v1/acl/token", "{}");
+        (read() == 403).then_some(())
+    });
+    let status = run(&secondary, "status").unwrap();
+    assert!(status.contains("refused"), "{status}");
 }

@@ -195,7 +195,7 @@ impl RotatingFile {
                 Ok(0) => result = Err(io::ErrorKind::WriteZero.into()),
                 Ok(bytes) => written += bytes,
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
-                    std::thread::sleep(FULL_PAUSE)
+                    std::thread::sleep(FULL_PAUSE);
                 }
                 Err(error) => result = Err(error),
             }

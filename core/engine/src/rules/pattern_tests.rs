@@ -117,7 +117,7 @@ proptest! {
         ]), 0..14)) {
         let expression = signs.concat();
         if let Ok(written) = translate(&expression, "(?:") {
-            prop_assert!(build(&written).is_some(), "{expression} became {written}");
+            prop_assert!(build(&written, &written).is_some(), "{expression} became {written}");
         }
     }
 

@@ -2,9 +2,7 @@
 
 use std::ops::Range;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lictor_core::log_text::truncate;
+use lictor_core::log_text::{credentials, truncate};
 use uuid::Uuid;
 
 /// The placeholder that replaces a secret.
@@ -13,12 +11,6 @@ pub(super) const MASK: &str = "***";
 /// The length of a UUID in text form. Of a UUID that may be a secret, only the first `UUID_PREFIX` bytes are recorded.
 const UUID_BYTES: usize = 36;
 pub(super) const UUID_PREFIX: usize = 8;
-
-/// The length of the shortest JWT header, `{"alg":"none"}`, in Base64.
-const HEADER_BYTES: usize = 19;
-
-/// The number of positions in a word at which a JWT header is tried. The limit keeps the search linear.
-const HEADER_ATTEMPTS: usize = 8;
 
 /// The rules for the names in one record.
 #[derive(Clone, Copy)]
@@ -34,7 +26,8 @@ pub(super) struct Redaction<'r> {
 impl Redaction<'_> {
     /// Returns `name` as it appears in the record.
     pub(super) fn apply(&self, name: &str) -> String {
-        let mut secrets: Vec<_> = words(name, self.secret).chain(token_parameters(name)).chain(jwts(name)).collect();
+        let mut secrets: Vec<_> =
+            words(name, self.secret).chain(token_parameters(name)).chain(credentials(name)).collect();
         secrets.sort_by_key(|range| range.start);
         let mut masked = String::new();
         let mut done = 0;
@@ -58,40 +51,9 @@ fn words(text: &str, word: &str) -> impl Iterator<Item = Range<usize>> {
 
 /// Returns the values of `token` parameters. A mistyped URL such as `/v1/kv/a&token=x` makes them part of a name.
 fn token_parameters(text: &str) -> impl Iterator<Item = Range<usize>> {
-    let parameters = split(text, |letter| matches!(letter, '?' | '&')).skip(1);
-    parameters.filter_map(|(at, part)| Some(at + part.len() - part.strip_prefix("token=")?.len()..at + part.len()))
-}
-
-/// Returns the ranges of the JSON Web Tokens in `text`.
-fn jwts(text: &str) -> impl Iterator<Item = Range<usize>> {
-    let is_foreign = |letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '-' | '_' | '.' | '=');
-    split(text, is_foreign).filter_map(|(at, run)| {
-        let mut pairs = split(run, |letter| letter == '.').zip(run.split('.').skip(1));
-        let start = pairs.find_map(|((offset, word), next)| Some(offset + header_start(word, next)?))?;
-        Some(at + start..at + run.len())
-    })
-}
-
-/// Returns the position of the JWT header with which `word` ends, if any. `next` is the word after the dot.
-fn header_start(word: &str, next: &str) -> Option<usize> {
-    // Datacenter and service names may have been converted to lowercase, and then no longer decode.
-    let looks_like_json = |text: &str| text.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("eyj"));
-    let is_json = |text: &str| {
-        let decoded = URL_SAFE_NO_PAD.decode(text.trim_end_matches('='));
-        decoded.is_ok_and(|json| matches!(json.trim_ascii(), [b'{', .., b'}']))
-    };
-    let starts = (0..(word.len() + 1).saturating_sub(HEADER_BYTES))
-        .filter(|at| matches!(word.as_bytes()[*at..], [b'e', b'y' | b'w', ..]));
-    starts
-        .take(HEADER_ATTEMPTS)
-        .find(|at| is_json(&word[*at..]) || looks_like_json(&word[*at..]) && looks_like_json(next))
-}
-
-/// Splits `text` at separators, and returns each part with its position.
-fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = (usize, &str)> {
-    text.split_inclusive(is_separator).scan(0, move |end, part| {
-        *end += part.len();
-        Some((*end - part.len(), part.trim_end_matches(is_separator)))
+    text.match_indices("token=").filter(|(at, _)| text[..*at].ends_with(['?', '&'])).map(|(at, name)| {
+        let start = at + name.len();
+        start..text[start..].find(['?', '&']).map_or(text.len(), |length| start + length)
     })
 }
 
@@ -109,6 +71,9 @@ fn shorten_uuids(text: &str, public: &[Uuid]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     const RULES: Redaction<'_> = Redaction { secret: "hunter2", public: &[Uuid::max()], name_bytes: 100 };
@@ -130,6 +95,7 @@ mod tests {
         for (name, expected) in [
             ("é/adf4238a-882b-9ddc-4a9d-5b6758e4159e/job", "é/adf4238a-***/job"),
             ("a/hunter2/b", "a/***/b"),
+            ("db/postgres://app:s3cret@host", "db/postgres://app:***@host"),
             ("a&token=other&raw", "a&token=***&raw"),
             (&format!("é{compact}/a.key-{compact}"), "é***/a.key-***"),
             (&compact.to_lowercase(), "***"),

@@ -66,7 +66,7 @@ pub(super) const KIND: Kind = Kind {
 /// A randomized test. It takes all its settings and inputs from the given random number generator.
 type Drill = fn(&mut Rng) -> CheckOutcome;
 
-const DRILLS: [(&str, Drill); 88] = [
+const DRILLS: [(&str, Drill); 89] = [
     ("rates", rates::buckets),
     ("rate exemptions", rates::internal_calls),
     ("sizes", sizes::boundaries),

@@ -110,7 +110,7 @@ impl Agent {
         if self.calls.is_audited(ticket) {
             match &step {
                 Step::Local(authority) | Step::Read(authority) | Step::Write(authority) => {
-                    self.note_decision(ticket, Some(authority))
+                    self.note_decision(ticket, Some(authority));
                 }
                 // The permissions of a cached read may be those of a prepared query's own token.
                 Step::Fail(_) | Step::Cached(_) => self.note_decision(ticket, None),
