@@ -107,8 +107,8 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
         let mut options = server_of(1, &format!("n{number}"), directory.path());
         options.extend([
             format!("-datacenter=dc{number}"),
-            format!("-bind={}", addresses[number - 1]),
-            format!("-retry-join-wan={}", addresses[0]),
+            addresses[number - 1].clone(),
+            addresses[0].replace("-bind", "-retry-join-wan"),
             "-serf-wan-port=8302".to_owned(),
         ]);
         let agent = Agent::start(&configured(directory.path(), options, &config));
