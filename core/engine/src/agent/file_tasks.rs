@@ -55,6 +55,8 @@ pub(crate) enum WhenDurable {
     DatacenterId,
     /// Release the log writes that wait for the log's identity.
     LogId,
+    /// Record that the state of the ACL replica has been saved.
+    ReplicaLag,
     /// Record that a client agent's cluster has been saved.
     Cluster,
     /// Record that the names and IDs of remote datacenters have been saved.

@@ -195,10 +195,7 @@ impl Agent {
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
                 InternalCall::Token(question) => self.handle_token_reply(question, &reply),
                 InternalCall::TokenList => self.leadership.handle_replication(self.cx.now, &self.store, reply),
-                InternalCall::AclIndex => {
-                    let replicated = self.store.replicated_index();
-                    self.calls.replica_lag.handle_reply(self.cx.now, &self.cx.config, replicated, &reply);
-                }
+                InternalCall::AclIndex => self.handle_primary_index(&reply),
                 InternalCall::Keys { operation, datacenter } => {
                     self.membership.handle_remote_keys(operation, &datacenter, reply);
                     self.poll_membership();
@@ -236,6 +233,7 @@ impl Agent {
             WhenDurable::Promise(number) => self.membership.handle_promise_persisted(&mut self.cx, number, outcome),
             WhenDurable::DatacenterId => self.membership.handle_datacenter_id_written(&self.cx, outcome),
             WhenDurable::LogId => self.own_log.file.handle_written(self.cx.now, outcome),
+            WhenDurable::ReplicaLag => self.calls.replica_lag.was_stale.handle_written(self.cx.now, outcome),
             WhenDurable::Cluster => self.membership.handle_cluster_written(self.cx.now, outcome),
             WhenDurable::DatacenterNames => self.membership.handle_datacenter_names_written(outcome),
             WhenDurable::CheckStates => self.services.registrations.handle_states_persisted(),

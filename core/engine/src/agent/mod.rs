@@ -239,6 +239,7 @@ impl Agent {
         // knew to be committed.
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
+        agent.calls.replica_lag.restore(&mut agent.cx, &recovered.files);
         agent.membership.allow_networks(networks);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
         agent.restore_log_identity(&recovered.files, was_empty);

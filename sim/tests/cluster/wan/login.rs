@@ -312,3 +312,20 @@ fn records_that_are_not_replicated_do_not_make_the_replica_stale() {
         assert_eq!(cluster.ask_as(14, &token.id, put("k", "1")), DONE);
     }
 }
+
+#[test]
+fn stale_replica_stays_refused_after_a_restart_without_the_primary() {
+    let mut cluster = started(14, |_| {});
+    add_method(&mut cluster, 14, "local", Duration::ZERO);
+    let token = login(&mut cluster, 14);
+    cluster.set_replication_token("wrong");
+    cluster.create_policy("missed");
+    cluster.run(SECOND * 10);
+    cluster.cut_off_primary();
+    for server in 11..=13 {
+        cluster.restart(server);
+    }
+    cluster.run(SECOND * 10);
+    let reply = cluster.ask_as(11, &token.id, put("k", "1"));
+    assert!(matches!(reply, Err(Error::Lacks { .. })), "{reply:?}");
+}

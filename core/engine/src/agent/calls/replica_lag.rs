@@ -3,13 +3,24 @@
 //! Local tokens take their policies and roles from the replica, so a frozen replica would hide a revocation. Each
 //! server therefore polls the primary's ACL index, which needs no token, and compares it with its own replica. The
 //! comparison does not depend on why replication has stopped. A failed probe proves nothing, so an outage of the
-//! primary neither starts nor ends a refusal.
+//! primary neither starts nor ends a refusal. Neither does a restart end one, because it is saved in a state file.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::agent::context::Context;
+use crate::agent::file_tasks::WhenDurable;
+use crate::agent::stored::Stored;
 use crate::api::acl::{ANONYMOUS, Request};
 use crate::api::{Call, ReadOptions, Reply, Response};
 use crate::config::{Acl, Config};
+use crate::disk::file::FileName;
 use crate::id::Index;
 use crate::time::{Duration, Instant};
+
+/// The state file that says whether the replica was found stale.
+const FILE: &str = "replica";
 
 /// The minimum and maximum pause between two probes.
 const PERIOD: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
@@ -51,6 +62,7 @@ pub(crate) struct ReplicaLag {
     target: Option<Target>,
     /// The time up to which the replica is known to have all changes.
     confirmed: Option<Instant>,
+    pub(in crate::agent) was_stale: Stored<bool>,
 }
 
 fn ttl(config: &Config) -> Duration {
@@ -60,6 +72,23 @@ fn ttl(config: &Config) -> Duration {
 impl ReplicaLag {
     pub(crate) const fn poll_timeout(&self) -> Option<Instant> {
         self.due
+    }
+
+    pub(in crate::agent) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
+        self.was_stale.durable = cx.read_state(files, FILE).unwrap_or_default();
+    }
+
+    /// Saves the result of the last probe if it has changed. A failed write is repeated after the next probe.
+    pub(in crate::agent) fn save(&mut self, cx: &mut Context) {
+        let is_overdue = self.target.is_some_and(|target| target.is_overdue);
+        if is_overdue || self.confirmed.is_some() {
+            self.was_stale.save(cx, FILE, &is_overdue, WhenDurable::ReplicaLag);
+        }
+    }
+
+    /// Returns whether the replica is behind, but can still catch up in time.
+    pub(crate) fn is_in_grace_period(&self) -> bool {
+        self.target.is_some_and(|target| !target.is_overdue)
     }
 
     /// Cancels the next probe.
@@ -102,7 +131,7 @@ impl ReplicaLag {
     /// Returns whether the replica's policies and roles must not be used.
     pub(crate) fn is_stale(&self, config: &Config, replicated: Index) -> bool {
         // Without a replication token, the replica is left over from an earlier configuration and may have any age.
-        self.confirmed.is_none() && config.acl.replication_token.is_none()
+        self.confirmed.is_none() && (config.acl.replication_token.is_none() || self.was_stale.durable)
             || self.target.is_some_and(|target| target.is_overdue && !target.is_reached(replicated))
     }
 

@@ -350,6 +350,13 @@ impl Leadership {
         self.tasks.as_ref().map(|tasks| tasks.token_copies.status(now))
     }
 
+    /// Ends the backoff of a failed token replication, if this server is the leader.
+    pub(super) fn retry_replication(&mut self, now: Instant) {
+        if let Some(tasks) = &mut self.tasks {
+            tasks.token_copies.retry(now);
+        }
+    }
+
     /// Returns the health of the servers, or `None` if this server is not the leader. `term_at` returns the term of a
     /// log entry.
     pub(super) fn health(

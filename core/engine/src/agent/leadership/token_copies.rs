@@ -182,6 +182,15 @@ impl TokenCopies {
         self.events.pop_front()
     }
 
+    /// Ends the backoff after a failure.
+    pub(super) fn retry(&mut self, now: Instant) {
+        if let State::Idle(due) = &mut self.state
+            && self.failures.cause.is_some()
+        {
+            *due = (*due).min(now + STEP);
+        }
+    }
+
     /// Returns the next request to the primary, if it is due.
     pub(super) fn poll_call(&mut self, now: Instant, store: &Store) -> Option<Call> {
         if !matches!(self.state, State::Idle(due) if due <= now) {

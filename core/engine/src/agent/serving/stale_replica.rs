@@ -42,6 +42,17 @@ impl Agent {
         }
     }
 
+    /// Handles the reply to a probe.
+    pub(in crate::agent) fn handle_primary_index(&mut self, reply: &Reply) {
+        let lag = &mut self.calls.replica_lag;
+        lag.handle_reply(self.cx.now, &self.cx.config, self.store.replicated_index(), reply);
+        lag.save(&mut self.cx);
+        if reply.is_ok() && lag.is_in_grace_period() {
+            // After an outage, the backoff could otherwise outlast the grace period.
+            self.leadership.retry_replication(self.cx.now);
+        }
+    }
+
     /// Fails if the token depends on a stale replica.
     pub(super) fn check_replica(&self, secret: &str) -> Result<(), Error> {
         if self.has_stale_replica() && self.depends_on_replica(secret) {
