@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use lictor_api::params::Params;
-use lictor_core::api::acl::{self, Permission};
-use lictor_core::api::{Call, Error};
+use lictor_core::api::{Call, Consistency, ReadOptions, Response, acl};
 use tokio::time::{Instant, timeout};
 
 use crate::backend::Backend;
 use crate::memory::{Held, Memory, WAIT, busy};
-use crate::response::{HttpResponse, is_transient};
+use crate::response::HttpResponse;
 
 /// The size up to which a parsed request is not charged.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 8 << 10;
@@ -65,15 +64,16 @@ impl Budgets {
         if let Some(verdict) = earlier.filter(|verdict| verdict.checked.elapsed() < VALID_FOR) {
             return verdict.is_valid;
         }
-        // Any server answers this request, and no rate limit applies. Whether the token has the permission is irrelevant.
-        let check = Call { token: Some(token.to_owned()), ..Call::new(acl::Request::Permit(Permission::ReadExec)) };
-        let is_valid = match timeout(CHECK_TIMEOUT, call(check)).await.unwrap_or(Err(Error::NoAnswer)) {
-            Ok(_) | Err(Error::Lacks { .. } | Error::PermissionDenied) => true,
-            Err(error) if is_transient(&error) => earlier.is_some_and(|verdict| verdict.is_valid),
-            Err(_) => {
+        // Any server answers this lookup, and no rate limit applies.
+        let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+        let lookup = Call::new(acl::Request::Resolve { id: token.to_owned(), known: None, read });
+        let is_valid = match timeout(CHECK_TIMEOUT, call(lookup)).await {
+            Ok(Ok(Response::Tokens(found))) if found.value.is_empty() => {
                 lock(&self.verdicts).remove(&key);
                 return false;
             }
+            Ok(Ok(_)) => true,
+            _ => earlier.is_some_and(|verdict| verdict.is_valid),
         };
         let mut verdicts = lock(&self.verdicts);
         if is_valid && verdicts.len() >= MAX_VERDICTS {
@@ -158,7 +158,7 @@ mod tests {
     use std::future::ready;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use lictor_core::api::Response;
+    use lictor_core::api::{Error, Read, ReadMeta, Request};
 
     use super::*;
     use crate::backend::backend;
@@ -190,11 +190,10 @@ mod tests {
     async fn valid_token_keeps_its_own_budget_through_an_outage() {
         static IS_DOWN: AtomicBool = AtomicBool::new(false);
         let budgets = Budgets::new(Some(backend(|call: Call| {
-            ready(match call.token.as_deref() {
-                _ if IS_DOWN.load(Ordering::Relaxed) => Err(Error::NoServers),
-                Some("valid" | acl::ANONYMOUS) => Ok(Response::Done(false)),
-                _ => Err(Error::UnknownToken),
-            })
+            let Request::Acl(acl::Request::Resolve { id, .. }) = call.request else { unreachable!() };
+            let value = if id == "guess" { Vec::new() } else { vec![Arc::default()] };
+            let found = Response::Tokens(Read { meta: ReadMeta::default(), value });
+            ready(if IS_DOWN.load(Ordering::Relaxed) { Err(Error::NoServers) } else { Ok(found) })
         })));
         let flood = budgets.share("", None);
         flood.grow(usize::MAX).await.unwrap();

@@ -183,7 +183,7 @@ impl Memory {
     /// is larger than the pool reserves the whole pool. Returns `None` if the deadline passes first.
     pub(crate) async fn reserve(&self, length: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         // A partial chunk is charged as a full one.
-        self.answers.take(length.next_multiple_of(CHUNK_BYTES), deadline).await
+        self.answers.take(length.min(self.answers.bytes).next_multiple_of(CHUNK_BYTES), deadline).await
     }
 
     /// Returns the number of free bytes in the response pool.

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -25,7 +26,11 @@ use crate::response::{self, HttpResponse};
 /// The size from which a batch is encoded on a blocking thread, so that it does not delay other clients.
 const LONG_BATCH_BYTES: usize = 256 << 10;
 
-/// What an open stream holds between its reads.
+/// How long an open stream waits for memory. Clients that read nothing release theirs much earlier, so a burst only
+/// delays a stream.
+const OPEN_STREAM_WAIT: Duration = Duration::from_secs(300);
+
+/// The resources of an open stream.
 struct Driver {
     call: Backend,
     memory: Memory,
@@ -43,7 +48,7 @@ pub(crate) async fn serve(
     let content_type = HeaderValue::from_static(changes.content_type());
     let memory = share.memory().await.clone();
     let driver = Driver { call: Arc::clone(&context.call), memory, _selection: share.take_parsed() };
-    let (first, changes) = next_events(changes, &driver).await?;
+    let (first, changes) = next_events(changes, &driver, WAIT).await?;
     // Enable the write timeout, so that a client that stops reading is disconnected.
     client.note_large_answer();
 
@@ -54,7 +59,7 @@ pub(crate) async fn serve(
         if !changes.pause().is_zero() {
             tokio::time::sleep(changes.pause()).await;
         }
-        let (events, changes) = next_events(changes, &driver).await.ok()?;
+        let (events, changes) = next_events(changes, &driver, OPEN_STREAM_WAIT).await.ok()?;
         Some((events, (changes, driver)))
     });
     // The mutex only makes the stream `Sync`.
@@ -77,7 +82,11 @@ pub(crate) async fn serve(
 ///
 /// A stream never holds a large batch while it waits for memory. It drops the batch, and fetches the changes again
 /// once it has the memory.
-async fn next_events(mut changes: ChangeStream, driver: &Driver) -> Result<(Vec<Bytes>, ChangeStream), HttpResponse> {
+async fn next_events(
+    mut changes: ChangeStream,
+    driver: &Driver,
+    wait: Duration,
+) -> Result<(Vec<Bytes>, ChangeStream), HttpResponse> {
     let Driver { call, memory, .. } = driver;
     let mut reserved = None;
     loop {
@@ -101,7 +110,11 @@ async fn next_events(mut changes: ChangeStream, driver: &Driver) -> Result<(Vec<
             let room = memory.room(reserved.take());
             let encode = move || (changes.handle_batch(&reply, Room::Shared(&room)), changes);
             let body;
-            (body, changes) = if size < LONG_BATCH_BYTES { encode() } else { memory.convert(encode).await? };
+            (body, changes) = if size < LONG_BATCH_BYTES {
+                encode()
+            } else {
+                memory.convert_by(Instant::now() + wait, encode).await?
+            };
             match body {
                 LongBody::Written(events) => return Ok((events, changes)),
                 LongBody::NoRoom(length) => needed = size + length.unwrap_or(needed),
@@ -110,6 +123,6 @@ async fn next_events(mut changes: ChangeStream, driver: &Driver) -> Result<(Vec<
             drop(reply);
         }
         changes.stop_blocking();
-        reserved = Some(memory.reserve(needed, Instant::now() + WAIT).await.ok_or_else(busy)?);
+        reserved = Some(memory.reserve(needed, Instant::now() + wait).await.ok_or_else(busy)?);
     }
 }

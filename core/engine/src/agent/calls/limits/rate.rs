@@ -69,8 +69,8 @@ impl Calls {
             _ => return Ok(()),
         };
         let is_exempt = match caller {
-            // No HTTP route makes this request. The audit log does, and a busy client must not be able to erase the
-            // authors from its records.
+            // No HTTP route makes this request. The audit log and the memory budgets do, and a busy client must not be
+            // able to make other clients look anonymous.
             Caller::Client(_) => matches!(call.request, Request::Acl(acl::Request::Resolve { .. })),
             // Calls from the read cache are not exempt, because the cache reads on behalf of API clients.
             Caller::Internal(id) => !self.internal.is_for_cache(id),
