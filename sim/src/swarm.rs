@@ -1,5 +1,6 @@
 //! Runs many seeds in parallel and summarizes the results. Such a batch of runs is called a swarm.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -54,8 +55,21 @@ pub fn swarm_until(
     is_done: impl Fn(&Stats) -> bool + Sync,
     on_done: impl Fn(&Report) + Sync,
 ) -> Summary {
+    swarm_step_by(options, NonZeroU64::MIN, is_done, on_done)
+}
+
+/// Like [`swarm_until`], but runs only the first seed of the range and every `step`th seed after it.
+#[must_use]
+pub fn swarm_step_by(
+    options: &Options,
+    step: NonZeroU64,
+    is_done: impl Fn(&Stats) -> bool + Sync,
+    on_done: impl Fn(&Report) + Sync,
+) -> Summary {
+    let Range { start, end } = options.seeds;
+    let count = end.saturating_sub(start).div_ceil(step.get());
     let stop = |summary: &Summary| summary.failures.len() >= options.most_failures.max(1) || is_done(&summary.stats);
-    run_seeds(options.seeds.clone(), options.jobs, stop, |seed| one(seed, options), on_done)
+    run_seeds(0..count, options.jobs, stop, |number| one(start + number * step.get(), options), on_done)
 }
 
 /// Calls `run` for each seed in ascending order, on `jobs` threads. Starts no new run once `stop` returns true.

@@ -1,5 +1,7 @@
 //! The `swarm` subcommand, which runs many seeds and prints the verdict, followed by the details of any failures.
 
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -11,7 +13,7 @@ use lictor_sim::coverage::{missing, unreached};
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName};
 use lictor_sim::stats::Stats;
-use lictor_sim::swarm::{Options, Summary, swarm_until};
+use lictor_sim::swarm::{Options, Summary, swarm_step_by};
 
 use crate::hunt::{self, AccessArgs, Case, SizeArgs};
 use crate::workspace::processors;
@@ -20,7 +22,10 @@ use crate::workspace::processors;
 pub(crate) struct SwarmArgs {
     /// Range of seeds to run, from A up to but not including B
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
-    seeds: std::ops::Range<u64>,
+    seeds: Range<u64>,
+    /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
+    #[arg(long, value_name = "I/N", default_value = "1/1")]
+    shard: Shard,
     /// Number of parallel runs [default: one per CPU]
     #[arg(long)]
     jobs: Option<usize>,
@@ -79,7 +84,40 @@ impl FromStr for Scenarios {
     }
 }
 
-pub(crate) fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
+/// One of several disjoint parts of a range of seeds.
+#[derive(Clone, Copy, Debug)]
+struct Shard {
+    /// The shard's number, from 1 to `count`.
+    number: NonZeroU64,
+    count: NonZeroU64,
+}
+
+impl FromStr for Shard {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.split_once('/')
+            .and_then(|(number, count)| Some(Self { number: number.parse().ok()?, count: count.parse().ok()? }))
+            .filter(|shard| shard.number <= shard.count)
+            .ok_or("expected a shard in the form I/N with I from 1 to N, for example 2/8")
+    }
+}
+
+impl Shard {
+    /// Returns the part of `seeds` that starts at the shard's first seed. Fails if the shard has no seed.
+    fn range(self, seeds: &Range<u64>) -> Result<Range<u64>, String> {
+        let Self { number, count } = self;
+        let range = seeds.start.saturating_add(number.get() - 1)..seeds.end;
+        if range.is_empty() {
+            return Err(format!(
+                "shard {number}/{count} of the seeds {seeds:?} is empty: use more seeds or fewer shards"
+            ));
+        }
+        Ok(range)
+    }
+}
+
+pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let number = |text: &str| {
         text.parse::<u64>().map_err(|_| format!("`{text}` is not a valid seed: expected a non-negative integer"))
     };
@@ -94,6 +132,7 @@ pub(crate) fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
 
 pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
     let (mut has_passed, mut has_reported) = (true, false);
+    let seeds = args.shard.range(&args.seeds)?;
     let is_all = args.scenario.0.len() > 1;
     for scenario in &args.scenario.0 {
         let scenario = match args.access.apply(*scenario) {
@@ -104,13 +143,13 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
             say!("scenario {scenario}");
         }
         let jobs = args.jobs.unwrap_or_else(processors);
-        let (summary, elapsed) = run_seeds(args, scenario, jobs);
+        let (summary, elapsed) = run_seeds(args, scenario, &seeds, jobs);
         let mut problems = problems(args, scenario, &summary);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
         has_passed &= problems.is_empty();
         say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
         if args.verbose {
-            let (seeds, seconds) = (&args.seeds, elapsed.as_secs_f64());
+            let seconds = elapsed.as_secs_f64();
             say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
             say!("{}", summary.stats);
             let speed = summary.stats.simulated.as_secs_f64() / seconds;
@@ -133,21 +172,21 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
 }
 
 /// Runs the seeds of one scenario with a progress bar. Returns their summary and the elapsed time.
-fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, jobs: usize) -> (Summary, Duration) {
+fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, seeds: &Range<u64>, jobs: usize) -> (Summary, Duration) {
     let options = Options {
-        seeds: args.seeds.clone(),
+        seeds: seeds.clone(),
         jobs,
         scenario,
         size: args.size.get(),
         check_determinism: args.check_determinism,
         most_failures: args.most_failures.max(1),
     };
-    let bar = ProgressBar::new(args.seeds.end - args.seeds.start);
+    let bar = ProgressBar::new((seeds.end - seeds.start).div_ceil(args.shard.count.get()));
     let style = ProgressStyle::with_template("{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}");
     bar.set_style(style.expect("the progress bar template should be valid"));
     let begin = Instant::now();
     let is_done = |stats: &Stats| args.until_exercised && missing(scenario, stats).is_empty();
-    let summary = swarm_until(&options, is_done, |report| {
+    let summary = swarm_step_by(&options, args.shard.count, is_done, |report| {
         bar.inc(1);
         if let Some(failure) = &report.failure {
             // The `mutants` command parses this line.

@@ -90,6 +90,9 @@ fn invalid_arguments_are_reported() {
         ("run --seed 1 --host 3", "`3` is not a valid host name"),
         ("run --seed 1 --from 3 --to 2", "must not be later than --to"),
         ("run --seed 1 --from soon", "`soon` is not a valid time"),
+        ("swarm --seeds 0..9 --shard 0/2", "with I from 1 to N"),
+        ("swarm --seeds 0..9 --shard 3/2", "with I from 1 to N"),
+        ("swarm --seeds 0..2 --shard 3/3", "shard 3/3 of the seeds 0..2 is empty"),
         ("shrink --plan none.json", "cannot read none.json"),
         ("explain --plan docs/plans/slow-clock.json -o no/such.html", "cannot write no/such.html"),
     ] {
@@ -106,6 +109,17 @@ fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
         let (status, printed) = lictor_sim(folder.path(), &format!("swarm --seeds 7..8 {option} -v"));
         assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
     }
+}
+
+#[test]
+fn shard_runs_every_nth_seed() {
+    let folder = checkout();
+    let events = |options: &str| -> u64 {
+        let (_, printed) = lictor_sim(folder.path(), &format!("swarm -v {options}"));
+        let count = printed.lines().find_map(|line| line.strip_suffix(" events")?.rsplit(' ').next()?.parse().ok());
+        count.expect(&printed)
+    };
+    assert_eq!(events("--seeds 6..10 --shard 2/2"), events("--seeds 7..8") + events("--seeds 9..10"));
 }
 
 #[test]
