@@ -96,6 +96,8 @@ pub struct Stats {
     pub connections_refused: u64,
     /// Histories that were too large to check for linearizability.
     pub undecided: u64,
+    /// Calls that the workloads sent to agents. Unlike [`Self::operations`], this includes every type of request.
+    pub calls: u64,
     /// Operations by kind and outcome.
     pub(crate) operations: [[u64; ENDS.len()]; KINDS.len()],
     /// The longest period without a leader, meaning that no running server considered itself the leader. For several
@@ -292,6 +294,7 @@ impl AddAssign<&Self> for Stats {
         self.wakes += other.wakes;
         self.connections_refused += other.connections_refused;
         self.undecided += other.undecided;
+        self.calls += other.calls;
         for (sums, counts) in self.operations.iter_mut().zip(other.operations) {
             for (sum, count) in sums.iter_mut().zip(counts) {
                 *sum += count;

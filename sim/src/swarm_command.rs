@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use lictor_sim::coverage::{missing, unreached};
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName};
@@ -18,11 +18,18 @@ use lictor_sim::swarm::{Options, Summary, swarm_step_by};
 use crate::hunt::{self, AccessArgs, Case, SizeArgs};
 use crate::workspace::processors;
 
+/// The end of a range of seeds that was written as `A..`.
+const OPEN_END: u64 = u64::MAX;
+
 #[derive(Debug, Args)]
 pub(crate) struct SwarmArgs {
-    /// Range of seeds to run, from A up to but not including B
-    #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
-    seeds: Range<u64>,
+    /// Range of seeds to run, from A up to but not including B. `A..` has no end [default with `--for`: 0..]
+    #[arg(long, value_name = "A..B", value_parser = parse_open_seeds, required_unless_present = "time_limit")]
+    seeds: Option<Range<u64>>,
+    /// Start no new seed after this much real time, such as 30s or 10m. The scenarios of `--scenario all` share the
+    /// time, and each runs at least one seed
+    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    time_limit: Option<Duration>,
     /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
     #[arg(long, value_name = "I/N", default_value = "1/1")]
     shard: Shard,
@@ -130,24 +137,37 @@ pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
+/// Like [`parse_seeds`], but also accepts `A..`.
+fn parse_open_seeds(text: &str) -> Result<Range<u64>, String> {
+    match text.split_once("..") {
+        Some((from, "")) => parse_seeds(&format!("{from}..{OPEN_END}")),
+        _ => parse_seeds(text),
+    }
+}
+
 pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
     let (mut has_passed, mut has_reported) = (true, false);
-    let seeds = args.shard.range(&args.seeds)?;
+    let seeds = args.shard.range(&args.seeds.clone().unwrap_or(0..OPEN_END))?;
     let is_all = args.scenario.0.len() > 1;
-    for scenario in &args.scenario.0 {
-        let scenario = match args.access.apply(*scenario) {
-            Err(_) if is_all => continue,
-            scenario => scenario?,
-        };
+    let scenarios = args.scenario.0.iter().map(|scenario| args.access.apply(*scenario));
+    // `--scenario all --acl` skips the scenarios that cannot have access control.
+    let scenarios: Vec<_> = scenarios.filter(|scenario| scenario.is_ok() || !is_all).collect::<Result<_, _>>()?;
+    let mut time_left = args.time_limit;
+    for (done, &scenario) in scenarios.iter().enumerate() {
         if is_all {
             say!("scenario {scenario}");
         }
         let jobs = args.jobs.unwrap_or_else(processors);
-        let (summary, elapsed) = run_seeds(args, scenario, &seeds, jobs);
+        let time_limit = time_left.map(|left| left / (scenarios.len() - done) as u32);
+        let (summary, elapsed) = run_seeds(args, scenario, &seeds, jobs, time_limit);
+        time_left = time_left.map(|left| left.saturating_sub(elapsed));
         let mut problems = problems(args, scenario, &summary);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
         has_passed &= problems.is_empty();
         say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
+        // Seeds start in ascending order, and every seed that starts also finishes.
+        let seeds = seeds.start..seeds.start + (summary.stats.runs - 1) * args.shard.count.get() + 1;
+        say!("{scenario}: {}", totals(&seeds, args.shard, &summary.stats));
         if args.verbose {
             let seconds = elapsed.as_secs_f64();
             say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
@@ -171,8 +191,28 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Describes in one line how much a swarm has simulated.
+fn totals(seeds: &Range<u64>, shard: Shard, stats: &Stats) -> String {
+    let count =
+        |number: u64, noun: &str| format!("{} {noun}{}", HumanCount(number), if number == 1 { "" } else { "s" });
+    let step = if shard.count.get() > 1 { format!(" in steps of {}", shard.count) } else { String::new() };
+    format!(
+        "{} ({seeds:?}{step}), {} of simulated time, {}, {}",
+        count(stats.runs, "seed"),
+        humantime::format_duration(Duration::from_secs(stats.simulated.as_secs())),
+        count(stats.faults.values().sum(), "fault"),
+        count(stats.calls, "API operation"),
+    )
+}
+
 /// Runs the seeds of one scenario with a progress bar. Returns their summary and the elapsed time.
-fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, seeds: &Range<u64>, jobs: usize) -> (Summary, Duration) {
+fn run_seeds(
+    args: &SwarmArgs,
+    scenario: ScenarioName,
+    seeds: &Range<u64>,
+    jobs: usize,
+    time_limit: Option<Duration>,
+) -> (Summary, Duration) {
     let options = Options {
         seeds: seeds.clone(),
         jobs,
@@ -182,10 +222,17 @@ fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, seeds: &Range<u64>, jobs:
         most_failures: args.most_failures.max(1),
     };
     let bar = ProgressBar::new((seeds.end - seeds.start).div_ceil(args.shard.count.get()));
-    let style = ProgressStyle::with_template("{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}");
+    let style = ProgressStyle::with_template(if time_limit.is_some() || seeds.end == OPEN_END {
+        "{elapsed_precise} {pos} seeds"
+    } else {
+        "{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}"
+    });
     bar.set_style(style.expect("the progress bar template should be valid"));
     let begin = Instant::now();
-    let is_done = |stats: &Stats| args.until_exercised && missing(scenario, stats).is_empty();
+    let is_done = |stats: &Stats| {
+        time_limit.is_some_and(|limit| begin.elapsed() >= limit)
+            || args.until_exercised && missing(scenario, stats).is_empty()
+    };
     let summary = swarm_step_by(&options, args.shard.count, is_done, |report| {
         bar.inc(1);
         if let Some(failure) = &report.failure {

@@ -268,6 +268,7 @@ impl World {
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
         }
+        self.stats.calls += u64::from(matches!(caller, Caller::Workload(_)));
         self.calls.next += 1;
         let (id, floor) = (CallId(self.calls.next), self.record.reads.highest());
         self.note(Mark::Call, id.0);

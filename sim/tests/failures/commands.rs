@@ -93,6 +93,8 @@ fn invalid_arguments_are_reported() {
         ("swarm --seeds 0..9 --shard 0/2", "with I from 1 to N"),
         ("swarm --seeds 0..9 --shard 3/2", "with I from 1 to N"),
         ("swarm --seeds 0..2 --shard 3/3", "shard 3/3 of the seeds 0..2 is empty"),
+        ("swarm", "--seeds <A..B>"),
+        ("swarm --for 10", "time unit needed"),
         ("shrink --plan none.json", "cannot read none.json"),
         ("explain --plan docs/plans/slow-clock.json -o no/such.html", "cannot write no/such.html"),
     ] {
@@ -104,7 +106,9 @@ fn invalid_arguments_are_reported() {
 #[test]
 fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
     let folder = checkout();
-    assert_eq!(lictor_sim(folder.path(), "swarm --seeds 7..8"), (0, "passed\n".to_owned()));
+    let (status, printed) = lictor_sim(folder.path(), "swarm --seeds 7..8");
+    let expected = r"^passed\nkv: 1 seed \(7\.\.8\), .+ of simulated time, \d+ faults?, [\d,]+ API operations\n$";
+    assert!(status == 0 && regex::Regex::new(expected).unwrap().is_match(&printed), "{printed}");
     for option in ["--all-exercised", "--until-exercised"] {
         let (status, printed) = lictor_sim(folder.path(), &format!("swarm --seeds 7..8 {option} -v"));
         assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
@@ -120,6 +124,19 @@ fn shard_runs_every_nth_seed() {
         count.expect(&printed)
     };
     assert_eq!(events("--seeds 6..10 --shard 2/2"), events("--seeds 7..8") + events("--seeds 9..10"));
+}
+
+#[test]
+fn swarm_ends_at_its_time_limit_or_its_last_seed() {
+    let folder = checkout();
+    for (options, expected) in [
+        ("--for 0s", "1 seed (0..1)"),
+        ("--for 1ns --seeds 5.. --shard 3/4", "1 seed (7..8 in steps of 4)"),
+        ("--for 1h --seeds 7..9", "2 seeds (7..9)"),
+    ] {
+        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --jobs 1 {options}"));
+        assert!(status == 0 && printed.contains(expected), "{options}: {printed}");
+    }
 }
 
 #[test]
