@@ -236,7 +236,7 @@ fn run_seeds(
     let summary = swarm_step_by(&options, args.shard.count, is_done, |report| {
         bar.inc(1);
         if let Some(failure) = &report.failure {
-            // The `mutants` command parses this line.
+            // The `mutants` command and .github/workflows/swarm.yml parse this line.
             let first_line = failure.what.lines().next().unwrap_or_default();
             bar.suspend(|| complain!("seed {} failed, found by {}: {first_line}", report.seed, failure.found_by));
         }

@@ -1,0 +1,50 @@
+# Runs fresh seeds of every simulator scenario each night. A shard that fails uploads its log, the plan of each failing
+# seed, and the shrunk plan and picture of its first failure. Replay a plan with `lictor-sim run --plan FILE`.
+name: Swarm
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  swarm:
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup update stable
+      - name: Build the simulator, and run seeds for an hour
+        timeout-minutes: 120
+        env:
+          SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
+        # All shards and attempts of a run share one range of seeds.
+        run: |
+          mkdir -p target
+          .ci/soak 60 "$((GITHUB_RUN_NUMBER * 10000000))" --shard "$SHARD" 2>&1 | tee target/swarm.log
+      - name: Save the plan of each failing seed
+        if: failure()
+        run: |
+          awk '/^scenario [^ ]+$/ { scenario = $2 } /^seed [0-9]+ failed, / { print scenario, $2 }' target/swarm.log |
+            while read -r scenario seed; do
+              target/debug/lictor-sim plan --scenario "$scenario" --seed "$seed" >"target/failure-$scenario-$seed.json"
+            done
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: failures-shard-${{ matrix.shard }}-attempt-${{ github.run_attempt }}
+          path: |
+            target/failure*
+            target/swarm.log
