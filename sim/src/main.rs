@@ -3,6 +3,7 @@
 // `out.rs` is a symbolic link to the `lictor` binary's module. `cargo package` replaces the link with a copy.
 #[macro_use]
 mod out;
+mod help;
 mod hunt;
 mod line_coverage;
 mod mutants;
@@ -13,7 +14,7 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use lictor_sim::experiment::{Experiment, large_cluster};
 use lictor_sim::explain::Explanation;
 use lictor_sim::fault::catalog;
@@ -70,6 +71,7 @@ enum Command {
         markdown: bool,
     },
     /// Benchmark the simulator on one core, with five servers and five clients under faults
+    #[command(hide = true)]
     Bench {
         /// Number of runs
         #[arg(long, default_value_t = 20)]
@@ -80,16 +82,19 @@ enum Command {
         multiplier: u32,
     },
     /// Inject known bugs into a copy of the workspace, one at a time, and check that each bug is detected
+    #[command(hide = true)]
     Mutants(mutants::Args),
     /// Measure which lines of the simulated crates the seeds execute, and list the functions that never ran
+    #[command(hide = true)]
     Coverage(line_coverage::Args),
     /// Generate a random sample of mutants, and measure how many of them the seeds detect
+    #[command(hide = true)]
     Sample(mutants::sample::Args),
     /// Search for one mutant on behalf of `sample`
     #[command(hide = true)]
     Probe(mutants::probe::Args),
     /// Measure elections, gossip or a large cluster in virtual time
-    #[command(subcommand)]
+    #[command(subcommand, hide = true)]
     Experiment(ExperimentCommand),
 }
 
@@ -103,7 +108,9 @@ enum ExperimentCommand {
 }
 
 fn main() -> ExitCode {
-    out::status(execute(Cli::parse().command).unwrap_or_else(|why| {
+    let matches = help::grouped(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    out::status(execute(cli.command).unwrap_or_else(|why| {
         complain!("error: {why}");
         ExitCode::from(2)
     }))
