@@ -224,12 +224,18 @@ function list(id, items) {
   }
 }
 
-/** Lists the events in view that are nearest to the violation, or else to the middle. @param {Item[]} items */
+/**
+ * Lists the events in view that are nearest to the violation, or else to the middle. In the initial view of a run that
+ * passed, the list starts at the first fault.
+ * @param {Item[]} items
+ */
 function listEvents(items) {
   const [[from, to], seen] = [state.view, items.filter(isInView)];
   const focus = scene.moment !== null && from <= scene.moment && scene.moment <= to ? scene.moment : (from + to) / 2;
   const before = seen.filter((item) => item.at <= focus).length;
-  const first = Math.max(0, Math.min(before - MOST_ROWS / 2, seen.length - MOST_ROWS));
+  const startsAtFault = scene.moment === null && from === scene.view[0] && to === scene.view[1];
+  const wanted = startsAtFault ? seen.findIndex((item) => item.tag === "fault") : before - MOST_ROWS / 2;
+  const first = Math.max(0, Math.min(wanted, seen.length - MOST_ROWS));
   const rows = seen.slice(first, first + MOST_ROWS);
   const part = rows.length < seen.length ? `${rows.length} of ` : "";
   byId("events-title").textContent = `Events in view: ${part}${seen.length}`;
@@ -350,7 +356,8 @@ for (const [name, meaning] of scene.legend) {
   entry.append(meaning);
   byId("legend").append(" ");
 }
-const story = scene.items.filter((item) => item.number);
+const story = scene.items.filter((item) => (scene.moment === null ? ["fault", "leader"].includes(item.tag) : item.number));
+if (scene.moment === null) byId("story-title").textContent = "Faults and elections";
 byId("story-title").hidden = story.length === 0;
 list("story", story);
 connect();

@@ -36,6 +36,12 @@ const MIN_VIEW_WIDTH: u64 = 4_000;
 /// there is no evidence.
 const LOOKBACK: u64 = 3_000_000;
 
+/// How long before the first fault the initial view of a passing run starts, in microseconds.
+const BEFORE_FAULTS: u64 = 500_000;
+
+/// How much of the recovery from the last fault that view includes, in microseconds.
+const AFTER_FAULTS: u64 = 2_000_000;
+
 /// A category of events that the page shows or hides together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -48,7 +54,8 @@ pub(super) enum Group {
 }
 
 /// The title and byte budget of each event category in the HTML page. The budgets total 2.8 MB. A category that exceeds
-/// its budget keeps the events closest in time to the violation.
+/// its budget keeps the events closest in time to the violation. If the run passed, the category keeps the events from
+/// the start of the initial view.
 const BUDGETS: [(Group, &str, usize); 5] = [
     (Group::Cluster, "Roles, leases, locks and faults", 500_000),
     (Group::Clients, "Calls", 900_000),
@@ -157,6 +164,7 @@ impl Scene {
         let events = &recording.events;
         let moment = story.moment.map(micros);
         let end = events.last().map_or(0, |event| micros(event.at)).max(moment.unwrap_or(0)).max(1);
+        let view = moment.map_or_else(|| view_of_faults(events, end), |moment| first_view(events, story, moment));
         let mut layout = Layout::new(recording, story, end);
         let (mut items, mut notes) = (BTreeMap::new(), Vec::new());
         for (number, place) in (1..).zip(&story.events) {
@@ -166,7 +174,10 @@ impl Scene {
         for (group, title, budget) in BUDGETS {
             let mut places: Vec<usize> =
                 (0..events.len()).filter(|place| layout.group(*place) == Some(group)).collect();
-            places.sort_by_key(|place| micros(events[*place].at).abs_diff(moment.unwrap_or(0)));
+            places.sort_by_key(|place| {
+                let at = micros(events[*place].at);
+                moment.map_or((at < view.0, at.abs_diff(view.0)), |moment| (false, at.abs_diff(moment)))
+            });
             let mut bytes = 0;
             let fitting = places.iter().map(|place| (*place, layout.item(*place))).take_while(|(_, item)| {
                 bytes += item.bytes();
@@ -202,7 +213,7 @@ impl Scene {
             plan: plan.to_owned(),
             notes,
             moment,
-            view: moment.map_or((0, end), |moment| first_view(events, story, moment)),
+            view,
             end,
             states: states.to_owned(),
             most_arrows: 120,
@@ -222,7 +233,26 @@ impl Item {
     }
 }
 
-/// Returns the time range that the timeline shows at first. The range covers the violation and the events cited as
+/// Returns the initial view of a run that passed. The view covers all faults, or the whole run if there are none.
+fn view_of_faults(events: &[Event], end: u64) -> (u64, u64) {
+    let spans = events.iter().filter_map(|event| match event.kind {
+        Kind::Fault { until } if until == Instant::NEVER => Some((event.at, event.at)),
+        Kind::Fault { until } => Some((event.at, until)),
+        _ => None,
+    });
+    let Some((from, to)) = spans.reduce(|all, span| (all.0.min(span.0), all.1.max(span.1))) else { return (0, end) };
+    // A crash is recorded as an instant, but its effect lasts until the host restarts.
+    let stops = events.iter().enumerate().filter(|(_, event)| event.kind == Kind::Down && event.at <= to);
+    let restarts = stops.filter_map(|(place, down)| {
+        let is_same_host =
+            |event: &Event| event.datacenter == down.datacenter && event.hosts.first() == down.hosts.first();
+        events[place..].iter().find(|event| event.kind == Kind::Up && is_same_host(event))
+    });
+    let to = restarts.map(|event| event.at).fold(to, Ord::max);
+    (micros(from).saturating_sub(BEFORE_FAULTS), (micros(to) + AFTER_FAULTS).min(end))
+}
+
+/// Returns the initial view of a run that failed. The view covers the violation and the events cited as
 /// evidence. It also includes the last fault and the last election if they happened shortly before.
 fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     let age = |place: &usize| moment.saturating_sub(micros(events[*place].since()));

@@ -115,6 +115,20 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
 }
 
 #[test]
+fn page_of_a_passing_run_opens_on_the_faults() {
+    let explanation = explain(r#"{ "faults": [{ "at": "6s", "crash": "leader", "for": "2s" }] }"#);
+    assert!(explanation.page("").contains(r#""view":[5500000,10000000]"#));
+    assert!(explain(r#"{ "clients": 0 }"#).page("").contains(r#""view":[0,"#));
+
+    let Some(browser) = Browser::start() else { return };
+    let tab = open(&browser, &explanation);
+    tab.wait_for_text("#story-title", "Faults and elections");
+    tab.wait_for_text("#story", "becomes leader in term");
+    tab.wait_for_text("#events tr:first-child", "(the leader) crashes");
+    tab.assert_sound();
+}
+
+#[test]
 fn markup_is_escaped_in_the_page_and_the_picture() {
     let Some(browser) = Browser::start() else { return };
     let explanation = explain_with_log_lines(1);
