@@ -17,7 +17,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, login, pools, recipes, resolvers, wan_keys};
+use crate::workload::{Cluster, KINDS, access, login, pools, recipes, resolvers, upgrade, wan_keys};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 pub use table::SCENARIOS;
@@ -290,6 +290,9 @@ impl Plan {
         }
         if scenario.name == fault::mistakes::SCENARIO {
             fault::mistakes::add(&mut rng, frame, &mut plan);
+        }
+        if let Some(settings) = plan.workloads.get_mut(upgrade::KIND.key) {
+            upgrade::draw_release(seed, settings);
         }
         if plan.has(recipes::KIND.key) {
             plan.liveness_ms += recipes::RECOVERY.as_millis() as u64;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Meta;
+use lictor_core::api::kv::{self, ExpiringPut, PutMode};
 use lictor_core::api::prepared::{Query, Request, Service};
 use lictor_core::api::{Error, ReadOptions, Response};
 use lictor_core::config::Config;
@@ -17,28 +18,48 @@ use lictor_core::rng::Rng;
 use lictor_core::store::Command;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use uuid::Uuid;
 
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::CheckOutcome;
 use crate::event_log::name;
 use crate::fault::Severity;
-use crate::kernel::rng::RngExt as _;
+use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 
 /// The registry entry of this workload.
-pub(super) const KIND: Kind = Kind {
+pub(crate) const KIND: Kind = Kind {
     key: "upgrade",
-    draw: |rng, cluster| json(&UpgradePlan::draw(rng, cluster.election_ms)),
-    build: |_, settings| Ok(Box::new(Upgrade::new(read(settings)?))),
+    draw: |rng, cluster| json(&Settings { from: Protocol::V7, plan: UpgradePlan::draw(rng, cluster.election_ms) }),
+    build: |_, settings| match read::<Settings>(settings)? {
+        settings if (Protocol::V7..Protocol::NEWEST).contains(&settings.from) => Ok(Box::new(Upgrade::new(settings))),
+        _ => Err(format!("`from` must be a protocol version from {} to {}", Protocol::V7, Protocol::NEWEST.0 - 1)),
+    },
 };
+
+/// Draws the released protocol version that a seed upgrades from. Favors the oldest and the latest release.
+pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
+    let releases = [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V10];
+    settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&releases));
+}
 
 /// The ID of the operator's timer.
 const OPERATOR: u64 = 0;
 /// The ID of the users' timer.
 const USER: u64 = 1;
+
+/// The workload's entry in a plan. It extends [`UpgradePlan`], which is public and cannot gain fields.
+#[derive(Serialize, Deserialize)]
+struct Settings {
+    /// The newest protocol version that the previous build supports.
+    #[serde(default)]
+    from: Protocol,
+    #[serde(flatten)]
+    plan: UpgradePlan,
+}
 
 /// The settings of the upgrade workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -87,6 +108,8 @@ counts! {
 /// The upgrade workload, which simulates the operator and the users.
 #[derive(Debug)]
 struct Upgrade {
+    /// The newest protocol version that the previous build supports.
+    from: Protocol,
     plan: UpgradePlan,
     rng: Rng,
     /// The pending calls that create or read a prepared query. Each value holds the query's node metadata and, for a
@@ -100,8 +123,9 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn new(plan: UpgradePlan) -> Self {
+    fn new(Settings { from, plan }: Settings) -> Self {
         Self {
+            from,
             plan,
             rng: Rng::seeded(0),
             open: BTreeMap::new(),
@@ -118,7 +142,7 @@ impl Upgrade {
 
     /// Restarts an agent with a build that supports the given protocol version.
     fn replace(&mut self, world: &mut World, host: usize, knows: Protocol) {
-        let count = if knows > Protocol::V7 { &mut self.steps.upgraded } else { &mut self.steps.put_back };
+        let count = if knows > self.from { &mut self.steps.upgraded } else { &mut self.steps.put_back };
         *count += 1;
         let (low, high) = self.plan.down_ms;
         let down = Duration::from_millis(self.rng.between(low, high));
@@ -143,11 +167,11 @@ impl Upgrade {
         if target.agent.is_none() || target.leaving.is_some() {
             return;
         }
-        let is_new = target.config.protocol > Protocol::V7;
-        let may_go_back = world.agents().all(|(_, agent)| !is_upgraded(agent));
+        let is_new = target.config.protocol > self.from;
+        let may_go_back = world.agents().all(|(_, agent)| !is_upgraded(agent, self.from));
         match (is_new, goes_back && may_go_back) {
             (false, false) => self.replace(world, host, Protocol::NEWEST),
-            (true, true) => self.replace(world, host, Protocol::V7),
+            (true, true) => self.replace(world, host, self.from),
             _ => {}
         }
     }
@@ -158,7 +182,7 @@ impl Upgrade {
         for (host, server) in &self.outdated {
             let target = &world.hosts[*host];
             require!(
-                target.server != *server || target.has_known > Protocol::V7 || !members.is_member(target.config.id),
+                target.server != *server || target.has_known > self.from || !members.is_member(target.config.id),
                 "upgrade/outdated-not-added",
                 [Server(*server)],
                 "{} was added to the cluster, although it does not support the active protocol version",
@@ -168,14 +192,21 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Picks a random agent, and sends it a request that needs the new protocol version. Does nothing unless that agent
-    /// runs the new build.
+    /// Picks a random agent, and sends it a request that the base protocol cannot express. Does nothing unless that
+    /// agent runs the new build.
     fn ask(&mut self, world: &mut World) {
         let host = self.rng.below(world.host_count() as u64) as usize;
-        if world.hosts[host].config.protocol == Protocol::V7 {
+        if world.hosts[host].config.protocol == self.from {
             return;
         }
         self.asked += 1;
+        // Later builds already support the query below. An expiring key needs protocol 10, and attribution needs 11.
+        if self.from > Protocol::V7 && self.rng.one_in(2) {
+            let key = format!("upgrade/{}", self.asked % 4);
+            let put = ExpiringPut::new(key.into(), "expires".into(), 0, PutMode::Set, Duration::from_secs(2));
+            world.ask(host, Ask::new(kv::Request::PutWithTtl(Box::new(put))).audited());
+            return;
+        }
         let node_meta = Meta::from([("rack".to_owned(), self.asked.to_string())]);
         let service = Service { service: "web".to_owned(), node_meta: node_meta.clone(), ..Service::default() };
         let query = Query { name: format!("by-rack-{}", self.asked), service, ..Query::default() };
@@ -186,7 +217,7 @@ impl Upgrade {
 
     /// Reads a newly created prepared query back, using an agent that has already been upgraded.
     fn read_again(&mut self, world: &mut World, node_meta: Meta, query: Uuid) {
-        let newer = |host: &usize| world.hosts[*host].config.protocol > Protocol::V7;
+        let newer = |host: &usize| world.hosts[*host].config.protocol > self.from;
         let hosts: Vec<usize> = (0..world.host_count()).filter(newer).collect();
         if hosts.is_empty() {
             return;
@@ -199,10 +230,10 @@ impl Upgrade {
 }
 
 /// Returns whether an agent has data that the previous release cannot read.
-fn is_upgraded(agent: &Agent) -> bool {
+fn is_upgraded(agent: &Agent, previous: Protocol) -> bool {
     let is_newer =
-        |entry: &Entry| matches!(&entry.payload, Payload::Command(bytes) if Command::version_of(bytes) > Protocol::V7);
-    agent.store().protocol() > Protocol::V7 || agent.raft().log().from(Index(0)).any(is_newer)
+        |entry: &Entry| matches!(&entry.payload, Payload::Command(bytes) if Command::version_of(bytes) > previous);
+    agent.store().protocol() > previous || agent.raft().log().from(Index(0)).any(is_newer)
 }
 
 impl Workload for Upgrade {
@@ -211,7 +242,7 @@ impl Workload for Upgrade {
     }
 
     fn configure(&self, _: usize, config: &mut Config) {
-        config.protocol = Protocol::V7;
+        config.protocol = self.from;
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
@@ -235,13 +266,15 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        match answer {
+            Answer::Reply(Ok(_)) if Protocol::needed_by(&call.call.request) > self.from => self.steps.done += 1,
+            Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
+            _ => {}
+        }
         let Some((node_meta, read)) = self.open.remove(&id) else { return Ok(()) };
         match answer {
-            Answer::Reply(Ok(Response::QueryCreated(query))) => {
-                self.steps.done += 1;
-                self.read_again(world, node_meta, query);
-            }
+            Answer::Reply(Ok(Response::QueryCreated(query))) => self.read_again(world, node_meta, query),
             Answer::Reply(Ok(Response::Queries(queries))) => {
                 let found = queries.value.first().map(|query| &query.service.node_meta);
                 require!(
@@ -251,7 +284,6 @@ impl Workload for Upgrade {
                     "query {read:?} was created with the node metadata {node_meta:?}, but now has {found:?}"
                 );
             }
-            Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
             _ => {}
         }
         Ok(())
@@ -261,8 +293,8 @@ impl Workload for Upgrade {
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         let is_new_server = change == HostChange::Wiped && world.hosts[host].config.server;
         let in_force = world.record.model.needed_at(world.record.raft.commit());
-        if is_new_server && world.phase() == Phase::Faults && in_force > Protocol::V7 && !self.rng.one_in(4) {
-            world.hosts[host].config.protocol = Protocol::V7;
+        if is_new_server && world.phase() == Phase::Faults && in_force > self.from && !self.rng.one_in(4) {
+            world.hosts[host].config.protocol = self.from;
             self.outdated.insert(host, world.hosts[host].server);
         }
         Ok(())
@@ -273,7 +305,7 @@ impl Workload for Upgrade {
         for host in std::mem::take(&mut self.outdated).into_keys() {
             if world.agent(host).is_none() {
                 world.hosts[host].config.protocol = Protocol::NEWEST;
-            } else if world.hosts[host].config.protocol == Protocol::V7 {
+            } else if world.hosts[host].config.protocol == self.from {
                 self.replace(world, host, Protocol::NEWEST);
             }
         }

@@ -1,7 +1,9 @@
 //! Tests hand-written plans by running them as users do.
 
+use std::collections::BTreeSet;
 use std::fs;
 
+use lictor_core::protocol::Protocol;
 use lictor_sim::explain::Explanation;
 use lictor_sim::{Plan, Simulation};
 
@@ -85,4 +87,26 @@ fn no_call_is_logged_as_a_debug_dump() {
             assert!(["Some(", "Index(", "Request {", " b\""].iter().all(|dump| !call.text.contains(dump)), "{call}");
         }
     }
+}
+
+#[test]
+fn seeds_upgrade_from_each_released_protocol() {
+    let from = |seed| Plan::draw(seed, "upgrade").workloads["upgrade"]["from"].as_u64().unwrap();
+    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10].into());
+    for from in [6, Protocol::NEWEST.0] {
+        let why = format!(r#"{{ "upgrade": {{ "from": {from} }} }}"#).parse::<Plan>().unwrap_err();
+        assert!(why.contains("`from` must be a protocol version from 7 to"), "{why}");
+    }
+}
+
+#[test]
+fn plan_that_names_no_protocol_upgrades_from_7() {
+    let mut plan: Plan = r#"{ "upgrade": {}, "duration": "2s", "clients": 0 }"#.parse().unwrap();
+    let trace = |plan: &Plan| Simulation::new(serde_json::to_string(plan).unwrap().parse().unwrap()).run().trace;
+    let expected = trace(&plan);
+    let settings = plan.workloads.get_mut("upgrade").unwrap().as_object_mut().unwrap();
+    assert_eq!(settings.remove("from"), Some(7.into()));
+    assert_eq!(trace(&plan), expected);
+    plan.workloads.get_mut("upgrade").unwrap()["from"] = 10.into();
+    assert_ne!(trace(&plan), expected);
 }
