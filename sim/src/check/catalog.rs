@@ -1,37 +1,89 @@
 //! Checks the catalog after the cluster has recovered. The catalog must agree with gossip and with every agent's
-//! registrations. Any catalog node without a running agent must be marked as failed.
+//! registrations. Any catalog node without a running agent must be marked as failed, unless it is external.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERVER_SERVICE};
+use lictor_core::api::txn::{CatalogOp, CatalogVerb, Op, Record};
 use lictor_core::api::{Consistency, Read, ReadOptions, Request, Response, catalog, health};
 use lictor_core::config::Config;
 use lictor_core::gossip::Status;
-use lictor_core::id::Index;
+use lictor_core::id::{CallId, Index};
 use lictor_core::registrations::Registrations;
 use lictor_core::store::{QueryResult, Store, StoreQuery};
 use lictor_core::time::Duration;
 
-use super::access::EXTERNAL;
 use super::{CheckOutcome, Checker};
-use crate::kernel::World;
+use crate::kernel::{Answer, OpenCall, World};
 use crate::{require, violation};
 
 /// A checker that runs once, when the simulation ends. It compares the catalog with gossip and with the agents'
 /// registrations. It also compares the raft configuration with the existing servers.
-#[derive(Debug)]
-pub(crate) struct Catalog;
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    /// The lowercase names of all agents that have ever started.
+    agents: BTreeSet<String>,
+    /// The lowercase names of the nodes that clients have asked to register.
+    registered: BTreeSet<String>,
+}
+
+impl Catalog {
+    /// Records the nodes that a client's request may create.
+    fn note_request(&mut self, request: &Request) {
+        match request {
+            Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
+                self.registered.insert(what.node.name.to_lowercase());
+            }
+            Request::Txn(txn) => {
+                for op in &txn.ops {
+                    if let Op::Catalog(CatalogOp {
+                        verb: CatalogVerb::Set | CatalogVerb::Cas,
+                        record: Record::Node(node),
+                    }) = op
+                    {
+                        self.registered.insert(node.name.to_lowercase());
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether `node` is external: a client has registered the node, and no agent has ever had its name.
+    fn is_external(&self, node: &str) -> bool {
+        let name = node.to_lowercase();
+        self.registered.contains(&name) && !self.agents.contains(&name)
+    }
+}
 
 impl Checker for Catalog {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.agents.insert(world.hosts[host].config.name.to_lowercase());
+        Ok(())
+    }
+
+    fn handle_call(&mut self, _: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
+        self.note_request(&call.call.request);
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, _: &mut World, _: CallId, call: &OpenCall, _: &Answer) -> CheckOutcome {
+        // `handle_call` does not see a call that is routed through another datacenter.
+        if call.remote.is_some() {
+            self.note_request(&call.call.request);
+        }
+        Ok(())
+    }
+
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         if world.plan.pool.as_ref().is_none_or(|pool| pool.sync_ms == 0) {
             return Ok(());
         }
         members_are_the_servers(world)?;
         let agents: Vec<_> = world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).collect();
-        agents.first().map_or(Ok(()), |(_, first)| agrees(first.store(), &agents))
+        agents.first().map_or(Ok(()), |(_, first)| agrees(first.store(), &agents, |node| self.is_external(node)))
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
@@ -133,7 +185,7 @@ impl Indexes {
 }
 
 /// Checks that the catalog agrees with all running agents.
-fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
+fn agrees(store: &Store, agents: &[(&Config, &Agent)], is_external: impl Fn(&str) -> bool) -> CheckOutcome {
     let mut passing = BTreeSet::new();
     for (config, agent) in agents {
         let name = config.name.as_str();
@@ -150,8 +202,8 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
         );
         passing.extend(passing_of(agent.local()).map(|id| (name.to_owned(), id)));
     }
-    no_other_nodes(store, agents)?;
-    passing_services_match(store, &passing)
+    no_other_nodes(store, agents, &is_external)?;
+    passing_services_match(store, &passing, is_external)
 }
 
 fn is_known(store: &Store, config: &Config) -> CheckOutcome {
@@ -228,14 +280,9 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
     Ok(())
 }
 
-/// Returns whether `node` is an external node. The access control workloads register such nodes, which have no agent.
-fn is_external(node: &str) -> bool {
-    node.to_lowercase().starts_with(EXTERNAL)
-}
-
 /// Checks the catalog nodes whose agent is not running. Each of them must be marked as failed. The node of an agent
 /// that left the cluster must have been removed.
-fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
+fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl Fn(&str) -> bool) -> CheckOutcome {
     let names: BTreeSet<&str> = agents.iter().map(|(config, _)| config.name.as_str()).collect();
     for node in store.nodes().filter(|node| !names.contains(node.name.as_str()) && !is_external(&node.name)) {
         let name = &node.name;
@@ -273,7 +320,11 @@ fn passing_of(local: &Registrations) -> impl Iterator<Item = String> {
 }
 
 /// Checks that queries for healthy services return exactly the instances in `expected`.
-fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) -> CheckOutcome {
+fn passing_services_match(
+    store: &Store,
+    expected: &BTreeSet<(String, String)>,
+    is_external: impl Fn(&str) -> bool,
+) -> CheckOutcome {
     let names: BTreeSet<String> = store
         .nodes()
         .flat_map(|node| store.services_of(&node.name))
@@ -304,4 +355,20 @@ fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) 
         "a query for healthy services returned {found:?}, but the healthy services on the agents are {expected:?}"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_registered_nodes_without_an_agent_are_external() {
+        let mut checker = Catalog { agents: ["n1".to_owned()].into(), ..Catalog::default() };
+        for name in ["Db", "N1"] {
+            let node = catalog::Node { name: name.to_owned(), ..catalog::Node::default() };
+            let registration = catalog::Registration { node, ..catalog::Registration::default() };
+            checker.note_request(&catalog::Request::Register(Box::new(registration)).into());
+        }
+        assert_eq!(["DB", "n1", "ext-a"].map(|name| checker.is_external(name)), [true, false, false]);
+    }
 }

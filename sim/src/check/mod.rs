@@ -59,7 +59,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(wakes::Wakes::default()),
         Box::new(invariants::Invariants::default()),
         Box::new(gossip::Pool),
-        Box::new(catalog::Catalog),
+        Box::new(catalog::Catalog::default()),
         Box::new(dns::Dns::default()),
         Box::new(propagation::Propagation::new(plan)),
         Box::new(relay::Relay::new(plan)),

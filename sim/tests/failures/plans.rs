@@ -110,3 +110,9 @@ fn plan_that_names_no_protocol_upgrades_from_7() {
     plan.workloads.get_mut("upgrade").unwrap()["from"] = 10.into();
     assert_ne!(trace(&plan), expected);
 }
+
+#[test]
+fn nodes_of_lock_clients_are_not_reported_as_stale() {
+    let explanation = explain(r#"{ "scenario": "cluster", "lockers": {} }"#);
+    assert!(explanation.report().failure.is_none(), "{}", explanation.story());
+}
