@@ -119,7 +119,7 @@ pub(super) fn read_memory(rng: &mut Rng) -> CheckOutcome {
         let query = blocking(instances.clone().into(), index, Some(millis(2000)));
         let query = refined::Request::new(query).with_filter(criteria.clone());
         let mut admitted = Vec::new();
-        for (token, limit) in [(None, 4), (Some("root"), 12)] {
+        for (token, limit) in [(None, 4), (Some("root"), 8)] {
             for number in 0..=limit {
                 let host = lab.any_host(rng);
                 let id = lab.send(host, Call { token: token.map(str::to_owned), ..Call::new(query.clone()) });

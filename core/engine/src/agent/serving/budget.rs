@@ -19,8 +19,9 @@ impl Agent {
         }
         let token = caller_token(config, &open.call).to_owned();
         let known = self.authority_of(&token).or_else(|| self.calls.tokens.latest(&token));
-        let is_valid = token != acl::ANONYMOUS && matches!(&known, Some(Ok(authority)) if authority.holder().is_some());
-        let charge = Charge { bytes, is_anonymous: config.acl.is_on() && !is_valid };
+        let holder = known.as_ref().and_then(|authority| authority.as_ref().ok()?.holder());
+        let accessor = holder.filter(|_| token != acl::ANONYMOUS).map(|holder| holder.accessor);
+        let charge = Charge { bytes, is_anonymous: config.acl.is_on() && accessor.is_none(), accessor };
         if let Err(busy) = self.calls.memory.take(charge) {
             if known.is_none() {
                 // If the token turns out to be valid, the caller's retry uses the other budget.

@@ -3,6 +3,10 @@
 //! A read can wait for minutes, and all client agents forward their reads to the same few servers. The limits of one
 //! agent's HTTP server therefore do not protect a server. Writes have the limit on uncommitted bytes instead.
 
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
 use crate::api::Error;
 use crate::error::Busy;
 
@@ -13,11 +17,16 @@ pub(in crate::agent) const SMALL_READ_BYTES: usize = 2 << 10;
 const TOKEN_BYTES: usize = 192 << 20;
 const ANONYMOUS_BYTES: usize = 64 << 20;
 
+/// The part of [`TOKEN_BYTES`] that one token may use. Anyone who can reach an agent can use its default token.
+const ONE_TOKEN_BYTES: usize = 128 << 20;
+
 /// The memory that is charged for one read.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::agent) struct Charge {
     pub(in crate::agent) bytes: usize,
     pub(in crate::agent) is_anonymous: bool,
+    /// The accessor of the caller's valid token.
+    pub(in crate::agent) accessor: Option<Uuid>,
 }
 
 /// The memory of all large open reads.
@@ -25,6 +34,7 @@ pub(in crate::agent) struct Charge {
 pub(in crate::agent) struct ReadMemory {
     with_token: Usage,
     anonymous: Usage,
+    by_accessor: BTreeMap<Uuid, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -37,12 +47,14 @@ impl ReadMemory {
     /// Charges a read to its caller's budget. Fails if the budget has no room, with the number of reads that fill it.
     pub(in crate::agent) fn take(&mut self, charge: Charge) -> Result<(), Error> {
         let limit = if charge.is_anonymous { ANONYMOUS_BYTES } else { TOKEN_BYTES };
+        let own = charge.accessor.and_then(|accessor| self.by_accessor.get(&accessor)).copied().unwrap_or_default();
         let usage = self.usage(charge);
-        if usage.reads > 0 && usage.bytes + charge.bytes > limit {
+        if usage.reads > 0 && (usage.bytes + charge.bytes > limit || own + charge.bytes > ONE_TOKEN_BYTES) {
             return Err(Error::Busy { what: Busy::BlockedQueries, limit: usage.reads });
         }
         usage.reads += 1;
         usage.bytes += charge.bytes;
+        self.by_accessor.extend(charge.accessor.map(|accessor| (accessor, own + charge.bytes)));
         Ok(())
     }
 
@@ -50,6 +62,12 @@ impl ReadMemory {
         let usage = self.usage(charge);
         usage.reads -= 1;
         usage.bytes -= charge.bytes;
+        if let Some(accessor) = charge.accessor
+            && let Some(own) = self.by_accessor.remove(&accessor)
+            && own > charge.bytes
+        {
+            self.by_accessor.insert(accessor, own - charge.bytes);
+        }
     }
 
     const fn usage(&mut self, charge: Charge) -> &mut Usage {
