@@ -167,7 +167,8 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
         // Seeds start in ascending order, and every seed that starts also finishes.
         let seeds = seeds.start..seeds.start + (summary.stats.runs - 1) * args.shard.count.get() + 1;
-        say!("{scenario}: {}", totals(&seeds, args.shard, &summary.stats));
+        // Scripts compare the standard output with "passed".
+        complain!("{scenario}: {}", totals(&seeds, args.shard, &summary.stats));
         if args.verbose {
             let seconds = elapsed.as_secs_f64();
             say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
