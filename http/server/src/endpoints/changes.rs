@@ -26,6 +26,10 @@ use crate::response::{self, HttpResponse};
 /// The size from which a batch is encoded on a blocking thread, so that it does not delay other clients.
 const LONG_BATCH_BYTES: usize = 256 << 10;
 
+/// The memory for a full batch of keys. More changes arrive while a stream waits, so a stream that reserved only the
+/// size of its dropped batch would have to fetch the changes a third time.
+const FULL_BATCH_BYTES: usize = 3 << 20;
+
 /// How long an open stream waits for memory. Clients that read nothing release theirs much earlier, so a burst only
 /// delays a stream.
 const OPEN_STREAM_WAIT: Duration = Duration::from_secs(300);
@@ -123,6 +127,6 @@ async fn next_events(
             drop(reply);
         }
         changes.stop_blocking();
-        reserved = Some(memory.reserve(needed, Instant::now() + wait).await.ok_or_else(busy)?);
+        reserved = Some(memory.reserve(needed.max(FULL_BATCH_BYTES), Instant::now() + wait).await.ok_or_else(busy)?);
     }
 }
