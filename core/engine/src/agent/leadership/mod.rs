@@ -350,7 +350,7 @@ impl Leadership {
         self.tasks.as_ref().map(|tasks| tasks.token_copies.status(now))
     }
 
-    /// Ends the backoff of a failed token replication, if this server is the leader.
+    /// Resumes token replication after an outage of the primary datacenter, if this server is the leader.
     pub(super) fn retry_replication(&mut self, now: Instant) {
         if let Some(tasks) = &mut self.tasks {
             tasks.token_copies.retry(now);

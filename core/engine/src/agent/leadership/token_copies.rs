@@ -104,6 +104,8 @@ struct Failures {
     /// The cause of the failure, if the latest attempt failed.
     cause: Option<String>,
     consecutive: u32,
+    /// Whether the latest attempt did not reach the primary's leader.
+    was_unreachable: bool,
     /// The replication errors that have already been logged. They are not logged again before `period_ends`.
     logged: BTreeSet<String>,
     period_ends: Instant,
@@ -182,10 +184,10 @@ impl TokenCopies {
         self.events.pop_front()
     }
 
-    /// Ends the backoff after a failure.
+    /// Ends the backoff if the primary datacenter was unreachable. Other failures would only repeat.
     pub(super) fn retry(&mut self, now: Instant) {
         if let State::Idle(due) = &mut self.state
-            && self.failures.cause.is_some()
+            && self.failures.was_unreachable
         {
             *due = (*due).min(now + STEP);
         }
@@ -214,6 +216,13 @@ impl TokenCopies {
 
     /// Handles the reply to the pending request.
     pub(super) fn handle_reply(&mut self, now: Instant, store: &Store, reply: Reply) {
+        self.failures.was_unreachable = matches!(
+            reply,
+            Err(Error::NoPathToDatacenter
+                | Error::DatacenterUnreachable(_)
+                | Error::NoLeader
+                | Error::LeaderUnreachable)
+        );
         if !matches!(self.state, State::Requesting) {
             return;
         }
