@@ -166,18 +166,21 @@ pub(super) fn many_services(rng: &mut Rng) -> CheckOutcome {
     }
 }
 
-/// Checks that the journal holds exactly 16 MiB, and charges 32 KiB for each version of the catalog.
+/// Checks that the journal holds 16 MiB, and charges each version of the catalog 32 KiB plus its replaced row.
 fn journal_capacity(rng: &mut Rng) -> CheckOutcome {
+    const MOST_REPLACED_BYTES: usize = 1 << 10;
     let lab = &mut start(rng)?;
     let mut stream = Stream::open(lab)?;
     lab.must(0, put("k/a", 0))?;
+    let versions = rng.between(480, 490) as usize;
+    (0..versions).try_for_each(|port| register(lab, "z", 0, port))?;
     let mut later = Stream::open(lab)?;
     lab.must(0, put("k/b", 0))?;
-    let versions = rng.between(490, 505) as usize;
-    (0..versions).try_for_each(|port| register(lab, "z", 0, port))?;
-    lab.must(0, put("x/a", 16 * MIB - 3 * KEY_BYTES - versions * ((32 << 10) + ROW_BYTES + 1)))?;
+    let version_bytes = (32 << 10) + ROW_BYTES + 1 + MOST_REPLACED_BYTES;
+    lab.must(0, put("x/a", 16 * MIB - 3 * KEY_BYTES - versions * version_bytes))?;
     stream.clone().expect(lab, "changes that fill the journal", &[(Change, 1, false); 2])?;
-    lab.must(0, put("x/b", 0))?;
+    // This write would still fit if the replaced rows were free.
+    lab.must(0, put("x/b", versions * MOST_REPLACED_BYTES - KEY_BYTES))?;
     stream.expect(lab, "an overflow of the journal", &[(Merged, 2, false)])?;
     later.expect(lab, "an overflow that discards only older changes", &[(Change, 1, false)])
 }
