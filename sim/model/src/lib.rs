@@ -1,0 +1,1 @@
+//! The reference model of Lictor's store.
