@@ -57,6 +57,8 @@ pub mod scenario;
 pub mod shrink;
 pub mod stats;
 pub mod swarm;
+#[doc(hidden)]
+pub mod tally;
 mod testing;
 mod validate;
 pub mod violation;

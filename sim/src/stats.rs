@@ -8,6 +8,7 @@ use lictor_core::raft::MessageKind;
 use lictor_core::time::Duration;
 
 use crate::event_log::text::span;
+pub use crate::tally::RuleCount;
 
 /// A list of named counters.
 pub type Counts = Vec<(&'static str, u64)>;
@@ -109,6 +110,8 @@ pub struct Stats {
     pub events: u64,
     /// Elapsed virtual time.
     pub simulated: Duration,
+    /// How often each rule was checked and exempted.
+    pub rules: BTreeMap<String, RuleCount>,
 }
 
 /// Defines a struct of counters, each with a display name.
@@ -304,9 +307,15 @@ impl AddAssign<&Self> for Stats {
         self.longest_write = self.longest_write.max(other.longest_write);
         self.events += other.events;
         self.simulated += other.simulated;
+        for (rule, count) in &other.rules {
+            let sum = self.rules.entry(rule.clone()).or_default();
+            sum.checked += count.checked;
+            sum.exempted += count.exempted;
+        }
     }
 }
 
+/// The alternate form, `{:#}`, also lists the rules.
 impl fmt::Display for Stats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
@@ -365,6 +374,12 @@ impl fmt::Display for Stats {
                 .collect();
             if !ends.is_empty() {
                 writeln!(f, "  {kind:<20} {}", ends.join(", "))?;
+            }
+        }
+        if f.alternate() {
+            writeln!(f, "{:<46} {:>12} {:>10}", "rules", "checked", "exempted")?;
+            for (rule, count) in &self.rules {
+                writeln!(f, "  {rule:<44} {:>12} {:>10}", count.checked, count.exempted)?;
             }
         }
         let (without_leader, write) = (span(self.longest_without_leader), span(self.longest_write));

@@ -225,8 +225,18 @@ macro_rules! violation {
 }
 
 /// Returns a [`violation!`](macro@crate::violation) from the enclosing function unless the condition holds.
+///
+/// If the rule is a literal or a named `&str`, the check is counted in [`Stats::rules`](crate::stats::Stats::rules).
 #[macro_export]
 macro_rules! require {
+    ($holds:expr, $rule:tt, $($violation:tt)+) => {{
+        #[allow(unused_imports)]
+        use $crate::tally::Uncounted as _;
+        $crate::tally::Rule(&$rule).count();
+        if !$holds {
+            return Err($crate::violation!($rule, $($violation)+));
+        }
+    }};
     ($holds:expr, $($violation:tt)+) => {
         if !$holds {
             return Err($crate::violation!($($violation)+));

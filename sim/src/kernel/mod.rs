@@ -475,6 +475,7 @@ impl World {
         if self.mistakes.has_begun {
             stats.workloads.insert("mistakes", self.mistakes.made.named());
         }
+        stats.rules = crate::tally::take();
         stats.events = self.trace.events();
         stats.simulated = self.now.since(Instant::ZERO);
     }
