@@ -119,6 +119,17 @@ impl Ask {
         Self { timeout: Some(timeout), ..self }
     }
 
+    /// Sets the timeout unless the call has one. A blocking query gets its wait time and the server's jitter on top.
+    pub(crate) fn or_within(self, timeout: Duration) -> Self {
+        let wait = self.call.request.read_options().and_then(|read| read.wait).unwrap_or_default();
+        Self { timeout: self.timeout.or(Some(timeout + wait * 9 / 8)), ..self }
+    }
+
+    /// Returns whether the call is recorded for the linearizability checker.
+    pub(crate) const fn is_operation(&self) -> bool {
+        self.is_operation
+    }
+
     /// Sets whether the client times out without notifying the agent. If `silently` is `true`, the agent continues to
     /// process the call after the timeout.
     #[must_use]

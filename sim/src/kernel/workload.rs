@@ -31,7 +31,9 @@ pub trait Workload: fmt::Debug + Send {
     ///
     /// # Errors
     /// Every fallible method of this trait returns a description of the violation if it detects one.
-    fn begin(&mut self, world: &mut World) -> CheckOutcome;
+    fn begin(&mut self, _world: &mut World) -> CheckOutcome {
+        Ok(())
+    }
 
     /// Handles the expiry of a timer that this workload set.
     fn handle_timer(&mut self, _world: &mut World, _timer: u64) -> CheckOutcome {

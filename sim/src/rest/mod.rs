@@ -57,6 +57,14 @@ impl Exchange {
         }
     }
 
+    /// Encodes a call as HTTP and translates it back. Returns `None` if the encoder does not support the request.
+    pub(crate) fn of(rng: &mut Rng, config: &Config, intent: &Call) -> Result<Option<Self>, String> {
+        let Some(draft) = request::encode(rng, intent, &config.datacenter) else { return Ok(None) };
+        let exchange = Self::new(config, draft)?;
+        exchange.check_options(intent, &config.datacenter)?;
+        Ok(Some(exchange))
+    }
+
     /// Returns the call that the translation produced.
     pub(crate) fn call(&self) -> Call {
         self.question.call.clone()

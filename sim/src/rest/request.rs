@@ -50,7 +50,7 @@ impl Draft {
         self.flag("stale", read.consistency == Consistency::Stale)
             .flag("consistent", read.consistency == Consistency::Consistent)
             .params("index", Some(read.index.0).filter(|index| *index > 0))
-            .params("wait", read.wait.map(|wait| format!("{}ms", wait.as_millis())))
+            .params("wait", read.wait.map(|wait| format!("{}ns", wait.as_nanos())))
     }
 
     /// Adds a token to the request. The API accepts a token in three places, and `rng` picks one.
@@ -126,13 +126,16 @@ pub(super) fn encode(rng: &mut Rng, call: &Call, datacenter: &str) -> Option<Dra
         Request::Kv(request) => kv(rng, request),
         Request::Catalog(request) => catalog(request)?,
         Request::Health(request) => health(request),
+        Request::Session(session::Request::Create(new)) if new.check_lists.is_some() => return None,
         Request::Session(request) => session(request),
         Request::Prepared(request) => prepared(request)?,
         Request::Acl(request) => acl(request)?,
         Request::Txn(txn) => Draft::new("PUT", "txn", "").json(&txn.ops.iter().map(operation).collect::<Option<_>>()?),
-        Request::Event(event::Request::Fire(event)) => {
-            Draft::new("PUT", "event/fire/", &event.name).body(event.payload.clone())
-        }
+        Request::Event(event::Request::Fire(event)) => Draft::new("PUT", "event/fire/", &event.name)
+            .body(event.payload.clone())
+            .params("node", [&event.node_filter])
+            .params("service", [&event.service_filter])
+            .params("tag", [&event.tag_filter]),
         _ => return None,
     };
     if let Some(read) = call.request.read_options() {
@@ -183,12 +186,18 @@ fn catalog(request: &catalog::Request) -> Option<Draft> {
             "Node": what.node.name,
             "Address": what.node.address,
             "NodeMeta": what.node.meta,
+        "TaggedAddresses": what.node.tagged_addresses,
             "SkipNodeUpdate": keeps_node,
             "Service": what.service.as_ref().map(service),
             "Checks": what.checks.iter().map(check).collect::<Value>(),
         }))
     };
     Some(match request {
+        catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)
+            if what.service.iter().any(|it| it.details.is_some()) || !what.checks.iter().all(is_plain) =>
+        {
+            return None;
+        }
         catalog::Request::Register(what) => register(what, false),
         catalog::Request::RegisterKeepingNode(what) => register(what, true),
         catalog::Request::Deregister(what) => Draft::new("PUT", "catalog/deregister", "")
@@ -199,6 +208,11 @@ fn catalog(request: &catalog::Request) -> Option<Draft> {
         }
         _ => return None,
     })
+}
+
+/// Returns whether [`check`] encodes all of a check's settings.
+fn is_plain(check: &Check) -> bool {
+    check.definition.is_none() && check.kind.is_empty()
 }
 
 fn health(request: &health::Request) -> Draft {
@@ -232,8 +246,8 @@ fn session(request: &session::Request) -> Draft {
 
 fn prepared(request: &prepared::Request) -> Option<Draft> {
     Some(match request {
-        prepared::Request::Create(new) => Draft::new("POST", "query", "").json(&query(new)),
-        prepared::Request::Update { id, query: new } => Draft::new("PUT", "query/", id).json(&query(new)),
+        prepared::Request::Create(new) => Draft::new("POST", "query", "").json(&new_query(new)),
+        prepared::Request::Update { id, query: new } => Draft::new("PUT", "query/", id).json(&new_query(new)),
         prepared::Request::Delete { id } => Draft::new("DELETE", "query/", id),
         prepared::Request::Get { id, .. } => Draft::new("GET", "query/", id),
         prepared::Request::Execute { name, limit, near, .. } => Draft::new("GET", "query/", format!("{name}/execute"))
@@ -241,6 +255,20 @@ fn prepared(request: &prepared::Request) -> Option<Draft> {
             .params("near", near),
         _ => return None,
     })
+}
+
+fn new_query(new: &prepared::Query) -> Value {
+    let mut fields = query(new);
+    fields["Template"]["RemoveEmptyTags"] = json!(new.template.remove_empty_tags);
+    fields["DNS"] = json!({ "TTL": new.dns_ttl });
+    let prepared::Service { failover, near, node_meta, service_meta, connect, .. } = &new.service;
+    let service = &mut fields["Service"];
+    service["Failover"] = json!({ "NearestN": failover.nearest_n, "Datacenters": failover.datacenters });
+    service["Near"] = json!(near);
+    service["NodeMeta"] = json!(node_meta);
+    service["ServiceMeta"] = json!(service_meta);
+    service["Connect"] = json!(connect);
+    fields
 }
 
 fn acl(request: &acl::Request) -> Option<Draft> {
@@ -291,6 +319,9 @@ fn operation(op: &Op) -> Option<Value> {
                 _ => return None,
             };
             Some(match record {
+                Record::Service(it) if it.details.is_some() => return None,
+                Record::Check(it) if !is_plain(it) => return None,
+                Record::Node(it) if it.tagged_addresses.is_some() => return None,
                 Record::Node(it) => json!({ "Node": { "Verb": verb, "Node": node(it) } }),
                 Record::Service(it) => json!({ "Service": { "Verb": verb, "Node": it.node, "Service": service(it) } }),
                 Record::Check(it) => json!({ "Check": { "Verb": verb, "Check": check(it) } }),

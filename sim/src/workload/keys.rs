@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::api::{Consistency, ReadOptions};
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
 use super::Workload;
-use crate::check::CheckOutcome;
+use super::client::{Clients, Habits, Step, Traffic, Turn};
 use crate::kernel::history::{self, OpId, Outcome};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -20,20 +20,23 @@ use crate::plan::{ClientPlan, KEYS, PREFIXES, Plan};
 /// The workload that runs all key-value clients.
 #[derive(Debug)]
 pub struct KeyClients {
-    plan: Vec<ClientPlan>,
-    keys: usize,
     all: Vec<Client>,
 }
 
 impl KeyClients {
-    pub(crate) fn new(plan: &Plan) -> Self {
-        Self { plan: plan.clients.clone(), keys: plan.keys, all: Vec::new() }
-    }
-
-    /// Schedules a client's next operation after a pause. The timer's ID is the client's number.
-    fn think(&mut self, world: &mut World, client: usize) {
-        let think = self.all[client].think();
-        world.set_timer(think, client as u64);
+    pub(crate) fn boxed(plan: &Plan) -> Box<dyn Workload> {
+        let client = |client: &ClientPlan| Client {
+            plan: client.clone(),
+            keys: plan.keys,
+            modified: BTreeMap::new(),
+            watched: BTreeMap::new(),
+        };
+        let habits = plan.clients.iter().map(|client| Habits {
+            pause_us: client.think_us,
+            host: client.host,
+            switches_percent: client.switches_host_percent,
+        });
+        Clients::with_habits(Self { all: plan.clients.iter().map(client).collect() }, habits)
     }
 }
 
@@ -41,50 +44,27 @@ impl Workload for KeyClients {
     fn name(&self) -> &'static str {
         "keys"
     }
+}
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        let client = |(n, client)| Client::new(client, self.keys, world.rng("keys", n));
-        self.all = self.plan.iter().enumerate().map(client).collect();
-        (0..self.all.len()).for_each(|client| self.think(world, client));
-        Ok(())
+impl Traffic for KeyClients {
+    fn next(&mut self, world: &mut World, Turn { rng, client, .. }: Turn<'_>) -> Option<Step> {
+        let client = &self.all[client];
+        let request = client.next_request(rng, world.record.next_op());
+        let timeout = client.timeout(rng, history::blocks(&request));
+        Some(Ask::operation(request).within(timeout).leaves_silently_if(rng.one_in(5)).into())
     }
 
-    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        let number = timer as usize;
-        if !world.has_clients() {
-            return Ok(());
-        }
-        let (hosts, op) = (world.host_count(), world.record.next_op());
-        let client = &mut self.all[number];
-        if world.agent(client.host).is_none() {
-            // The connection is refused, so no operation is recorded.
-            client.maybe_move(hosts, true);
-            self.think(world, number);
-            return Ok(());
-        }
-        let request = client.next_request(op);
-        let timeout = client.timeout(history::blocks(&request));
-        let ask = Ask::operation(request).by(number).within(timeout).leaves_silently_if(!client.hangs_up());
-        client.current = world.ask(client.host, ask);
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let client = &mut self.all[call.client];
-        let outcome = answer.outcome();
+    fn answered(
+        &mut self,
+        _: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
         if let lictor_core::api::Request::Kv(request) = &call.call.request {
-            client.learn(request, &outcome);
+            self.all[turn.client].learn(request, &answer.outcome());
         }
-        client.current = None;
-        let is_broken = matches!(outcome, Outcome::Unknown(_)) && world.agent(call.host).is_none();
-        client.maybe_move(world.host_count(), is_broken);
-        self.think(world, call.client);
-        Ok(())
-    }
-
-    fn stop(&mut self, world: &mut World) -> CheckOutcome {
-        self.all.iter().filter_map(|client| client.current).for_each(|call| world.cancel(call));
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -92,12 +72,7 @@ impl Workload for KeyClients {
 #[derive(Debug)]
 struct Client {
     plan: ClientPlan,
-    rng: Rng,
     keys: usize,
-    /// The host that the client is connected to.
-    host: usize,
-    /// The call in progress.
-    current: Option<CallId>,
     /// The last modify index that the client saw for each key.
     modified: BTreeMap<Bytes, Index>,
     /// The last index that the client received for each key or prefix. The `bool` is `true` for a key and `false` for a
@@ -106,75 +81,46 @@ struct Client {
 }
 
 impl Client {
-    fn new(plan: &ClientPlan, keys: usize, rng: Rng) -> Self {
-        Self {
-            plan: plan.clone(),
-            rng,
-            keys,
-            host: plan.host,
-            current: None,
-            modified: BTreeMap::new(),
-            watched: BTreeMap::new(),
-        }
-    }
-
-    /// Returns the pause before the next operation.
-    fn think(&mut self) -> Duration {
-        self.rng.micros(self.plan.think_us)
-    }
-
     /// Returns a random timeout for the next operation. `blocks` is the wait time if the operation is a blocking query.
-    fn timeout(&mut self, blocks: Option<Duration>) -> Duration {
+    fn timeout(&self, rng: &mut Rng, blocks: Option<Duration>) -> Duration {
         let (low, high) = self.plan.timeout_ms;
-        let timeout = self.rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1));
+        let timeout = rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1));
         match blocks {
             // Let some blocking queries time out early. The other timeouts allow for the server's jitter, which may
             // extend the wait by a sixteenth.
-            Some(wait) if !self.rng.one_in(5) => timeout + wait * 9 / 8,
+            Some(wait) if !rng.one_in(5) => timeout + wait * 9 / 8,
             _ => timeout,
         }
     }
 
-    /// Randomly decides whether the client closes its connection on a timeout, rather than disappearing silently.
-    fn hangs_up(&mut self) -> bool {
-        !self.rng.one_in(5)
-    }
-
-    /// Switches to a random host after a broken connection, and occasionally at other times.
-    fn maybe_move(&mut self, hosts: usize, broken: bool) {
-        if broken || self.rng.percent(self.plan.switches_host_percent) {
-            self.host = self.rng.below(hosts as u64) as usize;
-        }
-    }
-
     /// Generates the client's next request.
-    fn next_request(&mut self, op: OpId) -> Request {
+    fn next_request(&self, rng: &mut Rng, op: OpId) -> Request {
         let mix = &self.plan.mix;
         let weights = [mix.put, mix.cas, mix.delete, mix.delete_tree, mix.get, mix.list, mix.watch];
-        let mut left = self.rng.below(weights.iter().map(|w| u64::from(*w)).sum());
+        let mut left = rng.below(weights.iter().map(|w| u64::from(*w)).sum());
         let mut kind = 0;
         while left >= u64::from(weights[kind]) {
             left -= u64::from(weights[kind]);
             kind += 1;
         }
         match kind {
-            0 => self.put(op, PutMode::Set),
+            0 => self.put(rng, op, PutMode::Set),
             1 => {
-                let mut put = self.put(op, PutMode::Set);
+                let mut put = self.put(rng, op, PutMode::Set);
                 if let Request::Put { key, mode, .. } = &mut put {
                     *mode = PutMode::Cas(self.modified.get(key).copied().unwrap_or_default());
                 }
                 put
             }
             2 => {
-                let key = self.key();
-                let cas = self.modified.get(&key).copied().filter(|_| self.rng.one_in(2));
+                let key = self.key(rng);
+                let cas = self.modified.get(&key).copied().filter(|_| rng.one_in(2));
                 Request::Delete { key, cas }
             }
-            3 => Request::DeleteTree { prefix: self.prefix() },
-            4 => Request::Get { key: self.key(), read: self.read() },
-            5 => Request::List { prefix: self.prefix(), read: self.read() },
-            _ => self.watch(),
+            3 => Request::DeleteTree { prefix: self.prefix(rng) },
+            4 => Request::Get { key: self.key(rng), read: self.read(rng) },
+            5 => Request::List { prefix: self.prefix(rng), read: self.read(rng) },
+            _ => self.watch(rng),
         }
     }
 
@@ -200,17 +146,17 @@ impl Client {
         }
     }
 
-    fn put(&mut self, op: OpId, mode: PutMode) -> Request {
+    fn put(&self, rng: &mut Rng, op: OpId, mode: PutMode) -> Request {
         // Occasionally write a value that spans several disk sectors of the log.
-        let size = if self.rng.one_in(8) { self.rng.below(3_000) as usize } else { 8 };
-        Request::Put { key: self.key(), value: history::value_of(op, size), flags: op as u64, mode }
+        let size = if rng.one_in(8) { rng.below(3_000) as usize } else { 8 };
+        Request::Put { key: self.key(rng), value: history::value_of(op, size), flags: op as u64, mode }
     }
 
-    fn watch(&mut self) -> Request {
-        let mut request = if self.rng.one_in(2) {
-            Request::Get { key: self.key(), read: self.read() }
+    fn watch(&self, rng: &mut Rng) -> Request {
+        let mut request = if rng.one_in(2) {
+            Request::Get { key: self.key(rng), read: self.read(rng) }
         } else {
-            Request::List { prefix: self.prefix(), read: self.read() }
+            Request::List { prefix: self.prefix(rng), read: self.read(rng) }
         };
         let (is_key, about, read) = match &mut request {
             Request::Get { key, read } => (true, key.clone(), read),
@@ -220,21 +166,21 @@ impl Client {
         let seen = self.watched.get(&(is_key, about));
         // The first query has no index, so it does not block.
         read.index = seen.copied().unwrap_or_default();
-        let wait = *self.rng.pick(&[50, 300, 2_000, 10_000, 60_000]);
-        read.wait = Some(Duration::from_millis(self.rng.between(wait / 2, wait)));
+        let wait = *rng.pick(&[50, 300, 2_000, 10_000, 60_000]);
+        read.wait = Some(Duration::from_millis(rng.between(wait / 2, wait)));
         request
     }
 
-    fn key(&mut self) -> Bytes {
-        Bytes::from_static(self.rng.pick(&KEYS[..self.keys]).as_bytes())
+    fn key(&self, rng: &mut Rng) -> Bytes {
+        Bytes::from_static(rng.pick(&KEYS[..self.keys]).as_bytes())
     }
 
-    fn prefix(&mut self) -> Bytes {
-        Bytes::from_static(self.rng.pick(&PREFIXES).as_bytes())
+    fn prefix(&self, rng: &mut Rng) -> Bytes {
+        Bytes::from_static(rng.pick(&PREFIXES).as_bytes())
     }
 
-    fn read(&mut self) -> ReadOptions {
-        let roll = self.rng.below(100);
+    fn read(&self, rng: &mut Rng) -> ReadOptions {
+        let roll = rng.below(100);
         let (stale, consistent) = (self.plan.mix.stale_percent, self.plan.mix.consistent_percent);
         let consistency = if roll < stale {
             Consistency::Stale

@@ -16,6 +16,7 @@ mod causes;
 mod certificates;
 mod changes;
 mod checks;
+pub(crate) mod client;
 mod components;
 pub mod copies;
 pub mod exec;
@@ -124,7 +125,7 @@ pub const KINDS: [&Kind; 40] = [
 
 /// Builds the workloads of a plan.
 pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
-    let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(keys::KeyClients::new(plan))];
+    let mut workloads: Vec<Box<dyn Workload>> = vec![keys::KeyClients::boxed(plan)];
     for (key, settings) in plan.workloads.iter().filter(|(key, settings)| *key != access::KEY && !settings.is_null()) {
         let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
             let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).chain([access::KEY]).collect();
