@@ -127,7 +127,7 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Explain(args) => return hunt::explain(&args),
         Command::Plan(args) => hunt::print_plan(&args)?,
         Command::Scenarios => {
-            for scenario in scenario::SCENARIOS {
+            for scenario in scenario::all() {
                 say!("{:<12} {}", scenario.name, scenario.about);
             }
         }

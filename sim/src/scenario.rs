@@ -1,10 +1,13 @@
 //! Scenarios are templates for plans. Each scenario describes a cluster, workloads and faults, from which a seed
-//! generates a concrete plan. To add a scenario, add a row to [`SCENARIOS`].
+//! generates a concrete plan. In `mixed`, the seed also chooses the features. The other scenarios are presets with
+//! fixed features.
 
 use std::str::FromStr;
 
 mod defaults;
 mod for_guests;
+mod mixed;
+mod preset;
 mod table;
 
 use lictor_core::rng::Rng;
@@ -20,7 +23,8 @@ use crate::plan::{
 use crate::workload::{Cluster, KINDS, access, login, pools, recipes, resolvers, upgrade, wan_keys};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
-pub use table::SCENARIOS;
+use preset::{ClientAgents, Preset};
+pub use table::{SCENARIOS, all};
 
 /// A template from which plans are generated.
 #[derive(Debug)]
@@ -29,30 +33,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// A short description of what the scenario exercises.
     pub about: &'static str,
-    /// Possible numbers of servers. Each plan picks one at random.
-    servers: &'static [u64],
-    /// Possible numbers of datacenters. Each plan picks one at random.
-    datacenters: &'static [u64],
-    /// How many client agents run alongside the servers.
-    client_agents: ClientAgents,
-    /// Possible raft multipliers. Each plan picks one at random.
-    multipliers: &'static [u32],
-    /// Minimum and maximum number of key-value clients.
-    clients: (u64, u64),
-    deletes_trees: bool,
-    /// Minimum and maximum duration of the fault phase.
-    fault_ms: (u64, u64),
-    /// Maximum duration of a pause or partition. Set only in scenarios where these faults can last much longer than an
-    /// election.
-    long_ms: Option<u64>,
-    /// How often a plan uses small snapshot limits: `Some(n)` means one plan in `n`. Small limits make agents compact
-    /// their logs frequently.
-    small_in: Option<u64>,
-    /// Minimum size of a snapshot chunk. Scenarios with a larger store need larger chunks, or transfers would take too
-    /// long.
-    piece_bytes: usize,
-    /// Keys of the scenario's workloads in [`KINDS`].
-    workloads: &'static [&'static str],
+    preset: Preset<'static>,
 }
 
 impl Scenario {
@@ -69,24 +50,13 @@ impl Scenario {
     }
 
     pub(crate) fn has_client_agents(&self) -> bool {
-        self.client_agents != ClientAgents::None
+        self.preset.client_agents != ClientAgents::None
     }
 }
 
 /// How often access control is enabled: for one in this many seeds. If the scenario name has the `+acl` suffix, access
 /// control is enabled for every seed.
 const ACCESS_CONTROL_IN: u64 = 4;
-
-/// The number of client agents in a scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ClientAgents {
-    /// No client agents.
-    None,
-    /// Up to two client agents.
-    Few,
-    /// Usually up to six client agents, and occasionally up to 30.
-    Many,
-}
 
 /// The name of the default scenario.
 pub const DEFAULT: &str = "kv";
@@ -95,8 +65,7 @@ impl ScenarioName {
     /// Returns the scenario.
     #[must_use]
     pub fn scenario(self) -> &'static Scenario {
-        SCENARIOS
-            .iter()
+        all()
             .find(|scenario| scenario.name == self.name)
             .expect("a parsed scenario name should be in the scenario table")
     }
@@ -107,7 +76,7 @@ impl ScenarioName {
     /// Fails if access control cannot be added to the scenario.
     pub fn with_access_control(self) -> Result<Self, String> {
         if !self.scenario().can_have_access_control() {
-            let able = SCENARIOS.iter().filter(|scenario| scenario.can_have_access_control());
+            let able = all().filter(|scenario| scenario.can_have_access_control());
             let names: Vec<&str> = able.map(|scenario| scenario.name).collect();
             return Err(format!(
                 "ACLs cannot be turned on for scenario `{self}`: use one of the scenarios {}",
@@ -136,9 +105,9 @@ impl FromStr for ScenarioName {
         if let Some(name) = text.strip_suffix(WITH_ACCESS_CONTROL) {
             return name.parse::<Self>()?.with_access_control();
         }
-        let found = SCENARIOS.iter().find(|scenario| scenario.name == text);
+        let found = all().find(|scenario| scenario.name == text);
         found.map(|scenario| Self { name: scenario.name, forces_access_control: false }).ok_or_else(|| {
-            let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
+            let names: Vec<&str> = all().map(|scenario| scenario.name).collect();
             format!("unknown scenario `{text}`: use one of {}", names.join(", "))
         })
     }
@@ -185,13 +154,15 @@ impl Plan {
 
     /// Generates the plan of the first datacenter. That plan contains the plans of any other datacenters.
     fn draw_datacenters(seed: u64, name: ScenarioName, size: Size) -> Self {
-        let mut plan = Self::draw_one(seed, name, size);
+        let features = mixed::Features::draw(&mut stream(seed, Stream::Workload(mixed::NAME, 0)));
+        let preset = &if name.name == mixed::NAME { features.preset() } else { name.scenario().preset };
+        let mut plan = Self::draw_one(seed, name, preset, size);
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
-        let datacenters = *rng.pick(name.scenario().datacenters) as usize;
+        let datacenters = *rng.pick(preset.datacenters) as usize;
         if datacenters < 2 {
             return plan;
         }
-        let mut others: Vec<Self> = (1..datacenters).map(|_| Self::draw_one(rng.u64(), name, size)).collect();
+        let mut others: Vec<Self> = (1..datacenters).map(|_| Self::draw_one(rng.u64(), name, preset, size)).collect();
         let (first_servers, abroad_percent) = (plan.servers(), *rng.pick(&[5, 30, 80]));
         let encrypted = plan.pool.as_ref().is_some_and(|pool| pool.encrypted);
         for (number, plan) in [&mut plan].into_iter().chain(&mut others).enumerate() {
@@ -214,21 +185,18 @@ impl Plan {
     }
 
     /// Generates the plan of one datacenter.
-    fn draw_one(seed: u64, name: ScenarioName, size: Size) -> Self {
-        let scenario = name.scenario();
+    fn draw_one(seed: u64, name: ScenarioName, preset: &Preset<'_>, size: Size) -> Self {
         let mut rng = stream(seed, Stream::Plan);
         let rng = &mut rng;
-        let is_pooled = scenario.client_agents == ClientAgents::Many;
-        let is_operated = scenario.workloads.contains(&"operator");
-        let servers = *rng.pick(scenario.servers);
+        let is_pooled = preset.is_pooled;
+        let is_operated = preset.workloads.contains(&"operator");
+        let servers = *rng.pick(preset.servers);
         let mut hosts: Vec<HostPlan> = (0..servers).map(|_| draw_host(rng)).collect();
-        let client_agents = match scenario.client_agents {
+        let client_agents = match preset.client_agents {
             ClientAgents::None => 0,
-            ClientAgents::Few => rng.below(3),
+            ClientAgents::Few => size.agents.filter(|_| is_pooled).map_or(rng.below(3), |count| count as u64),
             ClientAgents::Many => {
                 let drawn = if rng.one_in(30) { rng.between(7, 30) } else { rng.below(7) };
-                // Mistakes concern the servers, and a large pool would only slow the run down.
-                let drawn = if scenario.name == fault::mistakes::SCENARIO { drawn % 3 } else { drawn };
                 size.agents.map_or(drawn, |count| count as u64)
             }
         };
@@ -237,36 +205,36 @@ impl Plan {
             draw_roles(rng, &mut hosts);
         }
         let agents = hosts.len();
-        let raft_multiplier = *rng.pick(scenario.multipliers);
+        let raft_multiplier = *rng.pick(preset.multipliers);
         let election_ms = 200 * u64::from(raft_multiplier);
-        let fault_ms = rng.between(scenario.fault_ms.0, scenario.fault_ms.1);
-        let clients = rng.between(scenario.clients.0, scenario.clients.1);
-        let is_small = scenario.small_in.is_some_and(|share| rng.one_in(share));
+        let fault_ms = rng.between(preset.fault_ms.0, preset.fault_ms.1);
+        let clients = rng.between(preset.clients.0, preset.clients.1);
+        let is_small = preset.small_in.is_some_and(|share| rng.one_in(share));
         let frame = Frame {
             hosts: agents,
             fault_ms,
             election_ms,
             operated: is_operated,
             pooled: is_pooled,
-            long_ms: scenario.long_ms,
+            long_ms: preset.long_ms,
         };
         let cluster = Cluster { agents, election_ms, fault_ms };
-        let kinds = KINDS.iter().filter(|kind| scenario.workloads.contains(&kind.key));
+        let kinds = KINDS.iter().filter(|kind| preset.workloads.contains(&kind.key));
         let mut plan = Self {
             seed,
             scenario: name,
             raft_multiplier,
             hosts,
             network: draw_network(rng),
-            clients: (0..clients).map(|_| draw_client(rng, agents, scenario.deletes_trees)).collect(),
+            clients: (0..clients).map(|_| draw_client(rng, agents, preset.deletes_trees)).collect(),
             keys: rng.between(1, KEYS.len() as u64) as usize,
             fault_ms,
             // The cluster needs part of the liveness phase to recover before progress can be required.
             liveness_ms: 2_000 + 15 * election_ms + rng.between(2_000, 6_000),
-            snapshots: is_small.then(|| draw_snapshots(rng, scenario.piece_bytes)),
+            snapshots: is_small.then(|| draw_snapshots(rng, preset.piece_bytes)),
             // With an operator, the agents do not discover each other, so there is no gossip pool.
-            pool: (!is_operated).then(|| draw_pool(rng, is_pooled, size.services)),
-            limits: is_small.then(|| draw_limits(rng, seed, scenario.piece_bytes)),
+            pool: (!is_operated).then(|| draw_pool(rng, preset, size.services)),
+            limits: is_small.then(|| draw_limits(rng, seed, preset.piece_bytes)),
             workloads: kinds.map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster))).collect(),
             rare_choices: false,
             faults: fault::draw(rng, frame),
@@ -276,7 +244,7 @@ impl Plan {
         let mut rng = stream(seed, Stream::UnknownPeers);
         if let Some(pool) = &mut plan.pool {
             pool.encrypted =
-                rng.one_in(2) || scenario.workloads.iter().any(|key| ["keyring", wan_keys::KIND.key].contains(key));
+                rng.one_in(2) || preset.workloads.iter().any(|key| ["keyring", wan_keys::KIND.key].contains(key));
             if pool.encrypted {
                 fault::add_unknown_peers(&mut rng, frame, &mut plan.faults);
             }
@@ -284,11 +252,11 @@ impl Plan {
             fault::add_recovery(&mut rng, frame, &mut plan.faults);
         }
         // Rare choices cause delays, which would distort runs with few faults and benchmark runs.
-        plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && scenario.name != "bench" && rng.one_in(2);
+        plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && name.name != "bench" && rng.one_in(2);
         if is_pooled && client_agents > 0 {
             fault::add_replacement(&mut rng, frame, &mut plan.faults);
         }
-        if scenario.name == fault::mistakes::SCENARIO {
+        if preset.has_mistakes {
             fault::mistakes::add(&mut rng, frame, &mut plan);
         }
         if let Some(settings) = plan.workloads.get_mut(upgrade::KIND.key) {
@@ -297,7 +265,7 @@ impl Plan {
         if plan.has(recipes::KIND.key) {
             plan.liveness_ms += recipes::RECOVERY.as_millis() as u64;
         }
-        if scenario.workloads.contains(&"load") {
+        if preset.workloads.contains(&"load") {
             // Inject only routine faults. Any other fault would justify failed requests, and this scenario is meant to
             // detect such failures.
             plan.faults = fault::routine::draw(&mut rng, frame);
@@ -332,13 +300,14 @@ fn draw_host(rng: &mut Rng) -> HostPlan {
     }
 }
 
-fn draw_pool(rng: &mut Rng, forms: bool, services: usize) -> PoolPlan {
+fn draw_pool(rng: &mut Rng, preset: &Preset<'_>, services: usize) -> PoolPlan {
+    let forms = preset.is_pooled;
     PoolPlan {
         expects: forms && !rng.one_in(4),
         retry_ms: *rng.pick(&[200, 1_000, 5_000]),
         push_pull_ms: *rng.pick(&[2_000, 5_000, 15_000]),
         reconnect_ms: *rng.pick(&[1_000, 3_000, 10_000]),
-        sync_ms: if forms { *rng.pick(&[3_000, 10_000, 30_000]) } else { 0 },
+        sync_ms: if forms { *rng.pick(preset.sync_ms) } else { 0 },
         services: if forms { services } else { 0 },
         encrypted: false,
     }

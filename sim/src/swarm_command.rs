@@ -21,13 +21,16 @@ use crate::workspace::processors;
 /// The end of a range of seeds that was written as `A..`.
 const OPEN_END: u64 = u64::MAX;
 
+/// The duration of a swarm without `--seeds` and `--for`.
+const DEFAULT_TIME: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Args)]
 pub(crate) struct SwarmArgs {
-    /// Range of seeds to run, from A up to but not including B. `A..` has no end [default with `--for`: 0..]
-    #[arg(long, value_name = "A..B", value_parser = parse_open_seeds, required_unless_present = "time_limit")]
+    /// Range of seeds to run, from A up to but not including B. `A..` has no end [default: 0..]
+    #[arg(long, value_name = "A..B", value_parser = parse_open_seeds)]
     seeds: Option<Range<u64>>,
     /// Start no new seed after this much real time, such as 30s or 10m. The scenarios of `--scenario all` share the
-    /// time, and each runs at least one seed
+    /// time, and each runs at least one seed [default without `--seeds`: 30s]
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
     time_limit: Option<Duration>,
     /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
@@ -36,9 +39,10 @@ pub(crate) struct SwarmArgs {
     /// Number of parallel runs [default: one per CPU]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Scenario to use, or `all` to run every scenario in turn (see `lictor-sim scenarios`)
-    #[arg(long, default_value = scenario::DEFAULT)]
-    scenario: Scenarios,
+    /// Scenario to use, or `all` to run every scenario in turn (see `lictor-sim scenarios`) [default: mixed, or kv with
+    /// `--seeds`]
+    #[arg(long)]
+    scenario: Option<Scenarios>,
     #[command(flatten)]
     size: SizeArgs,
     #[command(flatten)]
@@ -69,7 +73,7 @@ pub(crate) struct SwarmArgs {
     /// Write a timeline of the first failure to this SVG file
     #[arg(long, value_name = "FILE.svg")]
     picture: Option<PathBuf>,
-    /// After the verdict, print counters of what the runs exercised
+    /// After the verdict, print counters of what the runs exercised, and how often each rule was checked
     #[arg(long, short)]
     verbose: bool,
 }
@@ -83,9 +87,7 @@ impl FromStr for Scenarios {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
-            "all" => {
-                scenario::SCENARIOS.iter().map(|scenario| scenario.name.parse()).collect::<Result<_, _>>().map(Self)
-            }
+            "all" => scenario::all().map(|scenario| scenario.name.parse()).collect::<Result<_, _>>().map(Self),
             one => one.parse().map(|one| Self(vec![one])),
         }
     }
@@ -148,11 +150,13 @@ fn parse_open_seeds(text: &str) -> Result<Range<u64>, String> {
 pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
     let (mut has_passed, mut has_reported) = (true, false);
     let seeds = args.shard.range(&args.seeds.clone().unwrap_or(0..OPEN_END))?;
-    let is_all = args.scenario.0.len() > 1;
-    let scenarios = args.scenario.0.iter().map(|scenario| args.access.apply(*scenario));
+    let default = if args.seeds.is_some() { scenario::DEFAULT } else { "mixed" };
+    let Scenarios(scenarios) = args.scenario.clone().map_or_else(|| default.parse(), Ok)?;
+    let is_all = scenarios.len() > 1;
+    let scenarios = scenarios.iter().map(|scenario| args.access.apply(*scenario));
     // `--scenario all --acl` skips the scenarios that cannot have access control.
     let scenarios: Vec<_> = scenarios.filter(|scenario| scenario.is_ok() || !is_all).collect::<Result<_, _>>()?;
-    let mut time_left = args.time_limit;
+    let mut time_left = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
     for (done, &scenario) in scenarios.iter().enumerate() {
         if is_all {
             say!("scenario {scenario}");
@@ -172,7 +176,7 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         if args.verbose {
             let seconds = elapsed.as_secs_f64();
             say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
-            say!("{}", summary.stats);
+            say!("{:#}", summary.stats);
             let speed = summary.stats.simulated.as_secs_f64() / seconds;
             say!("speed       {speed:.0} simulated seconds per second ({seconds:.1} s elapsed)");
         }

@@ -85,7 +85,8 @@ impl Plan {
     pub(crate) fn available(&self) -> Vec<Needs> {
         let mut available = Vec::new();
         available.extend(self.has("operator").then_some(Needs::Operator));
-        available.extend((self.has("registrar") || self.has("checks")).then_some(Needs::Pool));
+        let syncs = self.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0);
+        available.extend((syncs || self.has("registrar") || self.has("checks")).then_some(Needs::Pool));
         available.extend(self.pool.as_ref().is_some_and(|pool| pool.encrypted).then_some(Needs::Encryption));
         available.extend(self.datacenter.as_ref().map(|_| Needs::Datacenters));
         available

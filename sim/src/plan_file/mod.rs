@@ -35,7 +35,7 @@ use crate::plan::{
     ACCESS_KEY, ClientPlan, DatacenterPlan, HostPlan, LimitsPlan, MAX_HOSTS, NetworkPlan, Plan, PoolPlan, ScenarioName,
     SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::scenario::{self, Outline, SCENARIOS};
+use crate::scenario::{self, Outline};
 use crate::workload;
 use node::{Document, Node, duration, suggest};
 use overlay::Overlay;
@@ -295,7 +295,7 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
 fn read_scenario(node: &Node<'_>) -> Result<ScenarioName, String> {
     let text = node.string("the name of a scenario, such as \"locks\"")?;
     let name = text.strip_suffix(WITH_ACCESS_CONTROL).unwrap_or(text);
-    let known: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
+    let known: Vec<&str> = scenario::all().map(|scenario| scenario.name).collect();
     if !known.contains(&name) {
         return Err(node.error(format!("unknown scenario `{}`: {}", node::short(name), suggest(name, &known))));
     }

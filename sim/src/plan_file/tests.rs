@@ -31,7 +31,7 @@ fn empty_plan_has_three_servers_and_no_faults() {
 
 #[test]
 fn every_scenario_has_defaults_that_can_be_saved() {
-    for scenario in SCENARIOS {
+    for scenario in scenario::all() {
         let short = plan(&json!({ "scenario": scenario.name }));
         assert!(short.size().starts_with("no faults"), "{}", short.summary());
         assert_eq!(plan(&json!(short)), short);
@@ -40,7 +40,7 @@ fn every_scenario_has_defaults_that_can_be_saved() {
 
 #[test]
 fn generated_plans_round_trip_as_complete_and_hand_written() {
-    for scenario in SCENARIOS {
+    for scenario in scenario::all() {
         for seed in 0..12 {
             let name = scenario.name.parse::<ScenarioName>().unwrap().for_seed(seed);
             let drawn = Plan::draw(seed, &name.to_string());

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{ClientAgents, draw_snapshots};
+use super::draw_snapshots;
 use crate::kernel::rng::{Stream, stream};
 use crate::plan::{
     ClientPlan, DatacenterPlan, GUESTS, HostPlan, Mix, NetworkPlan, Plan, PoolPlan, ScenarioName, WanPlan,
@@ -35,11 +35,11 @@ impl Outline {
         Self {
             seed: 1,
             scenario: name,
-            datacenters: scenario.datacenters[0] as usize,
+            datacenters: scenario.preset.datacenters[0] as usize,
             servers: 3,
             client_agents: if scenario.has_client_agents() { 2 } else { 0 },
-            clients: 3.clamp(scenario.clients.0, scenario.clients.1) as usize,
-            raft_multiplier: scenario.multipliers[0],
+            clients: 3.clamp(scenario.preset.clients.0, scenario.preset.clients.1) as usize,
+            raft_multiplier: scenario.preset.multipliers[0],
             fault_ms: 10_000,
             workloads: Vec::new(),
         }
@@ -47,7 +47,8 @@ impl Outline {
 
     /// Returns the datacenter counts that the scenario's workloads support, in ascending order.
     pub(crate) fn supported_datacenters(&self) -> Vec<usize> {
-        let mut counts: Vec<usize> = self.scenario.scenario().datacenters.iter().map(|count| *count as usize).collect();
+        let mut counts: Vec<usize> =
+            self.scenario.scenario().preset.datacenters.iter().map(|count| *count as usize).collect();
         counts.dedup();
         counts
     }
@@ -90,10 +91,10 @@ impl Outline {
 
     fn datacenter(&self, number: usize, seed: u64) -> Plan {
         let (scenario, rng) = (self.scenario.scenario(), &mut stream(seed, Stream::Plan));
-        let has = |key: &str| scenario.workloads.contains(&key) || self.workloads.contains(&key);
+        let has = |key: &str| scenario.preset.workloads.contains(&key) || self.workloads.contains(&key);
         let (agents, election_ms) = (self.servers + self.client_agents, 200 * u64::from(self.raft_multiplier));
         let cluster = Cluster { agents, election_ms, fault_ms: self.fault_ms };
-        let registers = scenario.client_agents == ClientAgents::Many || has("registrar") || has("checks");
+        let registers = scenario.preset.is_pooled || has("registrar") || has("checks");
         let mut plan = Plan {
             seed,
             scenario: self.scenario,
@@ -116,7 +117,7 @@ impl Outline {
                 .filter(|kind| has(kind.key))
                 .map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster)))
                 .collect(),
-            snapshots: (scenario.small_in == Some(1)).then(|| draw_snapshots(rng, scenario.piece_bytes)),
+            snapshots: (scenario.preset.small_in == Some(1)).then(|| draw_snapshots(rng, scenario.preset.piece_bytes)),
             // With the `operator` workload, the operator adds the servers and gossip is not used.
             pool: (!has("operator")).then(|| PoolPlan {
                 expects: false,
@@ -141,7 +142,7 @@ impl Outline {
         };
         if let Some(guests) = plan.workloads.get_mut(GUESTS) {
             // In a scenario without guests, a `Test` supplies the guest programs.
-            if !scenario.workloads.contains(&GUESTS) {
+            if !scenario.preset.workloads.contains(&GUESTS) {
                 guests["clients"] = json!([]);
             }
             guests["faults"] = json!([]);

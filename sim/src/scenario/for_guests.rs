@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::preset::BASE;
 use super::{draw_host, draw_network, draw_pool};
 use crate::fault::{self, Frame};
 use crate::kernel::rng::{Stream, stream};
@@ -49,7 +50,7 @@ impl Shape {
             fault_ms: self.fault_ms,
             liveness_ms: self.liveness_ms,
             snapshots: None,
-            pool: Some(draw_pool(rng, false, 0)),
+            pool: Some(draw_pool(rng, &BASE, 0)),
             limits: None,
             rare_choices: false,
             // Every election extends all sessions, so bugs in the handling of lost locks may show only in a fault-free

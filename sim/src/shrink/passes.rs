@@ -316,7 +316,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::scenario::SCENARIOS;
+    use crate::scenario;
 
     #[test]
     fn chunks_range_from_whole_to_single_elements() {
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn shrinking_terminates_for_all_scenarios() {
-        for scenario in SCENARIOS {
+        for scenario in scenario::all() {
             let (mut plan, mut steps) = (Plan::draw(3, scenario.name), 0);
             let late = Instant::from_millis(10_000_000);
             while let Some(smaller) = PASSES.iter().find_map(|pass| pass.propose(&plan, late).into_iter().next()) {

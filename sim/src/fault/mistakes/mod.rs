@@ -17,9 +17,6 @@ use crate::plan::Plan;
 pub(super) use clusters::{SecondCluster, SecondFounding};
 pub(super) use servers::{Emptied, Exchange, RollingReplacement};
 
-/// The name of the scenario whose operator makes mistakes.
-pub(crate) const SCENARIO: &str = "mistakes";
-
 /// The kinds of mistake.
 pub(super) const KINDS: [&Kind; 5] =
     [&Emptied::KIND, &Exchange::KIND, &RollingReplacement::KIND, &SecondCluster::KIND, &SecondFounding::KIND];
@@ -31,8 +28,6 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     let kept = *rng.pick(&[0, 20, 50]);
     plan.faults.retain(|fault| fault.needs() == Needs::Nothing && rng.percent(kept));
-    // The end of a run waits for several catalog syncs.
-    plan.pool.iter_mut().for_each(|pool| pool.sync_ms = 3_000);
     let mut kinds = vec![&Emptied::KIND, &SecondCluster::KIND];
     kinds.extend(KINDS);
     if plan.pool.as_ref().is_some_and(|pool| pool.expects) {
