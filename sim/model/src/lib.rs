@@ -1,1 +1,3 @@
 //! The reference model of Lictor's store.
+
+pub mod acl;
