@@ -95,19 +95,16 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "login" => counts.push(("login", stats.group("login"))),
         "operations" => counts.push(("load", stats.group("load"))),
         "expiry" => counts.push(("expiry", stats.group("expiry"))),
-        "checks" => counts.extend(groups(&["checks", "causes"])),
+        "checks" => counts.push(("checks", stats.group("checks"))),
         "backups" => counts.extend(groups(&["backups", "audit"])),
-        "limits" => counts.push(("limit drills", stats.group("limit drills"))),
-        "startup" => counts.extend(groups(&["gossip trials", "membership trials", "certificates"])),
-        "components" => counts.extend(groups(&[
-            "raft group",
-            "log files",
-            "data directory",
-            "follower storage",
-            "downloads",
-            "images",
-            "frames",
-        ])),
+        "limits" => counts.extend(groups(&["component tests"])),
+        "startup" => counts.extend(groups(&["component tests", "certificates"])),
+        "components" => {
+            counts.extend(groups(&["component tests"]));
+            let case =
+                |(mark, reached): (&'static str, bool)| Some((mark.strip_prefix("component test ")?, reached.into()));
+            counts.push(("cases", reach::marks().into_iter().filter_map(case).collect()));
+        }
         "text" => counts.push(("text", stats.group("text"))),
         "wan" => {
             counts.push(("faults", faults(|needs| needs == Needs::Datacenters)));

@@ -1,3 +1,4 @@
 //! The reference model of Lictor's store.
 
 pub mod acl;
+pub mod random;

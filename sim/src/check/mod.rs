@@ -10,6 +10,7 @@ pub(crate) mod catalog;
 pub(crate) mod catch_up;
 pub(crate) mod changes;
 pub(crate) mod dns;
+pub(crate) mod draining;
 pub(crate) mod elections;
 pub(crate) mod events;
 pub(crate) mod exec;

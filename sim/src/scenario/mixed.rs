@@ -25,7 +25,6 @@ const WORKLOADS: &[(&str, u64)] = &[
     ("rollouts", 12),
     ("names", 12),
     ("checks", 12),
-    ("causes", 12),
     ("service_watchers", 12),
     ("administrator", 12),
     ("copies", 12),

@@ -372,7 +372,7 @@ pub const SCENARIOS: [Scenario; 33] = [
             multipliers: &[2, 5, 5],
             fault_ms: (20_000, 60_000),
             piece_bytes: 8 << 10,
-            workloads: &["checks", "causes"],
+            workloads: &["checks"],
             is_pooled: true,
             ..BASE
         },
@@ -432,7 +432,7 @@ pub const SCENARIOS: [Scenario; 33] = [
     },
     Scenario {
         name: "components",
-        about: "raft, the log's files, recovery and message frames are driven directly with random inputs",
+        about: "component tests of raft, storage, formats, registrations, logins and remote execution",
         preset: Preset {
             servers: &[1],
             client_agents: ClientAgents::None,

@@ -210,11 +210,6 @@ impl Workload for Clients {
         TIMEOUT + expiry::time_to_expire(world, LONGEST_TTL)
     }
 
-    fn check_end(&mut self, _: &mut World) -> CheckOutcome {
-        limits::check_ttl_text(&mut self.rng)?;
-        limits::check_page_bytes(&mut self.rng)
-    }
-
     fn counts(&self) -> Vec<(&'static str, Counts)> {
         vec![("expiry", self.counts.named())]
     }

@@ -12,7 +12,6 @@ pub mod archives;
 mod audit;
 mod backups;
 mod cache_limits;
-mod causes;
 mod certificates;
 mod changes;
 mod checks;
@@ -26,7 +25,6 @@ mod history;
 mod imports;
 pub mod keyring;
 pub mod keys;
-mod limits;
 mod load;
 pub mod locks;
 pub(crate) mod login;
@@ -40,7 +38,6 @@ pub mod registrations;
 pub mod resolvers;
 mod rollouts;
 mod service_watchers;
-mod startup;
 mod text;
 mod timers;
 pub mod tokens;
@@ -116,10 +113,10 @@ pub const KINDS: [&Kind; 40] = [
     &expiry::KIND,
     &backups::KIND,
     &audit::KIND,
-    &limits::KIND,
-    &startup::KIND,
+    &components::LIMITS,
+    &components::STARTUP,
     &certificates::KIND,
-    &causes::KIND,
+    &components::CAUSES,
     &components::KIND,
 ];
 

@@ -4,7 +4,6 @@
 
 mod reader;
 mod resumer;
-mod selections;
 mod transport;
 mod writes;
 
@@ -224,10 +223,6 @@ impl Workload for Changes {
 
     fn time_to_converge(&self, world: &World) -> Duration {
         world.settling_time() + world.time_to_see_all() + LATE_EFFECT + RESUME_WITHIN
-    }
-
-    fn check_end(&mut self, _: &mut World) -> CheckOutcome {
-        selections::check(&mut self.rng)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -3,12 +3,7 @@
 //! The workload verifies that an agent rejects invalid definitions. It also verifies that the agent keeps exactly the
 //! acknowledged definitions across restarts and reloads. The `HealthChecks` checker verifies how the agent runs the
 //! checks.
-//!
-//! At the end of a run, the workload also tests one agent's registrations without a cluster, where the outcome of every
-//! step is certain. See [`lifecycle`] and [`anti_entropy`].
 
-mod anti_entropy;
-mod lifecycle;
 mod requests;
 mod results;
 
@@ -60,8 +55,6 @@ pub(super) const KIND: Kind = Kind {
 /// The ID of the timer that triggers the workload's next call. A timer with any other ID delivers a health check
 /// result.
 const NEXT_CALL: u64 = 0;
-/// The number of repetitions of each single-agent test. These tests run without a cluster.
-const LONE_RUNS: usize = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Settings {
@@ -120,8 +113,6 @@ counts! {
         cancelled: "cancelled",
         /// Services that were deregistered because they stayed critical.
         reaped: "reaped",
-        /// Tests of one agent's registrations without a cluster.
-        lone: "runs of a lone agent",
     }
 }
 
@@ -327,16 +318,6 @@ impl Workload for Checks {
     /// it times out, so several such checks may have to time out one after another.
     fn time_to_finish(&self, _: &World) -> Duration {
         Duration::from_secs(120)
-    }
-
-    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        let (mut rng, config) = (world.rng("checks", 1), &world.hosts[0].config);
-        for _ in 0..LONE_RUNS {
-            lifecycle::run(&mut rng, config.clone())?;
-            anti_entropy::run(&mut rng, config.clone())?;
-            self.calls.lone += 1;
-        }
-        Ok(())
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

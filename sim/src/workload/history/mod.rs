@@ -3,9 +3,7 @@
 //! store.
 
 mod backups;
-mod bulk;
 mod draw;
-mod images;
 
 use std::collections::BTreeMap;
 
@@ -202,9 +200,7 @@ impl Workload for History {
     }
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.checker.check_pruned(world)?;
-        images::check(&mut self.rng)?;
-        bulk::check(&mut self.rng)
+        self.checker.check_pruned(world)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

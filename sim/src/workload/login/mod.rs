@@ -5,7 +5,6 @@
 
 mod clients;
 mod drill;
-mod isolated;
 mod provider;
 
 use lictor_core::id::CallId;
@@ -35,7 +34,7 @@ pub(super) const KIND: Kind = Kind {
     key: KEY,
     draw: |rng, _| {
         let pause = *rng.pick(&[50, 100, 200]);
-        json(&LoginPlan { pause_ms: (pause / 4, pause), isolated_tests: true })
+        json(&LoginPlan { pause_ms: (pause / 4, pause), _isolated_tests: false })
     },
     build: |plan, settings| {
         let clients = AccessPlan::of(plan)?.map(Clients::new);
@@ -72,9 +71,9 @@ const FLAWS: [Flaw; 9] = [
 struct LoginPlan {
     /// The minimum and maximum pause between requests.
     pause_ms: (u64, u64),
-    /// Whether the primary datacenter also runs the tests on [`isolated`] agents.
-    #[serde(default)]
-    isolated_tests: bool,
+    /// Ignored. Older plans have this setting, whose tests now belong to the scenario `components`.
+    #[serde(default, rename = "isolated_tests", skip_serializing)]
+    _isolated_tests: bool,
 }
 
 #[derive(Debug)]
@@ -171,9 +170,6 @@ impl Workload for Logins {
             world.record.model.ignores_tokens = true;
             self.timers.set(world, Duration::ZERO, Timer::Request);
             self.timers.set(world, Duration::ZERO, Timer::Provider);
-        }
-        if self.plan.isolated_tests && world.is_primary() {
-            isolated::run(&mut world.rng(KEY, 1))?;
         }
         Ok(())
     }

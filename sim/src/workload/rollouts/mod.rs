@@ -3,20 +3,11 @@
 //!
 //! [`spec`] generates the jobs, and [`judge`] models each coordinator. A [`raw`] client tests the agents without a
 //! coordinator.
-//!
-//! Three isolated tests run before the jobs:
-//!
-//! - [`scripted`] runs coordinators against a scripted cluster.
-//! - [`formats`] gives random input to the parsers.
-//! - [`validation`] checks how random options and named commands are validated.
 
 mod expiries;
-mod formats;
 mod judge;
 mod raw;
-mod scripted;
 mod spec;
-mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,9 +51,6 @@ pub(super) const KIND: Kind = Kind {
 /// Maximum number of concurrent jobs per datacenter.
 const MAX_JOBS: usize = 3;
 
-/// The number of scripted jobs in a run, across all datacenters.
-const SCRIPTED_JOBS: usize = 120;
-
 /// Settings of the agents.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Settings {
@@ -101,8 +89,6 @@ counts! {
         rejected: "rejected",
         /// Commands that agents started.
         commands: "commands started",
-        /// Jobs that ran against a scripted cluster.
-        scripted: "scripted jobs",
     }
 }
 
@@ -139,7 +125,6 @@ struct Child {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Begin,
-    Script,
     Raw,
     Wake(u64),
     Interrupt(u64),
@@ -210,21 +195,6 @@ impl Users {
         let job = Job { host, coordinator, judge, requests: BTreeMap::new(), interrupt_after, armed: Instant::NEVER };
         self.jobs.insert(id, job);
         self.advance(world, id, |_| {})
-    }
-
-    /// Checks the parts of remote execution that need no agent.
-    fn check_without_agents(&mut self, world: &World) -> CheckOutcome {
-        let mut rng = world.rng("rollouts", 1);
-        for number in 0..SCRIPTED_JOBS / world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters) {
-            self.counts.scripted += 1;
-            scripted::check_job(&mut rng)?;
-            if number % 2 == 0 {
-                formats::check(&mut rng)?;
-                validation::check_options(&mut rng)?;
-                validation::check_commands(&mut rng)?;
-            }
-        }
-        Ok(())
     }
 
     fn continue_raw(&mut self, world: &mut World) -> CheckOutcome {
@@ -406,7 +376,6 @@ impl Workload for Users {
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("rollouts", 0);
         self.timers.set(world, Duration::from_secs(2), Step::Begin);
-        self.timers.set(world, Duration::from_secs(1), Step::Script);
         if self.settings.raw.is_some() {
             self.raw.client().begin(world);
             self.timers.set(world, Duration::from_secs(2), Step::Raw);
@@ -419,7 +388,6 @@ impl Workload for Users {
         match self.timers.take(timer) {
             Step::Begin => self.begin_job(world)?,
             Step::Raw => self.continue_raw(world)?,
-            Step::Script => self.check_without_agents(world)?,
             Step::Wake(id) => self.advance(world, id, |job| {
                 if job.armed == now {
                     job.armed = Instant::NEVER;

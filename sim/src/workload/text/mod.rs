@@ -6,13 +6,11 @@
 //! invalid text, which must be rejected with the correct reason and position. A case reads only objects that it has
 //! created, so concurrent cases do not affect each other.
 
-mod boundaries;
 mod definitions;
 mod durations;
 mod events;
 mod expressions;
 mod hcl;
-mod limits;
 mod pattern;
 mod pattern_cases;
 mod permissions;
@@ -118,15 +116,7 @@ fn draw_case(rng: &mut Rng, number: u64, config: &Config) -> Result<Vec<Step>, S
     Ok(match rng.below(21) {
         2..16 if agent_rules && !rng.one_in(3) => permissions::on_agent(rng, number, config),
         7..11 if agent_rules => permissions::on_agent(rng, number, config),
-        20 => {
-            events::check_buffer(rng)?;
-            limits::check_host_names(rng)?;
-            for _ in 0..6 {
-                events::check_delivery(rng)?;
-                limits::check_definition(rng)?;
-            }
-            events::on_agent(rng, number, config.server)
-        }
+        20 => events::on_agent(rng, number, config.server),
         0 => expressions::in_catalog(rng, number),
         1 if rng.one_in(2) => expressions::on_agent(rng, number),
         1 => (0..8).map(|_| expressions::invalid(rng)).collect(),
@@ -223,7 +213,6 @@ impl Workload for Text {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        boundaries::check()?;
         (0..16).try_for_each(|number| rules::check_syntax_versions(&mut world.rng("rule syntax", number)))?;
         let user = |number| User { rng: world.rng("text", number), host: 0, steps: VecDeque::new(), open: None };
         self.users = (0..self.settings.users).map(user).collect();

@@ -1,0 +1,361 @@
+//! A small test cluster in which all agents share one exact clock, and messages and disk writes take no time. Faults
+//! occur only when a test injects them, so the test can predict the time of each reply to the nanosecond.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::net::SocketAddr;
+
+use lictor_core::agent::{Agent, Operation};
+use lictor_core::api::rate_limit::RateLimits;
+use lictor_core::api::{Call, Reply, Request, Response, agent};
+use lictor_core::config::{Config, Gossip, Wan};
+use lictor_core::gossip::{Received, Transmit};
+use lictor_core::id::{CallId, WriteSeq};
+use lictor_core::io::{Input, JobOutcome, Notice, Output};
+use lictor_core::raft::Configuration;
+use lictor_core::recovery::Recovered;
+use lictor_core::rng::Rng;
+use lictor_core::rpc::{Body, Envelope, Forward};
+use lictor_core::time::{Duration, Instant};
+
+use crate::harness::{CheckOutcome, address, host_at, peer};
+
+/// The shortest time that an agent can measure.
+pub(crate) const TICK: Duration = Duration::from_nanos(1);
+
+/// The maximum time for which the lab waits for a reply or a condition.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The maximum number of steps without the clock advancing. Reaching this limit indicates a busy loop.
+const MAX_STEPS: u32 = 200_000;
+
+pub(crate) const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// The topology of a test cluster. Hosts are numbered in this order: the servers of `dc1`, the client agents of `dc1`,
+/// and the single server of `dc2` if `has_remote` is set.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(crate) servers: usize,
+    pub(crate) clients: usize,
+    pub(crate) has_remote: bool,
+}
+
+impl Shape {
+    pub(crate) const LONE: Self = Self::of(1, 0);
+
+    pub(crate) const fn of(servers: usize, clients: usize) -> Self {
+        Self { servers, clients, has_remote: false }
+    }
+
+    pub(crate) const fn with_remote(self) -> Self {
+        Self { has_remote: true, ..self }
+    }
+
+    fn config(self, host: usize) -> Config {
+        let mut config = Config::new(peer(host), format!("n{}", host + 1), address(host));
+        let is_remote = host == self.servers + self.clients;
+        let servers = if is_remote { host..host + 1 } else { 0..self.servers };
+        config.server = servers.contains(&host);
+        config.bootstrap = Some(Configuration::new(servers.map(|server| (peer(server), address(server)))));
+        if self.has_remote && config.server {
+            config.wan = Some(Wan::new(SocketAddr::new(config.address.ip(), 8302)));
+        }
+        if let Some(wan) = config.wan.as_mut().filter(|_| is_remote) {
+            wan.retry.join = vec![format!("{}:8302", address(0).ip())];
+            "dc2".clone_into(&mut config.datacenter);
+            config.gossip = Gossip::new(config.gossip.address, "dc2");
+        } else {
+            config.gossip.retry_join = (0..host).map(|other| format!("{}:8301", address(other).ip())).collect();
+        }
+        config.gossip.send_coordinates = false;
+        config.local.sync_interval = Duration::ZERO;
+        config
+    }
+}
+
+/// A message about a forwarded call.
+#[derive(Debug)]
+pub(crate) struct Sent {
+    pub(crate) at: Instant,
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) envelope: Envelope,
+}
+
+#[derive(Debug)]
+pub(crate) struct Lab {
+    pub(crate) now: Instant,
+    pub(crate) agents: Vec<Agent>,
+    /// Selects the messages that the network drops.
+    pub(crate) drops: fn(&Body) -> bool,
+    /// A host that is cut off from the other hosts, except for gossip.
+    pub(crate) silent: Option<usize>,
+    /// Whether log writes and background reads stay unfinished until [`release`](Self::release).
+    pub(crate) is_holding: bool,
+    /// A single host whose log writes and background reads are held in the same way.
+    pub(crate) slow_disk: Option<usize>,
+    /// The host of each store that an agent has discarded.
+    pub(crate) discards: Vec<usize>,
+    /// The messages about forwarded calls, including dropped messages.
+    pub(crate) sent: Vec<Sent>,
+    /// The number of background tasks that evaluated a read.
+    pub(crate) background_reads: usize,
+    /// The number of other background tasks.
+    pub(crate) other_tasks: usize,
+    /// The latest log write of any agent.
+    pub(crate) last_write: WriteSeq,
+    /// The notices of all agents, each with its host.
+    pub(crate) notices: Vec<(usize, Notice)>,
+    inputs: VecDeque<(usize, Input)>,
+    held: Vec<(usize, Input)>,
+    replies: BTreeMap<CallId, (Instant, Reply)>,
+    last_call: CallId,
+}
+
+impl Lab {
+    /// Starts the agents, and waits until they have formed a cluster.
+    pub(crate) fn start(rng: &mut Rng, shape: Shape, configure: impl Fn(&mut Config)) -> Result<Self, String> {
+        let (now, local) = (Instant::from_millis(1 + rng.below(100_000)), shape.servers + shape.clients);
+        let agents = (0..local + usize::from(shape.has_remote)).map(|host| {
+            let mut config = shape.config(host);
+            configure(&mut config);
+            Agent::new(config, rng.u64(), Recovered::default(), now)
+        });
+        let mut lab = Self {
+            now,
+            agents: agents.collect(),
+            drops: |_| false,
+            silent: None,
+            is_holding: false,
+            slow_disk: None,
+            discards: Vec::new(),
+            sent: Vec::new(),
+            background_reads: 0,
+            other_tasks: 0,
+            last_write: WriteSeq(0),
+            inputs: (0..local + usize::from(shape.has_remote)).map(|host| (host, Input::Timeout)).collect(),
+            notices: Vec::new(),
+            held: Vec::new(),
+            replies: BTreeMap::new(),
+            last_call: CallId(0),
+        };
+        let is_ready = |host: usize, agent: &Agent| {
+            let (config, store) = (agent.view().config(), agent.store());
+            let mut names = (0..local).map(|other| format!("n{}", other + 1));
+            let knows = |name: String| {
+                agent.gossip().member(&name).is_some() && (!config.server || store.node(&name).is_some())
+            };
+            let has_route =
+                config.wan.is_none() || !agent.servers_of(if host < local { "dc2" } else { "dc1" }).is_empty();
+            (host == local || names.all(knows)) && has_route && (!config.server || store.protocol() == config.protocol)
+        };
+        lab.wait_until("a cluster forms", |lab| {
+            lab.agents.iter().enumerate().all(|(host, agent)| is_ready(host, agent))
+        })?;
+        lab.run(millis(1_500));
+        lab.sent.clear();
+        Ok(lab)
+    }
+
+    /// Returns the leader of `dc1`.
+    pub(crate) fn leader(&self) -> usize {
+        self.agents.iter().position(|agent| agent.raft().is_leader()).expect("the lab should have a leader")
+    }
+
+    pub(crate) fn any_host(&self, rng: &mut Rng) -> usize {
+        rng.below(self.agents.len() as u64) as usize
+    }
+
+    /// Advances the clock by `time` and runs all timers that become due, including those due at the final instant.
+    pub(crate) fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.advance(end) {}
+    }
+
+    /// Advances time while all agents are suspended.
+    pub(crate) fn skip(&mut self, time: Duration) {
+        self.now = self.now + time;
+        self.settle();
+    }
+
+    /// Advances time until the condition holds.
+    pub(crate) fn wait_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> CheckOutcome {
+        let end = self.now + PATIENCE;
+        self.settle();
+        while !holds(self) {
+            require!(self.advance(end), "limits/progress", "timed out waiting until {what}");
+        }
+        Ok(())
+    }
+
+    /// Advances to the next timer, but not beyond `end`. Returns `false` once `end` is reached.
+    fn advance(&mut self, end: Instant) -> bool {
+        let due = self.agents.iter().filter_map(Agent::poll_timeout).min();
+        self.now = due.map_or(end, |due| due.clamp(self.now, end));
+        self.settle();
+        self.now < end
+    }
+
+    /// Sends a call to the agent's thread.
+    pub(crate) fn send(&mut self, host: usize, call: Call) -> CallId {
+        self.last_call = self.last_call.next();
+        self.feed(host, Input::Call { id: self.last_call, call });
+        self.last_call
+    }
+
+    /// Removes and returns a call's reply, together with the reply's arrival time. Returns `None` if the call is still
+    /// open.
+    pub(crate) fn take(&mut self, id: CallId) -> Option<(Instant, Reply)> {
+        self.replies.remove(&id)
+    }
+
+    /// Waits for the reply to a call. Returns the elapsed time and the reply.
+    pub(crate) fn wait(&mut self, id: CallId) -> Result<(Duration, Reply), String> {
+        let start = self.now;
+        self.wait_until("a call has its reply", |lab| lab.replies.contains_key(&id))?;
+        let (at, reply) = self.take(id).expect("the reply should have arrived");
+        Ok((at.since(start), reply))
+    }
+
+    /// Sends a call and returns its reply. The reply must arrive without the clock advancing.
+    pub(crate) fn call(&mut self, host: usize, call: Call) -> Result<Reply, String> {
+        let id = self.send(host, call);
+        let missing = || violation!("limits/prompt-reply", "host {host} did not answer call {id} immediately");
+        self.take(id).map(|(_, reply)| reply).ok_or_else(missing)
+    }
+
+    /// Sends a request with the management token, and returns the reply. The reply must arrive without the clock
+    /// advancing.
+    pub(crate) fn ask(&mut self, host: usize, request: impl Into<Request>) -> Result<Reply, String> {
+        let token = self.agents[host].view().config().acl.master_token.clone();
+        self.call(host, Call { token, ..Call::new(request) })
+    }
+
+    /// Sends a request that must succeed immediately.
+    pub(crate) fn must(&mut self, host: usize, request: impl Into<Request>) -> Result<Response, String> {
+        self.ask(host, request)?.map_err(|error| violation!("limits/accepted", "host {host} failed with: {error}"))
+    }
+
+    /// Reloads an agent's rate limits.
+    pub(crate) fn set_rates(&mut self, host: usize, rates: RateLimits) -> CheckOutcome {
+        let mut settings = agent::Reloadable::of(self.agents[host].view().config());
+        settings.rate_limits = rates;
+        let reply = self.call(host, Call::new(agent::Request::Reconfigure(Box::new(settings))))?;
+        same!("limits/reload", reply, Ok(Response::Done(true)), "the reply to a reload");
+        Ok(())
+    }
+
+    /// Drains the operations that an agent has recorded for its metrics, and returns them in sorted order.
+    pub(crate) fn operations(&mut self, host: usize) -> Vec<Operation> {
+        let mut operations: Vec<_> = self.agents[host].drain_operations().map(|(operation, _)| operation).collect();
+        operations.sort();
+        operations
+    }
+
+    /// Returns the recorded messages that forward a call.
+    pub(crate) fn forwards(&self) -> impl Iterator<Item = (&Sent, &Forward)> {
+        self.sent.iter().filter_map(|sent| match &sent.envelope.body {
+            Body::Forward(forward) => Some((sent, forward)),
+            _ => None,
+        })
+    }
+
+    /// Stops holding back log writes and background reads, and completes those that are pending.
+    pub(crate) fn release(&mut self) {
+        (self.is_holding, self.slow_disk) = (false, None);
+        self.inputs.extend(self.held.drain(..));
+        self.settle();
+    }
+
+    pub(crate) fn feed(&mut self, host: usize, input: Input) {
+        self.feed_batch(host, [input]);
+    }
+
+    /// Passes several inputs to an agent in one batch.
+    pub(crate) fn feed_batch(&mut self, host: usize, inputs: impl IntoIterator<Item = Input>) {
+        inputs.into_iter().for_each(|input| self.agents[host].handle_input(self.now, input));
+        self.perform_outputs(host);
+        self.settle();
+    }
+
+    /// Runs the agents until none has an input or a due timer.
+    fn settle(&mut self) {
+        for _ in 0..MAX_STEPS {
+            let is_due = |agent: &Agent| agent.poll_timeout().is_some_and(|due| due <= self.now);
+            let next = self.inputs.pop_front();
+            let next = next.or_else(|| self.agents.iter().position(is_due).map(|host| (host, Input::Timeout)));
+            let Some((host, input)) = next else { return };
+            self.agents[host].handle_input(self.now, input);
+            self.perform_outputs(host);
+        }
+        panic!("the agents of a limits drill are in a busy loop");
+    }
+
+    fn perform_outputs(&mut self, host: usize) {
+        while let Some(output) = self.agents[host].poll_output() {
+            let from = |port| SocketAddr::new(address(host).ip(), port);
+            match output {
+                Output::Reply { id, reply } => drop(self.replies.insert(id, (self.now, reply))),
+                Output::Message { to, envelope } | Output::MessageAbroad { to, envelope, .. } => {
+                    self.send_message(host, to, envelope);
+                }
+                Output::Datagram { to, bytes } => self.deliver(to, Input::Datagram { from: from(8301), bytes }),
+                Output::Stream { to, bytes } => self.deliver(to, Input::Stream { from: from(8301), bytes }),
+                Output::Wan(Transmit::Datagram { to, bytes }) => {
+                    self.deliver(to, Input::Wan(Received::Datagram { from: from(8302), bytes }));
+                }
+                Output::Wan(Transmit::Stream { to, bytes }) => {
+                    self.deliver(to, Input::Wan(Received::Stream { from: from(8302), bytes }));
+                }
+                Output::Notice(notice) => self.notices.push((host, notice)),
+                Output::Discard(_) => self.discards.push(host),
+                Output::Persist(write) => {
+                    self.last_write = write.seq;
+                    self.finish(host, Input::Persisted(write.seq));
+                }
+                Output::Job(job) => {
+                    self.inputs.push_back((host, Input::JobDone { id: job.id, outcome: JobOutcome::Done }));
+                }
+                Output::Reserve { file, size } => {
+                    self.inputs.push_back((host, Input::Reserved { file, size, granted: true }));
+                }
+                Output::Background(task) => match task.run() {
+                    Some(outcome) => {
+                        self.background_reads += 1;
+                        self.finish(host, Input::ReadDone(outcome));
+                    }
+                    None => self.other_tasks += 1,
+                },
+                _ => {}
+            }
+        }
+    }
+
+    fn finish(&mut self, host: usize, input: Input) {
+        if self.is_holding || self.slow_disk == Some(host) {
+            self.held.push((host, input));
+        } else {
+            self.inputs.push_back((host, input));
+        }
+    }
+
+    fn send_message(&mut self, from: usize, to: SocketAddr, envelope: Envelope) {
+        if let (Body::Forward(_) | Body::ForwardReply { .. } | Body::CancelForward { .. }, Some(to)) =
+            (&envelope.body, host_at(to))
+        {
+            self.sent.push(Sent { at: self.now, from, to, envelope: envelope.clone() });
+        }
+        let is_cut = self.silent.is_some_and(|host| host == from || Some(host) == host_at(to));
+        if !is_cut && !(self.drops)(&envelope.body) {
+            self.deliver(to, Input::Message(envelope));
+        }
+    }
+
+    fn deliver(&mut self, to: SocketAddr, input: Input) {
+        if let Some(host) = host_at(to).filter(|host| *host < self.agents.len()) {
+            self.inputs.push_back((host, input));
+        }
+    }
+}

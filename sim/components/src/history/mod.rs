@@ -1,0 +1,11 @@
+//! Tests of key history.
+
+mod bulk;
+mod images;
+mod reads;
+
+tests! {
+    bulk: check;
+    images: check;
+    reads: threads, large_data;
+}

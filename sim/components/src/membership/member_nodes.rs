@@ -1,0 +1,113 @@
+//! Checks which catalog nodes the leader treats as the nodes of gossip members, and how it repairs them.
+
+use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
+use lictor_core::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED};
+use lictor_core::api::{Error, Request, agent};
+use lictor_core::rng::Rng;
+
+use super::leader_timers::{config, must, set_space, start, writes_after, writes_within};
+use super::site::{self, Site, US, ip, peer, secs};
+use super::{CheckOutcome, RngExt as _, holds, same};
+use crate::gossip::rig::START;
+
+const RULE: &str = "leader/member-nodes";
+
+/// Returns the registration of a node with the ID and the address of the agent `number`.
+pub(super) fn registration(name: &str, number: usize) -> Registration {
+    let (id, address) = (peer(number).0.to_string(), ip(number).to_string());
+    Registration {
+        node: Node { name: name.to_owned(), id, address, ..Node::default() },
+        service: None,
+        checks: Vec::new(),
+    }
+}
+
+pub(super) fn register(registration: Registration) -> Request {
+    catalog::Request::Register(Box::new(registration)).into()
+}
+
+/// Returns a passing check with the output of a live member.
+pub(super) fn check(node: &str, id: &str) -> Check {
+    let [node, id, name, status, output] = [node, id, SERF_CHECK_NAME, PASSING, SERF_ALIVE].map(str::to_owned);
+    Check { node, id, name, status, output, ..Check::default() }
+}
+
+/// Checks a node's gossip health check. `is_live` is `None` if the check must not exist.
+fn check_status(site: &Site, node: &str, is_live: Option<bool>) -> CheckOutcome {
+    let actual = site.us().store().check(node, SERF_CHECK_ID).map(|it| (&*it.name, (&*it.status, &*it.output)));
+    let state = |is_live| if is_live { (PASSING, SERF_ALIVE) } else { (CRITICAL, SERF_FAILED) };
+    same(RULE, format_args!("the check of {node}"), &actual, &is_live.map(|it| (SERF_CHECK_NAME, state(it))))
+}
+
+/// Registers a node under the name or the ID of a member that is alive, has failed or has left.
+pub(super) fn registrations(rng: &mut Rng) -> CheckOutcome {
+    let mut site = start(&config(), rng);
+    site.gossip(10, false, &[site::alive(site::client(10).identity(), 1)]);
+    let (is_live, has_same_id) = (*rng.pick(&[Some(true), Some(false), None]), rng.one_in(2));
+    if is_live != Some(true) {
+        site.gossip(10, false, &[if is_live.is_some() { site::dead("n10", 1) } else { site::left("n10", 1) }]);
+    }
+    check_status(&site, "n10", is_live)?;
+    let removal = Deregistration { node: "n10".to_owned(), ..Deregistration::default() };
+    must(&mut site, catalog::Request::Deregister(removal).into())?;
+    if is_live == Some(true) {
+        let reply = site.call(US, register(registration("clone", 10)));
+        let is_rejected =
+            matches!(&reply, Some(Err(Error::BadDefinition(why))) if why.contains(&peer(10).0.to_string()));
+        holds(RULE, is_rejected, format_args!("a registration with a live agent's ID returned {reply:?}"))?;
+    }
+    let mut node = registration("n10", if has_same_id { 10 } else { 11 });
+    let check_id = *rng.pick(&[None, Some("other"), Some(SERF_CHECK_ID)]);
+    node.checks.extend(check_id.map(|id| check("n10", id)));
+    must(&mut site, register(node))?;
+    let has_own_check = check_id == Some(SERF_CHECK_ID);
+    check_status(&site, "n10", if has_own_check { Some(true) } else { is_live.filter(|_| has_same_id) })?;
+    // A late registration of a departed agent is undone. An external node may reuse the name.
+    let is_late = is_live.is_none() && (has_same_id || has_own_check);
+    writes_after(&mut site, "a late registration", secs(5), u64::from(is_late))?;
+    same(RULE, "whether the node was removed", &site.us().store().node("n10").is_none(), &is_late)
+}
+
+/// Damages one field of the leader's node. The next full pass must repair that field and keep the node's metadata.
+pub(super) fn repairs(rng: &mut Rng) -> CheckOutcome {
+    let mut site = start(&config(), rng);
+    let (mut damaged, damage) = (registration("n5", US), rng.below(5));
+    damaged.node.meta.insert("rack".to_owned(), "7".to_owned());
+    let intact = damaged.node.clone();
+    match damage {
+        0 => {}
+        1 => damaged.node.address = ip(9).to_string(),
+        2 => damaged.service = Some(Service::of_server("n5", 1)),
+        3 => damaged.checks.push(Check { output: String::new(), ..check("n5", SERF_CHECK_ID) }),
+        _ => damaged.checks.push(Check { status: CRITICAL.to_owned(), ..check("n5", SERF_CHECK_ID) }),
+    }
+    must(&mut site, register(damaged))?;
+    let mut delay = (START + secs(60)).since(site.now);
+    if rng.one_in(3) {
+        set_space(&mut site, false);
+        site.wait(std::mem::replace(&mut delay, secs(5)));
+        set_space(&mut site, true);
+    }
+    writes_after(&mut site, "a repair", delay, u64::from(damage > 0))?;
+    let store = site.us().store();
+    let node = store.node("n5").map(|node| (&node.id, &node.address, &node.meta));
+    same(RULE, "the repaired node", &node, &Some((&intact.id, &intact.address, &intact.meta)))?;
+    same(RULE, "the service ports", &store.services_of("n5").map(|service| service.port).collect(), &vec![8300])?;
+    check_status(&site, "n5", Some(true))
+}
+
+/// Replaces a failed member with one whose name differs only in case. Their shared node must follow the live member.
+pub(super) fn namesakes(rng: &mut Rng) -> CheckOutcome {
+    let mut site = start(&config(), rng);
+    site.gossip(10, false, &[site::alive(site::client(10).identity(), 1)]);
+    site.gossip(10, false, &[site::dead("n10", 1)]);
+    let mut successor = site::client(*rng.pick(&[10, 11])).identity();
+    "N10".clone_into(&mut successor.name);
+    site.gossip(11, false, &[site::alive(successor, 2)]);
+    check_status(&site, "N10", Some(true))?;
+    writes_within(&mut site, "a live member's node", secs(60), 0)?;
+    site.gossip(11, false, &[site::dead("N10", 2)]);
+    check_status(&site, "N10", Some(false))?;
+    site.call(US, agent::Request::ForceLeave { node: "n10".to_owned(), prune: rng.one_in(2) });
+    check_status(&site, "N10", None)
+}

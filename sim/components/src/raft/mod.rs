@@ -1,0 +1,7 @@
+//! Tests of Raft state machines on an unreliable network.
+
+mod group;
+
+tests! {
+    group: run * 8;
+}

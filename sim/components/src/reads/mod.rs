@@ -1,0 +1,19 @@
+//! Tests of blocking queries, caches, pages and published views.
+
+mod blocking;
+mod cache;
+mod cache_refreshes;
+mod pages;
+mod response_sizes;
+mod view_reads;
+mod watch_index;
+
+tests! {
+    blocking: wait_times, wake_ups, streams;
+    cache: polled, watched, idle, full;
+    cache_refreshes: refreshes, capacity;
+    pages: check_page_bytes * 2, check_ttl_text * 4;
+    response_sizes: thresholds;
+    view_reads: answers, prepared_queries, staleness, filtered_waits;
+    watch_index: wake_ups;
+}

@@ -1,0 +1,151 @@
+//! Tests chunked snapshot downloads from a single server. The test retries chunks, skips chunks, pauses, and exceeds
+//! the limit on concurrent downloads.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use lictor_core::agent::Agent;
+use lictor_core::api::snapshot::{Piece, Request};
+use lictor_core::api::{Call, Error, ReadOptions, Reply, Response};
+use lictor_core::config::Config;
+use lictor_core::error::Busy;
+use lictor_core::id::{CallId, PeerId};
+use lictor_core::io::{Input, JobOutcome, Output};
+use lictor_core::raft::{Configuration, Position};
+use lictor_core::recovery::Recovered;
+use lictor_core::rng::Rng;
+use lictor_core::snapshot::Decoder;
+use lictor_core::time::{Duration, Instant};
+use uuid::Uuid;
+
+use crate::harness::{CheckOutcome, RngExt as _, address};
+
+/// The maximum number of concurrent downloads.
+const MOST: usize = 8;
+
+/// The time after which an idle download is dropped.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// A download that the server must remember.
+#[derive(Debug, Default)]
+struct Download {
+    chunks: Vec<Bytes>,
+    is_finished: bool,
+    asked: Instant,
+}
+
+/// Passes `input` to the agent, and immediately completes all resulting disk operations. Returns the agent's last
+/// reply, if any. Adds the number of stores that the agent discards to `discarded`.
+fn feed(agent: &mut Agent, now: Instant, input: Input, discarded: &mut usize) -> Option<Reply> {
+    let (mut inputs, mut answer) = (VecDeque::from([input]), None);
+    while let Some(input) = inputs.pop_front() {
+        agent.handle_input(now, input);
+        while let Some(output) = agent.poll_output() {
+            match output {
+                Output::Persist(write) => inputs.push_back(Input::Persisted(write.seq)),
+                Output::Job(job) => inputs.push_back(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
+                Output::Reserve { file, size } => inputs.push_back(Input::Reserved { file, size, granted: true }),
+                Output::Reply { reply, .. } => answer = Some(reply),
+                Output::Discard(_) => *discarded += 1,
+                _ => {}
+            }
+        }
+    }
+    answer
+}
+
+/// Updates the model for a chunk request. Returns the download that the chunk must come from, or the error that the
+/// server must return.
+fn admit(open: &mut BTreeMap<Uuid, Download>, id: Uuid, number: usize, now: Instant) -> Result<&mut Download, Error> {
+    if number == 0 && !open.contains_key(&id) {
+        if open.len() == MOST {
+            let finished = open.iter().find(|(_, download)| download.is_finished).map(|(id, _)| *id);
+            open.remove(&finished.ok_or(Error::Busy { what: Busy::Snapshots, limit: MOST as u64 })?);
+        }
+        open.insert(id, Download::default());
+    }
+    let download = open.get_mut(&id).ok_or(Error::SnapshotGone)?;
+    download.asked = now;
+    let served = download.chunks.len();
+    if number + 1 == served || number == served && !download.is_finished {
+        Ok(download)
+    } else {
+        Err(Error::SnapshotGone)
+    }
+}
+
+/// Checks a chunk against the earlier chunks of its download.
+fn record(download: &mut Download, number: usize, piece: &Piece) -> CheckOutcome {
+    if number == download.chunks.len() {
+        download.chunks.push(piece.bytes.clone());
+    }
+    let mut decoder = Decoder::new();
+    let decoded = decoder.feed(&download.chunks.concat()).and_then(|()| decoder.finish());
+    let found = decoded.ok().map(|snapshot| snapshot.meta.position);
+    let expected = piece.is_last.then_some(Position { index: piece.index, term: piece.term });
+    require!(
+        found == expected && download.chunks[number] == piece.bytes,
+        "downloads/chunk",
+        "chunk {number} differs from its first copy, or completes the snapshot {found:?} instead of {expected:?}"
+    );
+    download.is_finished = piece.is_last;
+    Ok(())
+}
+
+/// Sends random requests for chunks to a new server.
+pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
+    let mut config = Config::new(PeerId::numbered(1), "server", address(0));
+    (config.server, config.bootstrap) = (true, Some(Configuration::new([(config.id, config.address)])));
+    let (mut now, mut open) = (Instant::ZERO, BTreeMap::<Uuid, Download>::new());
+    let mut agent = Agent::new(config, rng.u64(), Recovered::default(), now);
+    let (mut started, mut discarded) = (0, 0);
+    feed(&mut agent, now, Input::Timeout, &mut discarded);
+    for call in 1..=120 {
+        if rng.one_in(15) {
+            now = now + IDLE / 3;
+            open.retain(|_, download| now < download.asked + IDLE);
+            feed(&mut agent, now, Input::Timeout, &mut discarded);
+        }
+        let id = Uuid::from_u128(rng.between(1, 12).into());
+        let served = open.get(&id).map_or(0, |download| download.chunks.len());
+        let number = (served + *rng.pick(&[0, 1, 1, 2, 2, 2, 3])).saturating_sub(2);
+        let request = Request::Read { id, number: number as u32, read: ReadOptions::default() }.into();
+        let input = Input::Call { id: CallId(call), call: Call { datacenter: None, token: None, request } };
+        match (feed(&mut agent, now, input, &mut discarded), admit(&mut open, id, number, now)) {
+            (Some(Ok(Response::SnapshotPiece(read))), Ok(download)) => {
+                started += usize::from(download.chunks.is_empty());
+                record(download, number, &read.value)?;
+                if download.is_finished {
+                    exercised!("storage/downloads: complete");
+                }
+            }
+            (Some(Err(found)), Err(expected)) if found == expected => {
+                if found == Error::SnapshotGone {
+                    exercised!("storage/downloads: gone");
+                } else {
+                    exercised!("storage/downloads: over the limit");
+                }
+            }
+            (found, expected) => {
+                let expected = expected.err();
+                return Err(violation!(
+                    "downloads/reply",
+                    "the reply for chunk {number} after {served} chunks is {found:?}, expected the error {expected:?}"
+                ));
+            }
+        }
+        let ended = started - open.len();
+        require!(discarded == ended, "downloads/released", "{ended} downloads released {discarded} stores");
+    }
+    // The server must wake up by itself to drop the next idle download. The offset avoids its periodic timers.
+    now = now + IDLE + Duration::from_nanos(rng.between(1, 999_999));
+    feed(&mut agent, now, Input::Timeout, &mut discarded);
+    now = now + Duration::from_nanos(1);
+    let call = Call::new(Request::Read { id: Uuid::nil(), number: 0, read: ReadOptions::default() });
+    feed(&mut agent, now, Input::Call { id: CallId(121), call }, &mut discarded);
+    feed(&mut agent, now + (IDLE - Duration::from_nanos(1)), Input::Timeout, &mut discarded);
+    let (found, due) = (agent.poll_timeout(), now + IDLE);
+    let is_timely = found.is_some_and(|found| found <= due);
+    require!(is_timely, "downloads/timeout", "the next timeout is {found:?}, but a download ends at {due}");
+    Ok(())
+}
