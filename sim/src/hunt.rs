@@ -61,7 +61,7 @@ pub(crate) struct PlanArgs {
     /// Seed from which to generate the plan
     #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
     seed: Option<u64>,
-    /// Plan file in JSON, written by hand (see docs/guide/plans.md) or by `lictor-sim plan`
+    /// Plan file in JSON, written by hand (see docs/reference/plans.md) or by `lictor-sim plan`
     #[arg(long)]
     plan: Option<PathBuf>,
     /// Scenario to use (see `lictor-sim scenarios`)

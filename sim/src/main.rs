@@ -66,7 +66,7 @@ enum Command {
     Scenarios,
     /// List the available faults, with their fields and defaults
     Faults {
-        /// Print the list as Markdown, as in docs/internals/faults.md
+        /// Print the list as Markdown
         #[arg(long)]
         markdown: bool,
     },

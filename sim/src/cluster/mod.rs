@@ -26,6 +26,47 @@
 //! The checkers keep a separate record for each gossip pool, and therefore for each datacenter. They check raft's safety and
 //! durability, leases, the stores against a model, the linearizability of KV calls, session expiry, lock delays and blocking
 //! queries. Checks that need the whole history run when the cluster is dropped.
+//!
+//! The checkers also require that:
+//!
+//! - gossip's invariants hold;
+//! - every message decodes and is addressed to its intended recipient, and a vote is on disk before it is sent;
+//! - every reply belongs to an open call;
+//! - a read of keys or sessions returns a committed state, and only a stale read returns an older state than a client
+//!   has already seen;
+//! - a blocking query returns early only after a change, and a stale one returns as soon as its server applies it;
+//! - no call fails for lack of availability while the leader is stable, all agents run and no fault is active;
+//! - a store equals the model after a start, after loading a snapshot, and at the end;
+//! - no put is applied twice or after its rejection.
+//!
+//! `docs/internals/failures.md` lists the limits of these checks.
+//!
+//! Clocks do not drift, and time passes only in methods that advance it or wait for a reply. Like a real agent, a
+//! simulated agent exits after certain [notices](Cluster::notices), such as the notice that it has left the cluster.
+//!
+//! # Several datacenters
+//!
+//! ```
+//! use lictor_sim::cluster::{Cluster, client, expecting_server, in_datacenter};
+//!
+//! let mut cluster = Cluster::new(7);
+//! cluster.start(in_datacenter("dc1", expecting_server(1, 1)));
+//! cluster.start(in_datacenter("dc1", client(2)));
+//! cluster.start(in_datacenter("dc2", expecting_server(11, 1)));
+//! cluster.join(2, 1);
+//! ```
+//!
+//! # Saving, restoring and reloading
+//!
+//! Send these requests of `lictor_core::api` with [`Cluster::ask`] or [`Cluster::ask_as`]. `restores.rs` and
+//! `reloads.rs` in `sim/tests/cluster/servers` have examples.
+//!
+//! - `snapshot::Request::Save` returns `Response::Snapshot(image)`, and `image.value.pieces()` yields the chunks.
+//! - `snapshot::Request::Restore { id, step }` takes one `Step::Piece` per chunk, numbered from 0, and then
+//!   `Step::Finish`. All steps share one ID from `snapshot::conditional_id`, which keeps a delayed request from
+//!   overwriting a newer restore.
+//! - `agent::Request::Reconfigure(Box::new(Reloadable::of(&config)))` reloads an edited clone of
+//!   `cluster.agent(host).view().config()`.
 
 mod calls;
 mod changes;

@@ -18,6 +18,9 @@
 //! println!("{}", explanation.story());
 //! assert!(explanation.picture().starts_with("<svg"));
 //! ```
+//!
+//! A checker or workload makes its story readable with `World::cite`, which adds a call as evidence,
+//! `World::name_client`, which names a client, and `event_log::name`, which formats a host's name.
 
 mod cause;
 mod scene;

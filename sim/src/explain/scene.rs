@@ -2,6 +2,10 @@
 //!
 //! The scene contains everything that is independent of the visible time range. The SVG and the HTML page only need to
 //! map the scene to that range. Times are in microseconds, and vertical positions are in pixels below a lane's line.
+//!
+//! Leases are drawn on the global clock, so a slow clock makes a longer band. A single voter needs no lease and has no
+//! band. A lock whose key contains its holder's session ID, as a semaphore's contender key does, has no competitors.
+//! Such a lock gets a lane only if the story mentions it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,13 @@
 //! The story contains the events that the checker marked. It also contains the events that involve any object named in
 //! the violation. For context, the story adds the latest leaders, the latest membership changes, and any faults that
 //! are active or have just ended.
+//!
+//! The context is the last three elections, step-downs, membership changes and restarts, and the last four faults that
+//! have ended. A lease has one line, which gives its end after the last renewal.
+//!
+//! The evidence for an outdated read is up to three calls: the write that it returned, the write that it missed, and an
+//! earlier call that proves that the missed write had taken effect. The evidence against linearizability is a minimal
+//! set of operations that no order explains.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

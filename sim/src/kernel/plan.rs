@@ -17,7 +17,7 @@ use super::fault::ScheduledFault;
 /// The plan of a run.
 ///
 /// A plan is [generated](Self::draw) from a seed, or read from JSON with [`Plan::load`], [`str::parse`] or serde. In
-/// JSON, every field has a default, and faults have a short form. See docs/guide/plans.md.
+/// JSON, every field has a default, and faults have a short form. See docs/reference/plans.md.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Plan {
     /// The seed from which all random numbers are derived.

@@ -1,4 +1,4 @@
-//! Reads plans from JSON. docs/guide/plans.md describes the format.
+//! Reads plans from JSON. docs/reference/plans.md describes the format.
 //!
 //! A *complete* plan has every required field, in the form that the simulator writes. It is read unchanged, so that a
 //! saved plan always reproduces the same trace. Any other plan is *hand-written*: its fields override the defaults, and

@@ -4,7 +4,7 @@
 //! with the largest reduction first. For example, it drops half of the faults, removes a client or shortens a
 //! partition. The first proposal that still fails replaces the plan, and the passes repeat until none makes progress.
 //! Runs are chaotic, so a part of a plan may seem necessary only because removing it changes the random choices. The
-//! passes that remove parts therefore finish by trying a few other seeds.
+//! passes that remove parts therefore finish by trying three other seeds.
 //!
 //! Proposals run in parallel, but the first failing one in proposal order wins, not the first to finish. The result
 //! therefore does not depend on the number of jobs, unless the time limit is reached.

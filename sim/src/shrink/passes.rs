@@ -2,6 +2,10 @@
 //! terminates.
 //!
 //! No pass shortens the period after the faults, because the cluster needs that time to recover.
+//!
+//! The passes remove faults, clients, workloads, hosts and partitions between datacenters. They turn off network
+//! noise, background clock drift and rare choices, reset limits and snapshot settings, use fewer keys and kinds of
+//! operation, and make faults start and end earlier.
 
 use std::ops::Range;
 

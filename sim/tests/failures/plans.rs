@@ -9,7 +9,7 @@ use lictor_sim::{Plan, Simulation};
 
 use crate::commands::lictor_sim;
 
-/// The first example in `docs/guide/plans.md`, with a shorter duration.
+/// The first example in `docs/reference/plans.md`, with a shorter duration.
 pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks", "duration": "8s", "recovery": "0s",
   "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }, { "at": "4s", "isolate": "follower" }] }"#;
 

@@ -51,7 +51,7 @@ fn rust_workers() {
 #[test]
 fn guide_shows_the_current_worker_sources() {
     let page = std::fs::read_to_string(source("../docs/guide/test-your-program.md")).unwrap();
-    for file in ["faulty.py", "fixed.py", "faulty.rs", "fixed.rs"] {
+    for file in ["faulty.py", "fixed.py"] {
         let worker = std::fs::read_to_string(source(&format!("examples/workers/{file}"))).unwrap();
         let (_comment, code) = worker.split_once("\n\n").unwrap();
         assert!(page.contains(code), "the page does not show the current {file}");

@@ -1,4 +1,8 @@
 //! The life cycle of an active fault: how it begins, how it affects requests, and when it ends.
+//!
+//! A pause, stall or partition is meant to outlast the copy's session, so its duration follows the TTL, unless that
+//! would take too long. A short fault could pass unnoticed between two requests, so its duration starts with the first
+//! request that it affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

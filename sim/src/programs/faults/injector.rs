@@ -6,6 +6,9 @@
 //! - A fault with an `at` time fires at that time.
 //! - A fault triggered by a lock acquisition fires on the acquisition. Waiting could miss the trigger, because locks
 //!   change hands at startup and during other faults.
+//!
+//! A fault triggered by a write fires before the write reaches the agent, because a delayed write is the most likely
+//! to expose a bug. `drop-reply` is the exception, because it loses the response to a write that was applied.
 
 use std::time::Duration;
 

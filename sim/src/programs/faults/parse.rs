@@ -1,4 +1,4 @@
-//! Reads the plan of a test from JSON. docs/guide/test-your-program.md describes the format.
+//! Reads the plan of a test from JSON. docs/reference/plans.md describes the format.
 
 use std::fs::File;
 use std::io::Read as _;

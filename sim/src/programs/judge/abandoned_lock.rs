@@ -3,6 +3,9 @@
 //!
 //! A program may print that line periodically, or only once after it acquires the lock. The rule tells the two styles
 //! apart from the output.
+//!
+//! The rule waits longer for a free lock, because a program may sleep for a minute between attempts. A voluntary
+//! release is exempt, because a periodic job releases the lock when its work is done.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
