@@ -22,6 +22,8 @@ struct Histories(BTreeMap<String, History>);
 struct History {
     /// The empty store, followed by the store after each committed command.
     versions: Vec<Arc<Store>>,
+    /// The state of the model after each committed command.
+    states: Vec<Arc<lictor_model::State>>,
     /// The progress of the slowest running server. Each pair holds a time and the oldest index from which any server
     /// could serve reads at that time. A pair is appended whenever that index changes.
     slowest: Vec<(Instant, Index)>,
@@ -43,6 +45,7 @@ impl StoreHistory {
                 let command = Command::decode(bytes, Protocol::NEWEST).expect("the record has decoded this command");
                 let _ = store.apply(*index, command);
                 history.versions.push(Arc::new(store));
+                history.states.push(Arc::clone(world.record.model.at(*index)));
             }
             let published = world.servers().filter_map(|(_, host)| {
                 let applied = host.agent.as_ref()?.store().index();
@@ -64,6 +67,17 @@ impl StoreHistory {
         });
     }
 
+    /// Returns all states that a call may have observed, newest first. `since` is the time at which the call started.
+    pub(crate) fn states(
+        world: &World,
+        datacenter: &str,
+        since: Instant,
+        is_stale: bool,
+    ) -> Vec<Arc<lictor_model::State>> {
+        let count = Self::versions(world, datacenter, since, is_stale).len();
+        with_history(world, datacenter, |history| history.states.iter().rev().take(count).cloned().collect())
+    }
+
     /// Returns all store versions that a call may have observed, newest first. `since` is the time at which the call
     /// started.
     pub(crate) fn versions(world: &World, datacenter: &str, since: Instant, is_stale: bool) -> Vec<Arc<Store>> {
@@ -83,7 +97,7 @@ impl StoreHistory {
 
 fn with_history<T>(world: &World, datacenter: &str, access: impl FnOnce(&mut History) -> T) -> T {
     let mut histories = world.record.shared.lock::<Histories>();
-    let empty = || History { versions: vec![Arc::default()], ..History::default() };
+    let empty = || History { versions: vec![Arc::default()], states: vec![Arc::default()], ..History::default() };
     access(histories.0.entry(datacenter.to_owned()).or_insert_with(empty))
 }
 

@@ -108,7 +108,7 @@ impl Checker for Stores {
             let model = &world.record.model;
             let (entries, applied) = (entries_of(&response).map_or(&[][..], Vec::as_slice), model.applied());
             require!(
-                model.is_replaced() || model.find(|_| true, entries, applied, applied).is_some(),
+                model.latest().is_incomplete || model.find(|_| true, entries, applied, applied).is_some(),
                 "store/keys-match-log",
                 [Host(host), Snapshot],
                 "the store of {} does not match the committed log: {}",

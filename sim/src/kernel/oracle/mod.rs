@@ -5,7 +5,6 @@
 pub(crate) mod acl;
 pub(crate) mod lock;
 pub(crate) mod model;
-pub(crate) mod nodes;
 pub(crate) mod raft;
 pub(crate) mod session;
 pub(crate) mod stale;

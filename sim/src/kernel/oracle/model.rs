@@ -1,24 +1,21 @@
-//! A reference model of the key-value store and its sessions, built from the committed log. The model keeps every
-//! version of every key, so it can answer queries as of any index.
-
-mod draft;
-mod expiry;
+//! Feeds the committed log to the reference model, and indexes the model's states by key and by session.
+//!
+//! All methods take log indexes. Only the indexes in a [`Row`] are the ones that clients see.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use lictor_core::api::catalog::{Deregistration, Registration};
 use lictor_core::api::kv::Entry;
-use lictor_core::api::operator::Autopilot;
-use lictor_core::api::session::Behavior;
-use lictor_core::api::snapshot::Step;
 use lictor_core::exec::layout::DEFAULT_PREFIX;
 use lictor_core::id::{Index, SessionId, Term};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, Payload};
-use lictor_core::store::Command;
-use lictor_core::store::history::Command as History;
+use lictor_core::store::txn::Op;
+use lictor_core::store::{Command, expiry, kv};
 use lictor_core::time::Duration;
+use lictor_model::{State, Step, Timeline};
 
 use super::CheckOutcome;
 use super::acl::Tokens;
@@ -26,7 +23,6 @@ use super::lock::Token;
 use super::session::{End, Sessions};
 use crate::kernel::history::writer_of;
 use crate::{require, violation};
-use draft::{Changed, Draft};
 
 /// A version of a key, valid from `index` onward.
 #[derive(Clone, Debug)]
@@ -34,6 +30,8 @@ pub(crate) struct Version {
     pub(crate) index: Index,
     /// The row, or `None` if the key was deleted.
     pub(crate) row: Option<Row>,
+    /// Whether a restore, rollback or purge produced the version.
+    pub(crate) is_reverted: bool,
 }
 
 /// The value and metadata of a key.
@@ -42,11 +40,19 @@ pub(crate) struct Row {
     pub(crate) value: Bytes,
     pub(crate) flags: u64,
     pub(crate) created: Index,
+    /// The modify index. A restored row keeps the index that it had in the image.
+    pub(crate) modified: Index,
     pub(crate) locked: u64,
     pub(crate) holder: Option<SessionId>,
 }
 
 impl Row {
+    fn of(entry: &Entry) -> Self {
+        let Entry { flags, create_index: created, modify_index: modified, lock_index: locked, session: holder, .. } =
+            *entry;
+        Self { value: entry.value.clone(), flags, created, modified, locked, holder }
+    }
+
     /// Returns the session that holds the key's lock, and the fencing token.
     pub(crate) fn held(&self) -> Option<(SessionId, Token)> {
         self.holder.map(|holder| (holder, Token::new(self.created, self.locked)))
@@ -89,33 +95,35 @@ pub(crate) enum SessionEvent {
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Version>>,
-    expiries: expiry::Expiries,
+    timeline: Timeline,
     /// The log index of each applied write, keyed by the unique writer ID in the written value. Each value is proposed
     /// once, so it must be applied at most once.
     written: BTreeMap<usize, Index>,
-    /// Every version of the autopilot settings.
-    autopilot: Vec<Autopilot>,
     pub(crate) sessions: Sessions,
     pub(crate) tokens: Tokens,
     delays: BTreeMap<Bytes, Vec<Delayed>>,
-    /// The history of tombstone reaping. Each pair holds two indexes: the index of a reap command, and the index of the
-    /// newest deletion that it reaped.
-    forgotten: Vec<(Index, Index)>,
     /// The session and lock events that have not been checked yet, with their indexes.
     event: Vec<(Index, SessionEvent)>,
-    applied: Index,
-    /// The active protocol version. `in_force_since` is the index at which it was activated.
-    in_force: Protocol,
-    in_force_since: Index,
-    /// Whether a restore, rollback or purge has changed the store. The model does not track these operations, so only
-    /// the workload that ran the operation knows the store's new contents.
-    is_replaced: bool,
     /// The term of the latest leader, and the index of that leader's first entry.
     term_start: (Term, Index),
     /// Whether the store has tokens that the model does not track, such as tokens replicated from another datacenter.
     pub(crate) ignores_tokens: bool,
     /// Whether clients may write a value more than once, as directed tests do. Values then do not identify their writers.
     pub(crate) has_repeated_values: bool,
+}
+
+impl Deref for Model {
+    type Target = Timeline;
+
+    fn deref(&self) -> &Timeline {
+        &self.timeline
+    }
+}
+
+impl DerefMut for Model {
+    fn deref_mut(&mut self) -> &mut Timeline {
+        &mut self.timeline
+    }
 }
 
 impl Model {
@@ -138,12 +146,15 @@ impl Model {
 
     /// Applies the next committed entry.
     pub(crate) fn apply(&mut self, entry: &raft::Entry) -> CheckOutcome {
-        assert_eq!(entry.index, self.applied.next(), "the model should apply committed entries in order");
-        self.applied = entry.index;
+        assert_eq!(entry.index, self.applied().next(), "the model should apply committed entries in order");
         if entry.term > self.term_start.0 {
             self.term_start = (entry.term, entry.index);
         }
-        let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
+        let Payload::Command(bytes) = &entry.payload else {
+            self.timeline.append(None);
+            return Ok(());
+        };
+        let before = Arc::clone(self.latest());
         let command = Command::decode(bytes, Protocol::NEWEST);
         let command = command.map_err(|why| {
             violation!(
@@ -155,149 +166,123 @@ impl Model {
         })?;
         let needed = Command::version_of(bytes);
         require!(
-            needed <= self.in_force || matches!(command, Command::Upgrade { .. }),
+            needed <= before.protocol || matches!(command, Command::Upgrade { .. }),
             "log/protocol-in-force",
             [Entry(entry.index)],
             "entry {} requires protocol version {needed}, but the active protocol version is {}: {command}",
             entry.index,
-            self.in_force
+            before.protocol
         );
-        match command.unstamped().upgraded() {
-            Command::Stamped(_) => unreachable!("`unstamped` removes the stamp"),
-            // `check/history` models the effects of these commands.
-            Command::History(command) => {
-                self.is_replaced |= matches!(*command, History::Rollback { .. } | History::Purge { delete: true, .. });
+        if let Command::Acl(command) = &command {
+            self.tokens.apply(entry.index, command.clone());
+        }
+        self.timeline.append(Some(command));
+        self.index_sessions(&before);
+        self.index_keys(&before);
+        self.index_delays(&before);
+        self.index_writers()
+    }
+
+    /// Records the sessions that the last entry created or ended.
+    fn index_sessions(&mut self, before: &State) {
+        let Step { state, command, effect, .. } = self.timeline.step(self.applied());
+        if state.sessions_changed == before.sessions_changed {
+            return;
+        }
+        let why = match command {
+            Some(Command::DestroySession { expired: true, .. }) => End::Expired,
+            Some(Command::DestroySession { .. }) => End::Destroyed,
+            _ => End::Invalidated,
+        };
+        for id in before.sessions.keys().filter(|id| !state.sessions.contains_key(id)) {
+            self.sessions.end(state.applied, *id, why);
+            self.event.push((state.applied, SessionEvent::Ended(*id, why, self.term_start.1)));
+        }
+        // A restore starts the TTL of every session again.
+        for session in state.sessions().filter(|it| effect.is_restore || !before.sessions.contains_key(&it.id)) {
+            self.sessions.create(session);
+            self.event.push((state.applied, SessionEvent::Created(session.id)));
+        }
+        self.sessions.add_version(state);
+    }
+
+    /// Adds a version to each key that the last entry changed.
+    fn index_keys(&mut self, before: &State) {
+        let Step { state, command, effect, .. } = self.timeline.step(self.applied());
+        let is_reverted = matches!(command, Some(Command::Restore { .. } | Command::History(_)));
+        for key in &effect.keys {
+            let row = state.keys.get(key).map(|entry| Row::of(entry));
+            let holder = row.as_ref().and_then(|row| row.holder).filter(|_| !is_reverted);
+            if holder.is_some() && holder != before.keys.get(key).and_then(|entry| entry.session) {
+                self.event.push((state.applied, SessionEvent::Locked(key.clone(), self.last_delay(key))));
             }
-            Command::RegisterV1(_) => unreachable!("`upgraded` converts RegisterV1 to the current command"),
-            Command::Upgrade { to } if to > self.in_force => (self.in_force, self.in_force_since) = (to, self.applied),
-            Command::Upgrade { .. } => {}
-            Command::Kv(command) => {
-                let mut draft = Draft::of(self);
-                if draft.write(&command) {
-                    let changed = draft.changed();
-                    return self.enter(changed);
-                }
+            self.keys.entry(key.clone()).or_default().push(Version { index: state.applied, row, is_reverted });
+        }
+    }
+
+    /// Records the lock delays that the last entry started or ended.
+    fn index_delays(&mut self, before: &State) {
+        let Step { state, command, .. } = self.timeline.step(self.applied());
+        if state.delays.ptr_eq(&before.delays) {
+            return;
+        }
+        for (key, _) in before.delays.iter().filter(|(key, delay)| state.delays.get(*key) != Some(delay)) {
+            let Some(delay) = self.delays.get_mut(key).and_then(|delays| delays.last_mut()) else { continue };
+            delay.until = Some(state.applied);
+            if matches!(command, Some(Command::EndLockDelays(_))) {
+                self.event.push((state.applied, SessionEvent::Freed(key.clone(), *delay)));
             }
-            Command::Expiry(command) => return self.apply_expiry(*command),
-            Command::Txn(ops) => {
-                if let Some((changed, nodes)) = Draft::of(self).all(&ops) {
-                    self.enter(changed)?;
-                    if let Some(nodes) = nodes {
-                        self.sessions.nodes = nodes;
-                        self.end_invalidated();
-                    }
-                }
+        }
+        for (key, delay) in state.delays.iter().filter(|(_, delay)| delay.since == state.index()) {
+            let delay = Delayed { since: state.applied, length: delay.length, until: None };
+            self.delays.entry(key.clone()).or_default().push(delay);
+        }
+    }
+
+    /// Records the writers of the last entry's values, and checks that no earlier entry wrote one of these values.
+    fn index_writers(&mut self) -> CheckOutcome {
+        let index = self.applied();
+        let Step { command, effect, .. } = self.timeline.step(index);
+        let writes = match command {
+            _ if self.has_repeated_values || effect.keys.is_empty() => Vec::new(),
+            Some(Command::Kv(write)) => vec![write],
+            Some(Command::Expiry(command)) => match &**command {
+                expiry::Command::Put { put, .. } => vec![put],
+                _ => Vec::new(),
+            },
+            Some(Command::Txn(ops)) => {
+                ops.iter().filter_map(|op| if let Op::Write(write) = op { Some(write) } else { None }).collect()
             }
-            Command::SetAutopilot { settings, cas } => {
-                self.set_autopilot(&settings, cas);
+            _ => Vec::new(),
+        };
+        for write in writes {
+            // Agents write the keys of remote execution jobs, and may write them more than once.
+            if let kv::Command::Put { key, value, .. } = write
+                && !key.starts_with(DEFAULT_PREFIX.as_bytes())
+                && let Some(writer) = writer_of(value)
+            {
+                let first = *self.written.entry(writer).or_insert(index);
+                require!(
+                    first == index,
+                    "log/write-applied-once",
+                    [Write(writer as u64), Entry(first), Duplicate(index)],
+                    "write #{writer} was applied twice: as entry {first} and as entry {index}"
+                );
             }
-            Command::Register(registration) => self.register(&registration, false),
-            Command::RegisterKeepingNode(registration) => self.register(&registration, true),
-            Command::Deregister(what) => {
-                self.sessions.nodes.deregister(&what);
-                self.end_invalidated();
-            }
-            Command::CreateSession(session) => {
-                if self.sessions.create(self.applied, &session) {
-                    self.event.push((self.applied, SessionEvent::Created(session.id)));
-                }
-            }
-            Command::DestroySession { id, expired } => {
-                self.end_session(id, if expired { End::Expired } else { End::Destroyed });
-            }
-            Command::EndLockDelays(keys) => keys.iter().for_each(|(key, since)| self.end_delay(key, *since)),
-            Command::ReapTombstones { up_to } => self.reap_tombstones(up_to),
-            Command::Restore { step: Step::Finish { .. }, .. } => self.is_replaced = true,
-            Command::Restore { .. } | Command::UpdateCoordinates(_) | Command::Prepared(_) => {}
-            Command::Acl(command) => self.tokens.apply(self.applied, command),
         }
         Ok(())
     }
 
-    fn register(&mut self, registration: &Registration, keeps_node: bool) {
-        let nodes = &mut self.sessions.nodes;
-        let former = nodes.renamed_by(&registration.node).filter(|_| self.in_force >= Protocol::V9);
-        let kept_id = nodes.id_of(&registration.node.name).filter(|_| keeps_node);
-        if nodes.register(registration) {
-            nodes.set_id(&registration.node.name, kept_id.as_ref().unwrap_or(&registration.node.id));
-            former.into_iter().for_each(|node| nodes.deregister(&Deregistration { node, ..Deregistration::default() }));
-        }
-        self.end_invalidated();
-    }
-
-    /// Returns a lower bound on the protocol version needed to read a snapshot taken at `index`.
+    /// Returns the protocol version needed to read a snapshot taken at `index`.
     pub(crate) fn needed_at(&self, index: Index) -> Protocol {
-        if index >= self.in_force_since { self.in_force } else { Protocol::default() }
+        self.at(index).protocol
     }
 
-    /// Applies the rows that a command changed.
-    fn enter(&mut self, changed: Changed) -> CheckOutcome {
-        for (key, (row, is_locked)) in changed {
-            self.expiries.deadlines.remove(&key);
-            if is_locked {
-                self.lift_delay(&key);
-            }
-            if let Some(row) = &row {
-                self.note_written(&key, row)?;
-            }
-            self.add_version(key, row);
-        }
-        Ok(())
-    }
-
-    fn note_written(&mut self, key: &Bytes, row: &Row) -> CheckOutcome {
-        // Agents write the keys of remote execution jobs, and may write them more than once.
-        if !self.has_repeated_values
-            && !key.starts_with(DEFAULT_PREFIX.as_bytes())
-            && let Some(writer) = writer_of(&row.value)
-            && let Some(first) = self.written.insert(writer, self.applied)
-        {
-            let again = self.applied;
-            return Err(violation!(
-                "log/write-applied-once",
-                [Write(writer as u64), Entry(first), Duplicate(again)],
-                "write #{writer} was applied twice: as entry {first} and as entry {again}"
-            ));
-        }
-        let holder = self.row(key).and_then(|(_, before)| before.holder);
-        if row.holder.is_some() && row.holder != holder {
-            self.event.push((self.applied, SessionEvent::Locked(key.clone(), self.last_delay(key))));
-        }
-        Ok(())
-    }
-
-    /// Reaps the tombstones up to an index. Afterwards, a query for a missing key may report the index of the newest
-    /// reaped deletion.
-    fn reap_tombstones(&mut self, up_to: Index) {
-        let latest = self.keys.values().filter_map(|versions| versions.last());
-        let deletions = latest.filter(|version| version.row.is_none()).map(|version| version.index);
-        let newest = deletions.filter(|index| *index <= up_to).max().unwrap_or_default();
-        if newest > self.forgotten_at(self.applied) {
-            self.forgotten.push((self.applied, newest));
-        }
-    }
-
-    /// Returns the index of the newest tombstone that had been reaped by log index `at`, or 0 if there was none.
+    /// Returns the index up to which the store had forgotten deletions at log index `at`, because it had reaped their
+    /// tombstones or restored an image.
     pub(crate) fn forgotten_at(&self, at: Index) -> Index {
-        let known = self.forgotten.partition_point(|(since, _)| *since <= at);
-        known.checked_sub(1).map_or(Index(0), |last| self.forgotten[last].1)
-    }
-
-    fn set_autopilot(&mut self, settings: &Autopilot, cas: Option<Index>) {
-        let before = self.autopilot(self.applied);
-        // From protocol version 9 onward, the default settings have index 1.
-        let (is_first, has_index) = (before.modify_index == Index(0), self.in_force >= Protocol::V9);
-        if cas.is_none_or(|cas| cas == before.modify_index || is_first && has_index && cas == Index(1)) {
-            let first = if has_index { Index(1) } else { self.applied };
-            let create_index = if is_first { first } else { before.create_index };
-            self.autopilot.push(Autopilot { create_index, modify_index: self.applied, ..settings.clone() });
-        }
-    }
-
-    /// Returns the autopilot settings at log index `at`.
-    pub(crate) fn autopilot(&self, at: Index) -> Autopilot {
-        let known = self.autopilot.partition_point(|settings| settings.modify_index <= at);
-        known.checked_sub(1).map_or_else(Autopilot::default, |last| self.autopilot[last].clone())
+        let state = self.at(at);
+        self.log_index(state.floor.max(state.restored_at))
     }
 
     /// Returns the index of the last change to any key for which `concerns` is true, or 0 if there is none. Ignores
@@ -311,49 +296,6 @@ impl Model {
         concerned.filter_map(|(_, versions)| last(versions)).max().unwrap_or_default()
     }
 
-    fn add_version(&mut self, key: Bytes, row: Option<Row>) {
-        self.keys.entry(key).or_default().push(Version { index: self.applied, row });
-    }
-
-    fn end_invalidated(&mut self) {
-        self.sessions.invalidated().into_iter().for_each(|id| self.end_session(id, End::Invalidated));
-    }
-
-    /// Ends a session. Releases or deletes the keys that it holds, and starts their lock delays.
-    fn end_session(&mut self, id: SessionId, why: End) {
-        let Some(session) = self.sessions.end(self.applied, id, why) else { return };
-        self.event.push((self.applied, SessionEvent::Ended(id, why, self.term_start.1)));
-        let holds = |versions: &Vec<Version>| {
-            let row = versions.last().and_then(|version| version.row.clone());
-            row.filter(|row| row.holder == Some(id))
-        };
-        let held: Vec<(Bytes, Row)> =
-            self.keys.iter().filter_map(|(key, versions)| Some((key.clone(), holds(versions)?))).collect();
-        for (key, row) in held {
-            if !session.lock_delay.is_zero() {
-                let delay = Delayed { since: self.applied, length: session.lock_delay, until: None };
-                self.lift_delay(&key);
-                self.delays.entry(key.clone()).or_default().push(delay);
-            }
-            let left = (session.behavior == Behavior::Release).then_some(Row { holder: None, ..row });
-            self.add_version(key, left);
-        }
-    }
-
-    /// Ends a key's lock delay if the delay began at index `since`.
-    fn end_delay(&mut self, key: &Bytes, since: Index) {
-        if let Some(delay) = self.delay(key, self.applied).filter(|delay| delay.since == since) {
-            self.event.push((self.applied, SessionEvent::Freed(key.clone(), delay)));
-            self.lift_delay(key);
-        }
-    }
-
-    fn lift_delay(&mut self, key: &Bytes) {
-        if let Some(last) = self.delays.get_mut(key).and_then(|delays| delays.last_mut()) {
-            last.until = last.until.or(Some(self.applied));
-        }
-    }
-
     /// Returns the lock delay that a key had at log index `at`.
     pub(crate) fn delay(&self, key: &Bytes, at: Index) -> Option<Delayed> {
         let delays = self.delays.get(key)?;
@@ -365,14 +307,18 @@ impl Model {
         self.delays.keys().filter_map(move |key| Some((key, self.delay(key, at)?)))
     }
 
-    /// Returns the most recent lock delay of a key, even if the delay has ended.
+    /// Returns the most recent lock delay of a key, even if the delay has ended. Ignores a delay that a restore removed.
     pub(crate) fn last_delay(&self, key: &Bytes) -> Option<Delayed> {
-        self.delays.get(key)?.last().copied()
+        self.delays
+            .get(key)?
+            .last()
+            .copied()
+            .filter(|delay| delay.until.is_none_or(|end| !self.step(end).effect.is_restore))
     }
 
     /// Returns all keys that exist.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys.keys().filter(|key| self.row(key).is_some())
+        self.latest().keys.keys()
     }
 
     /// Returns all keys that have ever existed.
@@ -396,16 +342,16 @@ impl Model {
         self.keys().find(|key| key.starts_with(prefix))
     }
 
-    /// Returns the row that a key had at log index `at`, and the index at which the row was written.
+    /// Returns the row that a key had at log index `at`, and its modify index.
     pub(crate) fn row_at(&self, key: &Bytes, at: Index) -> Option<(Index, &Row)> {
         let versions = self.keys.get(key)?;
         let last = versions.partition_point(|version| version.index <= at).checked_sub(1)?;
-        Some((versions[last].index, versions[last].row.as_ref()?))
+        versions[last].row.as_ref().map(|row| (row.modified, row))
     }
 
-    /// Returns a key's latest committed row, and the index at which it was written.
+    /// Returns a key's latest committed row, and its modify index.
     pub(crate) fn row(&self, key: &Bytes) -> Option<(Index, &Row)> {
-        self.latest(key).and_then(|version| Some((version.index, version.row.as_ref()?)))
+        self.versions(key).last()?.row.as_ref().map(|row| (row.modified, row))
     }
 
     /// Returns whether the key has been either unlocked or held by `session` at all times since index `since`.
@@ -426,20 +372,6 @@ impl Model {
         std::mem::take(&mut self.event)
     }
 
-    fn latest(&self, key: &Bytes) -> Option<&Version> {
-        self.keys.get(key)?.last()
-    }
-
-    /// Returns the index of the last applied entry.
-    pub(crate) fn applied(&self) -> Index {
-        self.applied
-    }
-
-    /// Returns whether a restore, rollback or purge has made the stores diverge from this model.
-    pub(crate) fn is_replaced(&self) -> bool {
-        self.is_replaced
-    }
-
     /// Returns whether the write with the given writer ID has been applied.
     pub(crate) fn has_written(&self, writer: usize) -> bool {
         self.written.contains_key(&writer)
@@ -448,7 +380,11 @@ impl Model {
     /// Returns the index at which a value was written.
     pub(crate) fn index_of(&self, key: &Bytes, value: &Bytes) -> Option<Index> {
         let versions = self.keys.get(key)?;
-        versions.iter().rev().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
+        versions
+            .iter()
+            .rev()
+            .find(|v| !v.is_reverted && v.row.as_ref().is_some_and(|row| row.value == value))
+            .map(|v| v.index)
     }
 
     /// Returns the index of the first write that set `key` to `value`. Ignores versions that had already been replaced
@@ -456,7 +392,10 @@ impl Model {
     pub(crate) fn first_index_of(&self, key: &Bytes, value: &Bytes, since: Index) -> Option<Index> {
         let versions = self.keys.get(key)?;
         let current = versions.partition_point(|version| version.index <= since).saturating_sub(1);
-        versions[current..].iter().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
+        versions[current..]
+            .iter()
+            .find(|v| !v.is_reverted && v.row.as_ref().is_some_and(|row| row.value == value))
+            .map(|v| v.index)
     }
 
     /// Returns the first index in `(after, until]` at which a selected key changed. The predicate `concerns` selects
@@ -484,12 +423,7 @@ impl Model {
 
     /// Returns whether the selected keys held exactly `entries` at index `at`. The predicate `concerns` selects the
     /// keys.
-    pub(crate) fn is_shown(
-        &self,
-        concerns: impl Fn(&[u8]) -> bool,
-        entries: &[std::sync::Arc<Entry>],
-        at: Index,
-    ) -> bool {
+    pub(crate) fn is_shown(&self, concerns: impl Fn(&[u8]) -> bool, entries: &[Arc<Entry>], at: Index) -> bool {
         let keys: Vec<(&Bytes, &Vec<Version>)> = self.keys.iter().filter(|(key, _)| concerns(key)).collect();
         matches(&keys, entries, at)
     }
@@ -503,7 +437,7 @@ impl Model {
     pub(crate) fn find(
         &self,
         concerns: impl Fn(&[u8]) -> bool,
-        entries: &[std::sync::Arc<Entry>],
+        entries: &[Arc<Entry>],
         low: Index,
         high: Index,
     ) -> Option<Index> {
@@ -525,14 +459,14 @@ impl Model {
     }
 }
 
-fn matches(keys: &[(&Bytes, &Vec<Version>)], entries: &[std::sync::Arc<Entry>], at: Index) -> bool {
+fn matches(keys: &[(&Bytes, &Vec<Version>)], entries: &[Arc<Entry>], at: Index) -> bool {
     let mut entries = entries.iter();
     for (key, versions) in keys {
         let current = versions.partition_point(|version| version.index <= at).checked_sub(1).map(|n| &versions[n]);
-        let Some(Version { index, row: Some(row) }) = current else { continue };
-        let same = entries
-            .next()
-            .is_some_and(|entry| entry.key == **key && entry.value == row.value && row.matches_entry(entry, *index));
+        let Some(Version { row: Some(row), .. }) = current else { continue };
+        let same = entries.next().is_some_and(|entry| {
+            entry.key == **key && entry.value == row.value && row.matches_entry(entry, row.modified)
+        });
         if !same {
             return false;
         }
@@ -550,7 +484,7 @@ impl Model {
     /// Applies a command of any kind as the next committed entry.
     pub(crate) fn push_command(&mut self, command: &Command) -> CheckOutcome {
         let command = command.encode().0;
-        let (index, payload) = (self.applied.next(), Payload::Command(command));
+        let (index, payload) = (self.applied().next(), Payload::Command(command));
         self.apply(&raft::Entry { index, term: Term(1), payload })
     }
 }

@@ -1,13 +1,14 @@
-//! Models sessions based on the committed log, and checks that sessions live as long as their clients were promised.
+//! Indexes the model's sessions, and checks that sessions live as long as their clients were promised.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use lictor_core::api::session::Session;
 use lictor_core::id::{Index, SessionId};
 use lictor_core::time::{Duration, Instant};
+use lictor_model::State;
 
 use super::CheckOutcome;
-use super::nodes::Nodes;
 use crate::{require, violation};
 
 /// The tolerated clock error for session TTLs and lock delays, in percent of simulated time. It allows 2% for drift and
@@ -21,7 +22,7 @@ pub(crate) enum End {
     Destroyed,
     /// The session's TTL expired.
     Expired,
-    /// The session's node or one of its checks was removed, or one of its checks became critical.
+    /// The session's node or one of its checks was removed, one of its checks became critical, or a restore dropped it.
     Invalidated,
 }
 
@@ -32,124 +33,87 @@ pub(crate) struct SessionRecord {
     pub(crate) ended: Option<(Index, End)>,
 }
 
-/// All sessions that have ever existed, and the part of the catalog that they depend on. For simplicity, the model
-/// rechecks every session after each catalog change.
+/// All sessions that have ever existed.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    pub(crate) nodes: Nodes,
     records: BTreeMap<SessionId, SessionRecord>,
-    alive: BTreeSet<SessionId>,
+    /// The model's state after each change to the sessions, including each restore.
+    versions: Vec<Arc<State>>,
 }
 
 impl Sessions {
-    /// Creates a session at `index` if its node and checks exist and no check is critical. Returns whether the session
-    /// was created.
-    pub(crate) fn create(&mut self, index: Index, session: &Session) -> bool {
-        if !self.nodes.support(session) {
-            return false;
-        }
-        let session = Session { create_index: index, ..session.clone() };
-        self.alive.insert(session.id);
-        self.records.insert(session.id, SessionRecord { session, ended: None });
-        true
+    pub(super) fn create(&mut self, session: &Session) {
+        self.records.insert(session.id, SessionRecord { session: session.clone(), ended: None });
     }
 
-    /// Ends a session at this index. Returns the session if it was still alive.
-    pub(crate) fn end(&mut self, index: Index, id: SessionId, why: End) -> Option<Session> {
-        if !self.alive.remove(&id) {
-            return None;
-        }
-        let record = self.records.get_mut(&id)?;
-        record.ended = Some((index, why));
-        Some(record.session.clone())
+    pub(super) fn end(&mut self, index: Index, id: SessionId, why: End) {
+        self.records.entry(id).and_modify(|record| record.ended = Some((index, why)));
     }
 
-    /// Returns the live sessions that must be invalidated. A session is invalid if its node is missing, or if one of
-    /// its checks is missing or critical.
-    pub(crate) fn invalidated(&self) -> Vec<SessionId> {
-        let invalidated =
-            |id: &&SessionId| self.records.get(*id).is_some_and(|record| !self.nodes.support(&record.session));
-        self.alive.iter().filter(invalidated).copied().collect()
+    pub(super) fn add_version(&mut self, state: &Arc<State>) {
+        self.versions.push(Arc::clone(state));
     }
 
     /// Returns whether a session is alive according to the committed log.
     pub(crate) fn is_alive(&self, id: SessionId) -> bool {
-        self.alive.contains(&id)
+        self.record(id).is_some_and(|record| record.ended.is_none())
     }
 
     /// Returns the sessions that are alive according to the committed log.
     pub(crate) fn alive(&self) -> impl Iterator<Item = &Session> {
-        self.alive.iter().filter_map(|id| self.records.get(id)).map(|record| &record.session)
+        self.alive_at(Index(u64::MAX))
     }
 
-    /// Returns the record of a live or ended session.
+    /// Returns the record of a live or ended session. A restore can bring an ended session back.
     pub(crate) fn record(&self, id: SessionId) -> Option<&SessionRecord> {
         self.records.get(&id)
     }
 
     /// Returns the sessions that were alive at an index, sorted by ID.
     pub(crate) fn alive_at(&self, at: Index) -> impl Iterator<Item = &Session> {
-        let is_alive = move |record: &&SessionRecord| {
-            record.session.create_index <= at && record.ended.is_none_or(|(ended, _)| ended > at)
-        };
-        self.records.values().filter(is_alive).map(|record| &record.session)
+        let known = &self.versions[..self.versions.partition_point(|state| state.applied <= at)];
+        known.last().into_iter().flat_map(|state| state.sessions()).map(|session| &**session)
+    }
+
+    /// Returns the states after the changes in `(after, until]`.
+    fn changes(&self, after: Index, until: Index) -> impl Iterator<Item = &Arc<State>> {
+        let later = &self.versions[self.versions.partition_point(|state| state.applied <= after)..];
+        later.iter().take_while(move |state| state.applied <= until)
+    }
+
+    fn was_alive(&self, id: SessionId, at: Index) -> bool {
+        self.alive_at(at).any(|session| session.id == id)
     }
 
     /// Returns the first index in `(after, until]` at which a blocking session query is allowed to wake. The argument
     /// `of` is the watched session, or `None` if the query watches all sessions. If the watched session did not exist
     /// at index `after`, a change to any session may wake the query.
     pub(crate) fn may_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
-        match of.and_then(|id| self.live_record_at(id, after)) {
-            Some(record) => record.ended.map(|(ended, _)| ended).filter(|at| *at > after && *at <= until),
-            None => self.changed(after, until),
-        }
+        let of = of.filter(|id| self.was_alive(*id, after));
+        let wakes =
+            |state: &&Arc<State>| state.restored_at == state.index() || of.is_none_or(|id| state.session(id).is_none());
+        self.changes(after, until).find(wakes).map(|state| state.applied)
     }
 
     /// Returns the index of the first change in `(after, until]` that must wake a blocking query. The `of` argument
     /// selects the watched session, and `None` selects all sessions. Returns `None` if the watched session did not
     /// exist at index `after`.
     pub(crate) fn must_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
-        match of {
-            Some(id) => self.live_record_at(id, after).and_then(|_| self.may_wake(of, after, until)),
-            None => self.changed(after, until),
-        }
-    }
-
-    fn live_record_at(&self, id: SessionId, at: Index) -> Option<&SessionRecord> {
-        let record = self.records.get(&id).filter(|record| record.session.create_index <= at)?;
-        record.ended.is_none_or(|(ended, _)| ended > at).then_some(record)
-    }
-
-    fn changed(&self, after: Index, until: Index) -> Option<Index> {
-        let changes =
-            self.records.values().flat_map(|record| [Some(record.session.create_index), record.ended.map(|at| at.0)]);
-        changes.flatten().filter(|at| *at > after && *at <= until).min()
+        self.may_wake(of, after, until).filter(|_| of.is_none_or(|id| self.was_alive(id, after)))
     }
 
     /// Returns whether `found` is a possible result of a query for the session `id`. The query may have run at any
     /// index in `low..=high`.
-    pub(crate) fn could_be(&self, id: SessionId, found: &[std::sync::Arc<Session>], low: Index, high: Index) -> bool {
-        let record = self.records.get(&id);
-        match found {
-            [] => record.is_none_or(|record| {
-                record.session.create_index > low || record.ended.is_some_and(|(ended, _)| ended <= high)
-            }),
-            [one] => record.is_some_and(|record| {
-                record.session == **one
-                    && record.session.create_index <= high
-                    && record.ended.is_none_or(|(ended, _)| ended > low)
-            }),
-            _ => false,
-        }
+    pub(crate) fn could_be(&self, id: SessionId, found: &[Arc<Session>], low: Index, high: Index) -> bool {
+        let mut indexes = std::iter::once(low).chain(self.changes(low, high).map(|state| state.applied));
+        indexes
+            .any(|at| self.alive_at(at).filter(|session| session.id == id).eq(found.iter().map(|session| &**session)))
     }
 
     /// Returns an index in `low..=high` at which exactly the sessions in `found` were alive.
-    pub(crate) fn find(&self, found: &[std::sync::Arc<Session>], low: Index, high: Index) -> Option<Index> {
-        let changes =
-            self.records.values().flat_map(|record| [Some(record.session.create_index), record.ended.map(|at| at.0)]);
-        let mut candidates: BTreeSet<Index> = changes.flatten().filter(|at| (low..=high).contains(at)).collect();
-        candidates.insert(low);
-        candidates.into_iter().find(|at| self.alive_at(*at).eq(found.iter().map(|session| &**session)))
+    pub(crate) fn find(&self, found: &[Arc<Session>], low: Index, high: Index) -> Option<Index> {
+        let mut indexes = std::iter::once(low).chain(self.changes(low, high).map(|state| state.applied));
+        indexes.find(|at| self.alive_at(*at).eq(found.iter().map(|session| &**session)))
     }
 }
 
@@ -173,11 +137,12 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Records the creation of a session.
+    /// Records that a session was created or restored.
     pub(crate) fn created(&mut self, session: &Session, at: Instant) {
         let ttl = session.ttl.duration();
         let until = at + ttl.map_or(Duration::ZERO, shortest_lifetime);
-        let renewals = BTreeMap::from([(u64::MAX, at)]);
+        let mut renewals = self.by_id.remove(&session.id).map(|promise| promise.renewals).unwrap_or_default();
+        renewals.insert(u64::MAX, at);
         self.by_id.insert(session.id, Promise { ttl, until, renewals, ended: None });
     }
 

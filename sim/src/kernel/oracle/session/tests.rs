@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use lictor_core::api::catalog::{self, Deregistration, Registration};
-use lictor_core::api::health::PASSING;
+use lictor_core::api::catalog::{self, Registration};
 use lictor_core::api::session::{Behavior, Ttl};
 use lictor_core::id::PeerId;
+use lictor_core::store::Command;
 
 use super::*;
 
@@ -28,14 +28,17 @@ fn session(n: u64, checks: &[&str]) -> Session {
     }
 }
 
-fn registration(checks: &[(&str, &str)]) -> Registration {
-    let check = |(id, status): &(&str, &str)| catalog::Check {
-        id: (*id).to_owned(),
-        status: (*status).to_owned(),
-        ..catalog::Check::default()
-    };
-    let node = catalog::Node { name: "N".to_owned(), address: "x".to_owned(), ..catalog::Node::default() };
-    Registration { node, service: None, checks: checks.iter().map(check).collect() }
+/// Returns the sessions of a log that creates two sessions at the indexes 2 and 4, and ends the first at index 6.
+fn sessions() -> Sessions {
+    let node = catalog::Node { name: "N".to_owned(), ..catalog::Node::default() };
+    let register = Command::Register(Box::new(Registration { node, ..Registration::default() }));
+    let create = |n| Command::CreateSession(Box::new(session(n, &[])));
+    let mut model = crate::kernel::oracle::model::Model::default();
+    for command in [create(1), create(2), Command::DestroySession { id: id(1), expired: false }] {
+        model.push_command(&register).unwrap();
+        model.push_command(&command).unwrap();
+    }
+    model.sessions
 }
 
 fn seconds(seconds: u64) -> Instant {
@@ -43,44 +46,8 @@ fn seconds(seconds: u64) -> Instant {
 }
 
 #[test]
-fn session_depends_on_its_node_and_checks() {
-    let mut sessions = Sessions::default();
-    assert!(!sessions.create(Index(1), &session(1, &[])), "there is no such node");
-    sessions.nodes.register(&registration(&[("up", PASSING)]));
-    assert!(sessions.create(Index(2), &session(1, &[])));
-    assert!(sessions.create(Index(3), &session(2, &["UP"])));
-    assert!(!sessions.create(Index(4), &session(3, &["down"])), "there is no such check");
-    assert_eq!(sessions.invalidated(), []);
-    sessions.nodes.register(&registration(&[("up", "")]));
-    assert_eq!(sessions.invalidated(), [id(2)], "a check without a state is critical");
-    assert!(sessions.end(Index(5), id(2), End::Invalidated).is_some() && !sessions.is_alive(id(2)));
-    assert!(sessions.end(Index(6), id(2), End::Expired).is_none(), "it has ended");
-    sessions.nodes.deregister(&Deregistration { node: "n".to_owned(), ..Deregistration::default() });
-    assert_eq!(sessions.invalidated(), [id(1)]);
-}
-
-#[test]
-fn registration_is_atomic() {
-    let mut sessions = Sessions::default();
-    let mut wrong = registration(&[("up", PASSING), ("of a service", PASSING)]);
-    wrong.checks[1].service_id = "web".to_owned();
-    sessions.nodes.register(&wrong);
-    assert!(!sessions.create(Index(1), &session(1, &[])));
-    wrong.service = Some(catalog::Service { id: "web".into(), name: "web".into(), ..catalog::Service::default() });
-    sessions.nodes.register(&wrong);
-    assert!(sessions.create(Index(2), &session(1, &["up", "of a service"])));
-    let service_id = "web".to_owned();
-    sessions.nodes.deregister(&Deregistration { node: "n".to_owned(), service_id, ..Deregistration::default() });
-    assert_eq!(sessions.invalidated(), [id(1)], "a service goes with its checks");
-}
-
-#[test]
 fn session_list_must_match_a_single_index() {
-    let mut sessions = Sessions::default();
-    sessions.nodes.register(&registration(&[]));
-    sessions.create(Index(2), &session(1, &[]));
-    sessions.create(Index(4), &session(2, &[]));
-    sessions.end(Index(6), id(1), End::Destroyed);
+    let sessions = sessions();
     let created = |n, at| Arc::new(Session { create_index: Index(at), ..session(n, &[]) });
     let (first, second) = (created(1, 2), created(2, 4));
     assert_eq!(sessions.find(std::slice::from_ref(&first), Index(0), Index(9)), Some(Index(2)));
@@ -91,11 +58,7 @@ fn session_list_must_match_a_single_index() {
 
 #[test]
 fn session_query_wakes_when_the_session_ends() {
-    let mut sessions = Sessions::default();
-    sessions.nodes.register(&registration(&[]));
-    sessions.create(Index(2), &session(1, &[]));
-    sessions.create(Index(4), &session(2, &[]));
-    sessions.end(Index(6), id(1), End::Destroyed);
+    let sessions = sessions();
     let (one, other) = (Some(id(1)), Some(id(2)));
     assert_eq!(sessions.must_wake(one, Index(2), Index(5)), None, "another one has come");
     assert_eq!(sessions.must_wake(one, Index(2), Index(6)), Some(Index(6)));
@@ -111,15 +74,12 @@ fn session_query_wakes_when_the_session_ends() {
 
 #[test]
 fn single_session_is_checked_by_index() {
-    let mut sessions = Sessions::default();
-    sessions.nodes.register(&registration(&[]));
-    sessions.create(Index(2), &session(1, &[]));
-    sessions.end(Index(6), id(1), End::Destroyed);
+    let sessions = sessions();
     let found = [Arc::new(Session { create_index: Index(2), ..session(1, &[]) })];
     assert!(sessions.could_be(id(1), &found, Index(5), Index(9)) && sessions.could_be(id(1), &[], Index(5), Index(9)));
     assert!(!sessions.could_be(id(1), &found, Index(6), Index(9)), "it has ended by then");
     assert!(!sessions.could_be(id(1), &[], Index(2), Index(5)), "it is there all the time");
-    assert!(sessions.could_be(id(2), &[], Index(2), Index(5)));
+    assert!(sessions.could_be(id(3), &[], Index(2), Index(5)));
 }
 
 #[test]

@@ -1,0 +1,221 @@
+//! Key history. The engine reconstructs earlier states from undo logs. The model instead keeps all keys at every
+//! index, and tracks only which versions the retention limits leave readable.
+
+mod reader;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use lictor_core::api::history::{MAX_PREFIXES, Problem, Scope, Settings};
+use lictor_core::api::kv::{Entry, Key};
+use lictor_core::id::Index;
+use lictor_core::store::history::Stamp;
+use lictor_core::time::Duration;
+
+pub(crate) use reader::written_and_deleted;
+pub use reader::{Content, Reader};
+
+/// The size that each change and each key adds to a history, besides the lengths of keys and values.
+const OVERHEAD_BYTES: usize = 256;
+
+type Keys = OrdMap<Key, Arc<Entry>>;
+
+/// Returns the rows of a table whose keys are in `scope`.
+pub(crate) fn within<'a, T>(table: &'a OrdMap<Key, T>, scope: &Scope) -> impl Iterator<Item = (&'a Key, &'a T)> {
+    table.range(scope.name().clone()..).take_while(|(key, _)| scope.contains(key))
+}
+
+/// A change or a purge of a key.
+#[derive(Debug, Default)]
+struct Event {
+    index: Index,
+    stamp: Stamp,
+    is_purge: bool,
+    before: Option<Arc<Entry>>,
+    after: Option<Arc<Entry>>,
+}
+
+/// The retained events of one key. There is at least one.
+#[derive(Clone, Debug, Default)]
+struct Events {
+    /// The key's last purge or last discarded change.
+    start: Option<Arc<Event>>,
+    changes: Vec<Arc<Event>>,
+}
+
+impl Events {
+    fn oldest(&self) -> &Event {
+        self.changes.first().or(self.start.as_ref()).expect("a key with history has an event")
+    }
+
+    /// Returns false if the age limit has left only the author of the current version.
+    fn can_expire(&self) -> bool {
+        !self.changes.is_empty() || self.oldest().is_purge
+    }
+
+    fn bytes(&self, key: &Key) -> u64 {
+        let values: usize = self.changes.iter().filter_map(|it| it.before.as_ref()).map(|old| old.value.len()).sum();
+        (values + (self.changes.len() + 1) * (key.len() + OVERHEAD_BYTES)) as u64
+    }
+}
+
+/// The history of one prefix.
+#[derive(Clone, Debug)]
+struct Retained {
+    settings: Settings,
+    since: Index,
+    /// The keys after each change under the prefix. `None` starts a range of indexes that a restore skipped.
+    past: OrdMap<Index, Option<Keys>>,
+    events: OrdMap<Key, Arc<Events>>,
+    /// The total size of `events`.
+    bytes: u64,
+}
+
+impl Retained {
+    fn new(settings: Settings, since: Index, keys: &Keys) -> Self {
+        Self { settings, since, past: OrdMap::unit(Index(0), Some(keys.clone())), events: OrdMap::new(), bytes: 0 }
+    }
+
+    fn take(&mut self, key: &Key) -> Events {
+        let events = self.events.remove(key).inspect(|events| self.bytes -= events.bytes(key));
+        events.map(Arc::unwrap_or_clone).unwrap_or_default()
+    }
+
+    /// Stores the events of a key that has none, and enforces the version limit.
+    fn put(&mut self, key: &Key, mut events: Events) {
+        while events.changes.len() >= self.settings.max_versions as usize {
+            events.start = Some(events.changes.remove(0));
+        }
+        self.bytes += events.bytes(key);
+        self.events.insert(key.clone(), Arc::new(events));
+    }
+
+    /// Discards the oldest event of a key. `keeps_author` retains the author of an existing key's current version.
+    fn discard(&mut self, key: &Key, keeps_author: bool) {
+        let events = self.take(key);
+        self.since = self.since.max(events.oldest().index);
+        if let Some((oldest, rest)) = events.changes.split_first()
+            && (!rest.is_empty() || keeps_author && oldest.after.is_some())
+        {
+            self.put(key, Events { start: Some(Arc::clone(oldest)), changes: rest.to_vec() });
+        }
+    }
+
+    fn enforce_size(&mut self) {
+        while self.bytes > self.settings.max_bytes {
+            let oldest = self.events.iter().min_by_key(|(_, events)| (events.can_expire(), events.oldest().index));
+            self.discard(&oldest.expect("a history with a size has events").0.clone(), false);
+        }
+    }
+
+    /// Returns the wall-clock time at which the oldest event exceeds the age limit, and the event's key.
+    fn next_expiry(&self) -> Option<(Duration, Key)> {
+        let (key, events) =
+            self.events.iter().filter(|(_, it)| it.can_expire()).min_by_key(|(_, it)| it.oldest().index)?;
+        Some((events.oldest().stamp.time.unwrap_or_default() + self.settings.max_age, key.clone()))
+    }
+}
+
+/// The histories of all prefixes.
+#[derive(Clone, Debug, Default)]
+pub struct History(OrdMap<Key, Retained>);
+
+impl History {
+    /// Returns the prefixes that have history.
+    pub fn prefixes(&self) -> impl Iterator<Item = &Key> {
+        self.0.keys()
+    }
+
+    /// Returns the prefix whose history covers a key or a longer prefix.
+    pub fn prefix_of(&self, name: &[u8]) -> Option<&Key> {
+        self.prefixes().find(|prefix| name.starts_with(prefix))
+    }
+
+    /// Returns the wall-clock time at which the next version exceeds its age limit.
+    pub fn next_expiry(&self) -> Option<Duration> {
+        self.0.values().filter_map(Retained::next_expiry).map(|(time, _)| time).min()
+    }
+
+    fn update_each(&mut self, change: impl Fn(&Key, &mut Retained)) {
+        self.0.clone().keys().for_each(|prefix| change(prefix, &mut self.0[prefix]));
+    }
+
+    /// Records a change to a key. `keys` holds the entries after the change.
+    pub(crate) fn record(&mut self, index: Index, stamp: Stamp, key: &Key, before: Option<&Arc<Entry>>, keys: &Keys) {
+        let Some(prefix) = self.prefix_of(key).filter(|_| before != keys.get(key)).cloned() else { return };
+        let retained = &mut self.0[&prefix];
+        let change = Event { index, stamp, is_purge: false, before: before.cloned(), after: keys.get(key).cloned() };
+        let mut events = retained.take(key);
+        events.changes.push(Arc::new(change));
+        retained.put(key, events);
+        retained.past.insert(index, Some(keys.clone()));
+        retained.enforce_size();
+    }
+
+    fn accepts(&self, prefix: &Key, settings: Settings) -> Result<(), Problem> {
+        let others = || self.prefixes().filter(|other| *other != prefix);
+        let is_valid = (2..=1_000).contains(&settings.max_versions)
+            && (Duration::from_secs(1)..=Duration::from_hours(87_600)).contains(&settings.max_age)
+            && (1 << 10..=1 << 30).contains(&settings.max_bytes)
+            && others().count() < MAX_PREFIXES
+            && !others().any(|other| other.starts_with(prefix) || prefix.starts_with(other));
+        if is_valid { Ok(()) } else { Err(Problem::Invalid) }
+    }
+
+    pub(crate) fn enable(
+        &mut self,
+        index: Index,
+        prefix: &Key,
+        settings: Settings,
+        keys: &Keys,
+    ) -> Result<(), Problem> {
+        self.accepts(prefix, settings)?;
+        let retained = self.0.entry(prefix.clone()).or_insert_with(|| Retained::new(settings, index, keys));
+        retained.settings = settings;
+        for key in retained.events.clone().keys() {
+            let events = retained.take(key);
+            retained.put(key, events);
+        }
+        retained.enforce_size();
+        Ok(())
+    }
+
+    /// Disables history for a prefix. Returns whether the prefix had history.
+    pub(crate) fn disable(&mut self, prefix: &Key) -> bool {
+        self.0.remove(prefix).is_some()
+    }
+
+    pub(crate) fn prune(&mut self, time: Duration) {
+        self.update_each(|_, retained| {
+            while let Some((_, key)) = retained.next_expiry().filter(|(expiry, _)| *expiry <= time) {
+                retained.discard(&key, true);
+            }
+        });
+    }
+
+    pub(crate) fn purge(&mut self, index: Index, stamp: Stamp, scope: &Scope, keys: &Keys) {
+        let purge = Arc::new(Event { index, stamp, is_purge: true, ..Event::default() });
+        self.update_each(|prefix, retained| {
+            if matches!(scope, Scope::Prefix(_)) && scope.contains(prefix) {
+                *retained = Retained::new(retained.settings, index, keys);
+            }
+            for (key, _) in within(&retained.events.clone(), scope) {
+                retained.take(key);
+                retained.put(key, Events { start: Some(Arc::clone(&purge)), changes: Vec::new() });
+            }
+        });
+    }
+
+    /// Returns the history after a restore at the index `at`, of an image that was saved at the index `saved`. If the
+    /// image has no history, the current prefixes stay enabled and start again.
+    pub(crate) fn restored(&self, image: &Self, saved: Index, at: Index, keys: &Keys) -> Self {
+        if image.0.is_empty() {
+            return Self(
+                self.0.iter().map(|(prefix, old)| (prefix.clone(), Retained::new(old.settings, at, keys))).collect(),
+            );
+        }
+        let mut restored = image.clone();
+        restored.update_each(|_, retained| retained.past.extend([(saved.next(), None), (at, Some(keys.clone()))]));
+        restored
+    }
+}
