@@ -70,7 +70,12 @@ impl Timeline {
     /// Returns the state from which an image was saved. If that state is unknown, loads the image's rows.
     fn origin_of(&self, image: &Store) -> State {
         let mut known = std::iter::once(self.at(image.index())).chain(&self.images);
-        known.find(|state| state.compare(image).is_ok()).map_or_else(|| State::of(image), |state| State::clone(state))
+        let loaded = State::of(image);
+        let Some(origin) = known.find(|state| state.compare(image).is_ok()) else { return loaded };
+        // A secondary datacenter leaves the replicated ACL records out of its images.
+        let mut origin = State::clone(origin);
+        origin.acl = loaded.acl;
+        origin
     }
 
     fn position(&self, index: Index) -> usize {

@@ -22,7 +22,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         model.applied()
     );
     let state = model.at(at);
-    if state.is_incomplete {
+    if crate::tally::exempts("store/tables-match-log", state.is_incomplete) {
         return Ok(());
     }
     let (table, difference) = state.compare(store).err().unwrap_or_default();

@@ -52,7 +52,7 @@ impl State {
         // The ID of a conditional restore is a UUID of version 8 that ends with an index.
         let is_overtaken = id.get_version_num() == 8 && id.as_u64_pair().1 % (1 << 62) < self.restored_at.0;
         if is_overtaken && self.protocol >= Protocol::V10 {
-            return Err(Error::Invalid("another restore has completed".to_owned()));
+            return Err(Error::Invalid(String::new()));
         }
         let own = self.restores.upload.clone().filter(|upload| upload.id == id);
         match (step, own) {
@@ -97,7 +97,9 @@ impl State {
             let delay = delays.entry(key.clone()).or_insert(Delay { since: at, length });
             delay.length = delay.length.max(length);
         }
+        self.acl.restore(at, &image.acl);
         *self = Self {
+            acl: self.acl.clone(),
             applied: self.applied,
             shift,
             restored_at: at,
@@ -119,6 +121,7 @@ impl State {
     /// left out, as in a restore.
     pub fn of(store: &Store) -> Self {
         let contents = store.contents();
+        let acl = crate::acl::Tables::of(&contents, store.protocol());
         let mut catalog = Catalog { changed: store.catalog_changed(), ..Catalog::default() };
         for node in store.nodes() {
             let services = store.services_of(&node.name).map(|it| (Name::of(&it.id), Arc::clone(it))).collect();
@@ -127,6 +130,7 @@ impl State {
         }
         catalog.coordinates = contents.coordinates.into_iter().map(|it| (Name::of(&it.node), it)).collect();
         Self {
+            acl,
             applied: store.index(),
             shift: store.visible_index().0 - store.index().0,
             restored_at: store.restored_at(),
@@ -151,7 +155,7 @@ impl State {
         fn rows<'a, T: Clone + 'a>(rows: impl Iterator<Item = &'a Arc<T>>) -> Vec<T> {
             rows.map(|row| T::clone(row)).collect()
         }
-        Contents {
+        let mut contents = Contents {
             index: self.index(),
             nodes: rows(self.nodes()),
             services: rows(self.catalog.services().map(|(_, service)| service)),
@@ -162,10 +166,12 @@ impl State {
             queries: rows(self.queries.values()),
             autopilot: (*self.autopilot).clone(),
             ..Contents::default()
-        }
+        };
+        self.acl.export(&mut contents);
+        contents
     }
 
-    /// Compares every table of a store with this state.
+    /// Compares a store's tables with this state, except for the ACL records (see [`crate::acl::Tables::matches`]).
     ///
     /// # Errors
     /// Fails with the name of the first table that differs, and the first differing row.

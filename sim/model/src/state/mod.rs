@@ -22,6 +22,7 @@ use lictor_core::store::{Command, Delay, Store, Topic};
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
+use crate::acl;
 use crate::catalog::{Catalog, Writer};
 use crate::history::History;
 
@@ -68,6 +69,8 @@ pub struct State {
     pub queries: OrdMap<Uuid, Arc<Query>>,
     /// The index of the last change to any prepared query.
     pub queries_changed: Index,
+    /// The ACL records.
+    pub acl: acl::Tables,
     /// The autopilot settings.
     pub autopilot: Arc<Autopilot>,
     /// The keys that the running command has changed. Empty between commands.
@@ -159,9 +162,12 @@ impl State {
                 self.catalog.reap(*up_to);
             }
             Command::SetAutopilot { settings, cas } => return Ok(Response::Done(self.set_autopilot(settings, *cas))),
-            Command::Upgrade { to } => self.protocol = self.protocol.max(*to),
+            Command::Upgrade { to } => {
+                self.protocol = self.protocol.max(*to);
+                self.acl.upgrade(*to);
+            }
             Command::Restore { id, step } => self.continue_restore(*id, step, load)?,
-            Command::Acl(_) => {}
+            Command::Acl(command) => return self.acl.apply(self.index(), command.clone()),
         }
         Ok(Response::Done(true))
     }
@@ -202,8 +208,7 @@ pub fn agrees(actual: &Reply, expected: &Reply) -> bool {
             actual == *expected
         }
         (Err(Error::History { problem, .. }), Err(Error::History { problem: expected, .. })) => problem == expected,
-        (Err(Error::Invalid(_)), Err(Error::Invalid(_)))
-        | (Err(Error::MalformedImage(_)), Err(Error::MalformedImage(_))) => true,
-        _ => actual == expected,
+        (Err(Error::MalformedImage(_)), Err(Error::MalformedImage(_))) => true,
+        _ => acl::agrees(actual, expected),
     }
 }

@@ -194,7 +194,7 @@ impl Model {
             Some(Command::DestroySession { .. }) => End::Destroyed,
             _ => End::Invalidated,
         };
-        for id in before.sessions.keys().filter(|id| !state.sessions.contains_key(id)) {
+        for id in before.sessions.keys().filter(|id| !state.sessions.contains_key(*id)) {
             self.sessions.end(state.applied, *id, why);
             self.event.push((state.applied, SessionEvent::Ended(*id, why, self.term_start.1)));
         }
