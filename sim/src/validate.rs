@@ -104,13 +104,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::fault::{KINDS, Kind, ScheduledFault, Target, members};
-    use crate::scenario::SCENARIOS;
+    use crate::fault::{Kind, ScheduledFault, Target, kinds, members};
+    use crate::scenario;
 
     #[test]
     fn plan_is_deterministic_and_round_trips() {
         for seed in 0..50 {
-            let scenario = SCENARIOS[seed as usize % SCENARIOS.len()].name;
+            let scenario = scenario::all().nth(seed as usize).map_or("mixed", |scenario| scenario.name);
             let plan = Plan::draw(seed, scenario);
             assert_eq!(plan, Plan::draw(seed, scenario));
             assert_eq!(plan.check(), Ok(()));
@@ -126,15 +126,15 @@ mod tests {
         let sizes: BTreeSet<usize> = drawn("kv").map(|plan| plan.hosts.len()).collect();
         assert!(sizes.into_iter().eq(1..=7));
         let of_machines: BTreeSet<&str> = drawn("kv").chain(drawn("operations")).flat_map(faults).collect();
-        let needs_no_others = |kind: &&&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
-        let expected = KINDS.iter().filter(needs_no_others).map(|kind| kind.name);
+        let needs_no_others = |kind: &&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
+        let expected = kinds().filter(needs_no_others).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
         let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations", "mistakes"]
             .into_iter()
             .flat_map(drawn)
             .flat_map(faults)
             .collect();
-        assert_eq!(all, KINDS.iter().map(|kind| kind.name).collect());
+        assert_eq!(all, kinds().map(|kind| kind.name).collect());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Field, KINDS, Kind, Needs};
+use super::{Field, Kind, Needs, kinds};
 use crate::event_log::text::wrap;
 
 /// The possible values of each enum-typed field, with their meanings. A test checks this table against the types.
@@ -114,7 +114,7 @@ Some faults include manual steps, such as replacing a disk. A simulated person, 
 #[must_use]
 pub fn text() -> String {
     let mut text = INTRODUCTION.to_owned();
-    for kind in KINDS {
+    for kind in kinds() {
         let _ = writeln!(text, "\n{}\n  {}", kind.key, wrap(&about(kind), 100).join("\n  "));
         for field in kind.fields {
             let choice = if has_choices(field) { format!(" ({})", field.of_type) } else { String::new() };
@@ -139,7 +139,7 @@ pub fn markdown() -> String {
          `sim/src/fault`.\n\n{INTRODUCTION}\n| fault | effect | fields and defaults \
          |\n|---|---|---|\n"
     );
-    for kind in KINDS {
+    for kind in kinds() {
         let field = |field: &Field| {
             let choice = format!(" See [{}](#{}).", field.of_type, field.of_type.to_lowercase());
             let choice = if has_choices(field) { choice.as_str() } else { "" };
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn omitted_fields_get_their_defaults() {
-        for kind in KINDS {
+        for kind in kinds() {
             let settings = read(kind.key, &json!({})).unwrap();
             assert!(kind.fields.iter().all(|field| settings[field.key] == (field.default)()), "{settings}");
         }
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn listed_choices_match_the_types() {
-        for (kind, field) in KINDS.iter().flat_map(|kind| kind.fields.iter().map(move |field| (kind, field))) {
+        for (kind, field) in kinds().flat_map(|kind| kind.fields.iter().map(move |field| (kind, field))) {
             let why = read(kind.key, &json!({ field.key: "?" })).unwrap_err();
             let variants = why.split_once("unknown variant `?`").map_or(0, |(_, all)| all.matches('`').count() / 2);
             let choices = CHOICES.iter().find(|(name, _)| *name == field.of_type).map_or(&[][..], |(_, all)| all);

@@ -1,7 +1,7 @@
 //! The faults that the simulator can inject into a cluster. Each fault schedules its own end, so any fault can be
 //! removed from a plan without leaving the cluster broken.
 //!
-//! A fault is a type that implements [`Fault`]. The faults in [`KINDS`] can be generated from a seed and read from a
+//! A fault is a type that implements [`Fault`]. The faults in [`kinds`] can be generated from a seed and read from a
 //! plan's JSON. You can also schedule custom faults.
 
 pub mod aimed;
@@ -171,7 +171,7 @@ macro_rules! fault {
 }
 pub(crate) use fault;
 
-/// Implements the `Fault` methods that are the same for all faults in [`KINDS`].
+/// Implements the `Fault` methods that are the same for all faults in [`kinds`].
 macro_rules! of_kind {
     ($($host:ident)?) => {
         fn name(&self) -> &'static str {
@@ -193,8 +193,13 @@ macro_rules! of_kind {
 }
 pub(crate) use of_kind;
 
-/// All fault types that can be generated from a seed and read from a plan.
-pub const KINDS: [&Kind; 39] = [
+/// Returns all fault types that can be generated from a seed and read from a plan.
+pub fn kinds() -> impl Iterator<Item = &'static Kind> {
+    KINDS.into_iter().chain(mistakes::KINDS)
+}
+
+/// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.
+pub const KINDS: [&Kind; 34] = [
     &machines::Crash::KIND,
     &machines::PowerCut::KIND,
     &machines::PowerLoss::KIND,
@@ -229,18 +234,13 @@ pub const KINDS: [&Kind; 39] = [
     &replacement::Replacement::KIND,
     &routine::FullDisks::KIND,
     &routine::Bandwidth::KIND,
-    &mistakes::Emptied::KIND,
-    &mistakes::Exchange::KIND,
-    &mistakes::RollingReplacement::KIND,
-    &mistakes::SecondCluster::KIND,
-    &mistakes::SecondFounding::KIND,
 ];
 
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {
     Ok(Arc::new(serde_json::from_value::<F>(settings)?))
 }
 
-/// Deserializes a fault and its start time. The fault must be listed in [`KINDS`].
+/// Deserializes a fault and its start time. The fault must be listed in [`kinds`].
 impl<'de> Deserialize<'de> for ScheduledFault {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
@@ -257,7 +257,7 @@ impl<'de> Deserialize<'de> for ScheduledFault {
 impl ScheduledFault {
     /// Returns the prerequisite that a cluster must meet to recover from this fault.
     pub(crate) fn needs(&self) -> Needs {
-        KINDS.iter().find(|kind| kind.name == self.fault.name()).map_or(Needs::Nothing, |kind| kind.needs)
+        kinds().find(|kind| kind.name == self.fault.name()).map_or(Needs::Nothing, |kind| kind.needs)
     }
 
     /// Checks that the fault's target hosts exist and that the cluster can recover from the fault.
@@ -337,8 +337,8 @@ fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<dyn Fault
     let (Some((key, settings)), None) = (entries.next(), entries.next()) else {
         return Err(D::Error::custom("a fault must be an object with exactly one key, such as {\"crash\": …}"));
     };
-    let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
-        let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).collect();
+    let Some(kind) = kinds().find(|kind| kind.key == key) else {
+        let keys: Vec<&str> = kinds().map(|kind| kind.key).collect();
         return Err(D::Error::custom(format!("unknown fault `{key}`: expected one of {}", keys.join(", "))));
     };
     let fault = kind.complete(settings).and_then(|settings| (kind.read)(settings).map_err(|why| why.to_string()));

@@ -42,7 +42,7 @@ pub trait Fault: fmt::Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Returns the fault's JSON form in a plan. Only faults in [`KINDS`](crate::fault::KINDS) can be read back.
+    /// Returns the fault's JSON form in a plan. Only faults in [`kinds`](crate::fault::kinds) can be read back.
     fn to_json(&self) -> Value {
         Value::String(self.name().to_owned())
     }

@@ -7,7 +7,7 @@ use super::node::{Node, nearest, short, suggest, with_suggestion};
 use super::overlay::{datacenter_number, host_name, resolve, scalar, spellings};
 use super::{datacenters, effect, fields_of};
 use crate::fault::network::Partition;
-use crate::fault::{KINDS, Kind, ScheduledFault};
+use crate::fault::{Kind, ScheduledFault, kinds};
 use crate::plan::{Cut, Plan};
 
 /// The default start time of a fault, used if the `at` field is missing. The cluster has elected its first leader by
@@ -56,7 +56,7 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
         fields.extend(wrapper.fields()?);
     }
     let (key, subject) = take_kind(entry, &mut fields)?;
-    let kind = KINDS.iter().copied().find(|kind| kind.key == key).unwrap_or(&Partition::KIND);
+    let kind = kinds().find(|kind| kind.key == key).unwrap_or(&Partition::KIND);
     let mut reader = Reader {
         kind,
         sizes: plans.iter().map(|plan| plan.hosts.len()).collect(),
@@ -126,7 +126,7 @@ fn read_start(entry: &Node<'_>) -> Result<u64, String> {
 
 /// Removes and returns the field that names the kind of fault.
 fn take_kind<'a>(entry: &Node<'_>, fields: &mut Vec<(&'a str, Node<'a>)>) -> Result<(&'a str, Node<'a>), String> {
-    let kinds: Vec<&str> = [ISOLATE].into_iter().chain(KINDS.iter().map(|kind| kind.key)).collect();
+    let kinds: Vec<&str> = [ISOLATE].into_iter().chain(kinds().map(|kind| kind.key)).collect();
     let places: Vec<usize> = (0..fields.len()).filter(|place| kinds.contains(&fields[*place].0)).collect();
     match places[..] {
         [place] => Ok(fields.remove(place)),

@@ -1,7 +1,7 @@
 //! Tests the parsing of plan files: defaults, short forms and error messages.
 
 use super::*;
-use crate::fault::{KINDS, Needs};
+use crate::fault::{Needs, kinds};
 
 fn plan(json: &Value) -> Plan {
     json.to_string().parse().unwrap_or_else(|why| panic!("{json}: {why}"))
@@ -74,7 +74,7 @@ fn complete_plan_accepts_host_names_and_durations() {
 
 #[test]
 fn every_fault_has_a_short_form() {
-    for kind in KINDS {
+    for kind in kinds() {
         let mut json = match kind.needs {
             Needs::Operator | Needs::Recovery => json!({ "scenario": "members" }),
             Needs::Datacenters => json!({ "datacenters": 2 }),

@@ -18,7 +18,7 @@ pub(super) use clusters::{SecondCluster, SecondFounding};
 pub(super) use servers::{Emptied, Exchange, RollingReplacement};
 
 /// The kinds of mistake.
-pub(super) const KINDS: [&Kind; 5] =
+pub(crate) const KINDS: [&Kind; 5] =
     [&Emptied::KIND, &Exchange::KIND, &RollingReplacement::KIND, &SecondCluster::KIND, &SecondFounding::KIND];
 
 /// The interval at which the operator checks the cluster.
