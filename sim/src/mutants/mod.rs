@@ -38,6 +38,9 @@ pub(super) struct Args {
     /// Names of the bugs to plant, separated by commas [default: all]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
+    /// Search for every bug in this scenario, instead of the scenario or test that its patch names
+    #[arg(long)]
+    scenario: Option<lictor_sim::scenario::ScenarioName>,
     /// Maximum number of seeds to try for each bug
     #[arg(long, default_value_t = 500)]
     seeds: u64,
@@ -94,12 +97,16 @@ pub(super) fn run(args: &Args) -> ExitCode {
 fn try_all(args: &Args) -> Result<usize, String> {
     let begin = Instant::now();
     let root = crate::workspace::root()?;
-    let all = patch::read_all(&root.join("sim/mutants"))?;
+    let mut all = patch::read_all(&root.join("sim/mutants"))?;
+    if let Some(scenario) = args.scenario {
+        all.iter_mut().for_each(|mutant| mutant.finder = Finder::Scenario(scenario));
+    }
     let selected = select(&all, &args.only)?;
     let folder = root.join("target/mutants");
     let tree = Tree::copy(&root, &folder.join("tree"))?;
     let changes = read_changes(&tree, &all, &folder.join("patched"))?;
-    let mut results = Results::read(folder.join("results.json"));
+    let file = args.scenario.map_or_else(|| "results.json".to_owned(), |scenario| format!("results-{scenario}.json"));
+    let mut results = Results::read(folder.join(file));
     let hash = |bug: usize| crc32c::crc32c_append(tree.hash(), all[bug].text.as_bytes());
     let is_known = |bug: usize| results.kept.get(&all[bug].name).is_some_and(|kept| kept.hash == hash(bug));
     let due: Vec<usize> = selected.iter().copied().filter(|bug| args.again || !is_known(*bug)).collect();
