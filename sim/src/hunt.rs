@@ -256,7 +256,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
     if args.check_determinism {
         report = swarm::with_determinism(&case.plan, report);
     }
-    if let Some(filter) = filter {
+    if let Some(filter) = &filter {
         let width = if filter.level == Level::All { usize::from(u16::MAX) } else { WIDTH };
         report
             .recording
@@ -265,7 +265,11 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
             .filter(|event| filter.selects(event))
             .for_each(|event| say!("{event:.width$}"));
     }
-    say!("{}", report.stats);
+    if filter.is_some() {
+        say!("{:#}", report.stats);
+    } else {
+        say!("{}", report.stats);
+    }
     say!("speed       {:.0} simulated seconds per second", report.stats.simulated.as_secs_f64() / wall.as_secs_f64());
     say!("trace       {}", report.trace);
     if let Some(failure) = &report.failure {

@@ -36,6 +36,9 @@ use crate::{require, violation};
 /// Interval between cross-datacenter checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time for which a failed call between datacenters can have an effect, through timeouts and cached tokens.
+const AFTERMATH: Duration = Duration::from_secs(10);
+
 impl WanPlan {
     /// Generates a random network between the datacenters. `others` holds the plans of all datacenters except the
     /// first.
@@ -142,6 +145,7 @@ impl Datacenters {
         if self.next_check <= self.now {
             self.next_check = self.now + CHECK_INTERVAL;
             self.update_directory();
+            self.note_trouble();
             self.maybe_take_name();
             self.maybe_begin_drills();
             self.check_all()?;
@@ -158,6 +162,21 @@ impl Datacenters {
         }
     }
 
+    /// Tells every datacenter if calls between datacenters may fail at present.
+    fn note_trouble(&mut self) {
+        let is_lossy = self.now < self.healed && (self.plan.loss_ppm > 0 || !self.plan.cuts.is_empty());
+        let is_cut = (1..self.worlds.len()).any(|other| self.is_cut(0, other));
+        if is_lossy
+            || is_cut
+            || !self.worlds.iter().all(|world| world.is_calm_since(self.now))
+            || self.check_pool().is_err()
+        {
+            for remote in self.worlds.iter_mut().filter_map(World::remote_mut) {
+                remote.troubled_until = self.now + AFTERMATH;
+            }
+        }
+    }
+
     /// Starts a server that falsely claims the name of an existing datacenter, if a fault has requested this. The start
     /// is postponed until every server in the other datacenters has saved the real datacenter's ID to disk.
     fn maybe_take_name(&mut self) {
@@ -168,7 +187,7 @@ impl Datacenters {
         let name = datacenter_name(of);
         let mut others = self.worlds.iter().enumerate().filter(|(number, _)| *number != of);
         let is_known = others.all(|(_, world)| {
-            world.servers().all(|(_, host)| {
+            world.servers().filter(|(_, host)| !host.left_for_good).all(|(_, host)| {
                 host.agent.as_ref().is_some_and(|agent| agent.datacenter_ids().any(|(known, _)| known == name))
             })
         });
@@ -346,7 +365,8 @@ impl Datacenters {
         }
         for (there, world) in self.worlds.iter().enumerate() {
             let name = datacenter_name(there);
-            let servers: BTreeSet<PeerId> = world.servers().map(|(_, host)| host.config.id).collect();
+            let servers: BTreeSet<PeerId> =
+                world.servers().filter(|(_, host)| !host.left_for_good).map(|(_, host)| host.config.id).collect();
             for here in (0..self.worlds.len()).filter(|here| *here != there) {
                 for (_, agent) in self.worlds[here].agents().filter(|(_, agent)| agent.wan().is_some()) {
                     let called: BTreeSet<PeerId> = agent.servers_of(&name).into_iter().collect();

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use lictor_core::api::{Request, kv};
+use lictor_core::id::CallId;
 use lictor_core::io::{Notice, SnapshotEvent};
 use lictor_core::raft::Event;
 use lictor_core::time::{Duration, Instant};
@@ -10,8 +12,8 @@ use lictor_core::time::{Duration, Instant};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::routine::Bandwidth;
-use crate::kernel::World;
-use crate::require;
+use crate::kernel::{OpenCall, World};
+use crate::{require, tally};
 
 /// The maximum number of snapshots that one leader may send to the same follower. The limit applies only if the
 /// follower has enough bandwidth to catch up.
@@ -26,31 +28,43 @@ const IN_TRANSIT: u64 = 30;
 
 /// A checker that requires a follower on a slow link to catch up, provided that the link is fast enough for the write
 /// rate.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    /// The workload's write rate, in bytes per second.
-    write_rate: u64,
+    /// The size of all values written so far, in bytes.
+    written: u64,
+    /// The time of the last call to each host.
+    last_call: BTreeMap<usize, Instant>,
     /// The catch-up progress of each host: the start time, and the number of snapshots sent to the host since then.
     /// Progress is reset when the host's agent starts or a leader is elected.
     progress: BTreeMap<usize, (Instant, u32)>,
 }
 
 impl CatchUp {
-    pub(crate) const fn new(write_rate: u64) -> Self {
-        Self { write_rate, progress: BTreeMap::new() }
-    }
-
     /// Returns whether a host with limited bandwidth is expected to catch up with the leader. This requires enough
     /// bandwidth for the writes plus protocol overhead, and no other kind of fault.
     fn is_fast_enough(&self, world: &World, host: usize) -> bool {
-        // The access control clients write at a rate that the plan does not specify.
-        world.net.bandwidth(host).is_some_and(|rate| rate >= self.write_rate * 2)
-            && world.sole_fault(Bandwidth::KIND.name).is_some()
-            && !world.plan.has(crate::plan::ACCESS_KEY)
+        let Some(bandwidth) = world.net.bandwidth(host) else { return false };
+        let write_rate = self.written / (world.now().since(Instant::ZERO).as_secs() + 1);
+        // Clients of the host itself compete for its link.
+        let is_shared = self.progress.get(&host).is_some_and(|(since, _)| self.last_call.get(&host) > Some(since));
+        !tally::exempts(
+            "catch-up/bounded-lag",
+            is_shared || bandwidth < write_rate * 2 || world.sole_fault(Bandwidth::KIND.name).is_none(),
+        )
     }
 }
 
 impl Checker for CatchUp {
+    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
+        if world.net.bandwidth(call.host).is_some() {
+            self.last_call.insert(call.host, call.invoked);
+        }
+        if let Request::Kv(kv::Request::Put { value, .. }) = &call.call.request {
+            self.written += value.len() as u64;
+        }
+        Ok(())
+    }
+
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.progress.insert(host, (world.now(), 0));
         Ok(())

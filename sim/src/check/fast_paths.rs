@@ -53,7 +53,7 @@ pub(crate) struct FastPaths {
 
 impl FastPaths {
     pub(super) fn new(plan: &Plan) -> Self {
-        let severity = Severity::of(&plan.faults);
+        let severity = if plan.restarts_agents() { Severity::Full } else { Severity::of(&plan.faults) };
         // Without a leadership transfer, the other servers wait for an election timeout after the last heartbeat.
         let election_timeout = Options::with_multiplier(plan.raft_multiplier).election_timeout;
         let alone = election_timeout * 3 / 4;

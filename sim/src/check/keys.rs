@@ -3,19 +3,21 @@
 //! Reads are compared with the committed log, and blocking queries are checked for missed and spurious wake-ups. At the
 //! end of a run, the clients' histories are checked for linearizability.
 
+use std::collections::BTreeMap;
+
 use lictor_core::api::Response;
 use lictor_core::api::kv::Request;
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
-use super::linear::{self, Finding, Witness};
+use super::linear::{self, Finding, OutsideWrite, Witness};
 use super::{CheckOutcome, Checker, watch};
 use crate::event_log::Part;
 use crate::kernel::history::{OpId, Outcome, describe};
 use crate::kernel::{Answer, OpenCall, Phase, World};
 use crate::plan::Plan;
-use crate::violation;
 use crate::violation::{Subject, Violation};
+use crate::{tally, violation};
 
 /// Maximum duration of an operation when there are no faults and no election is needed.
 const LIVENESS_BOUND: Duration = Duration::from_secs(3);
@@ -29,27 +31,32 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct Keys {
     /// The call and operation IDs of the blocking queries that are open on each host.
     blocked: Vec<Vec<(CallId, OpId)>>,
+    /// The other calls that may have changed keys.
+    outside: BTreeMap<CallId, OutsideWrite>,
 }
 
 impl Keys {
     pub(crate) fn new(plan: &Plan) -> Self {
-        Self { blocked: vec![Vec::new(); plan.hosts.len()] }
+        Self { blocked: vec![Vec::new(); plan.hosts.len()], outside: BTreeMap::new() }
     }
 
     /// Checks that no operation stays open for too long once the faults have ended.
     fn check_waiting_clients(world: &mut World, since: Instant) -> CheckOutcome {
-        // A server that is not a member receives no changes.
-        if world.is_operated || world.has_client_agents() {
-            return Ok(());
-        }
         let committed = |index: Index| world.record.committed_at(index);
-        let cuts_are_long = world.plan.has("lockers");
-        let bound = if cuts_are_long { LIVENESS_BOUND + LONG_TIMEOUT } else { LIVENESS_BOUND };
-        // Remote datacenters and the WAN may still have active faults.
-        let mut waiting = world.open_calls().filter(|(_, call)| call.remote.is_none()).filter_map(|(_, call)| call.op);
+        // A call from the time of the faults may be in a backoff.
+        let bound = |invoked| if invoked < since { LIVENESS_BOUND + LONG_TIMEOUT } else { LIVENESS_BOUND };
+        // Client agents and new servers may still be looking for the cluster, and the WAN may still have faults.
+        let is_exempt = |call: &OpenCall| {
+            let is_joining =
+                (world.is_operated || world.has_client_agents()) && !world.is_connected_since(call.host, call.invoked);
+            tally::exempts("watch/read-answered", call.remote.is_some() || is_joining)
+        };
+        let calls = world.open_calls().filter(|_| world.now() > since);
+        let mut waiting = calls.filter_map(|(_, call)| call.op.filter(|_| !is_exempt(call)));
         let checked = waiting.try_for_each(|id| {
             let (op, model) = (&world.record.history[id], &world.record.model);
-            watch::still_open_without_faults(op, world.now(), since, bound, model, committed).map_err(|why| (id, why))
+            watch::still_open_without_faults(op, world.now(), since, bound(op.invoked), model, committed)
+                .map_err(|why| (id, why))
         });
         drop(waiting);
         checked.map_err(|(id, why)| {
@@ -60,24 +67,32 @@ impl Keys {
 
     /// Checks the response to an operation against the committed log.
     fn check_response(world: &mut World, id: OpId, response: &Response) -> CheckOutcome {
+        let is_cut_off = world.may_miss_primary_since(world.record.history[id].invoked);
         let (now, record) = (world.now(), &mut world.record);
         let op = &record.history[id];
         record.reads.answered(op, response, &record.model)?;
         // In a secondary datacenter, the down policy changes a token's rules, which wakes its queries.
-        if !world.plan.is_secondary() {
+        if op.blocks().is_some() && !tally::exempts("watch/no-spurious-wake-up", is_cut_off) {
             world.stats.wakes += u64::from(watch::answered(op, now, response, &record.model)?);
         }
         Ok(())
     }
 }
 
+fn outside_write(call: &OpenCall) -> Option<OutsideWrite> {
+    call.op.is_none().then(|| OutsideWrite::of(&call.call.request, call.invoked))?
+}
+
 impl Checker for Keys {
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
+        self.outside.extend(outside_write(call).map(|write| (id, write)));
         let is_blocking = call.call.request.read_options().is_some_and(|read| read.index > Index(0));
         // An agent without the cluster's state forwards or holds the query, so its own store does not wake it.
         let has_state = world.agent(call.host).is_some_and(|agent| agent.raft().has_state());
         // A server of a secondary datacenter may have to resolve the token before it answers.
-        if let Some(op) = call.op.filter(|_| is_blocking && has_state && !world.plan.is_secondary()) {
+        if let Some(op) = call.op.filter(|_| is_blocking && has_state)
+            && !tally::exempts("watch/no-missed-wake-up", world.plan.is_secondary())
+        {
             self.blocked[call.host].push((id, op));
         }
         Ok(())
@@ -98,13 +113,17 @@ impl Checker for Keys {
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        if let Some(write) = outside_write(call) {
+            self.outside.remove(&id);
+            self.outside.extend(write.ended(world.now(), &answer.clone().outcome()).map(|write| (id, write)));
+        }
         let Some(id) = call.op else { return Ok(()) };
         let now = world.now();
         let outcome = match answer.clone().outcome() {
             // While the primary datacenter is down, the down policy may hide all keys from the management token.
             Outcome::Answer(Response::KvEntries(read))
-                if world.plan.is_secondary()
+                if world.may_miss_primary_since(call.invoked)
                     && read.value.is_empty()
                     && matches!(world.record.history[id].request, Request::List { .. }) =>
             {
@@ -145,7 +164,8 @@ impl Checker for Keys {
                 return Err(why);
             }
         }
-        match linear::check(&record.history) {
+        let outside: Vec<_> = self.outside.values().cloned().collect();
+        match linear::check(&record.history, &outside) {
             Finding::Linearizable => {}
             Finding::Undecided => world.stats.undecided += 1,
             Finding::Violated(Witness { what, operations }) => {

@@ -17,8 +17,9 @@
 //! - All deletes with an unknown outcome are interchangeable.
 //!
 //! Keys are independent, so each key is checked separately. A response that covers several keys counts for each of
-//! them. Lock keys are checked by `model.rs` and `lock.rs` instead.
+//! them. An [`OutsideWrite`], such as a restore, changes a key once to a state that the next read reveals.
 
+mod outside;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,10 +31,18 @@ use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
 use crate::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
-use crate::kernel::oracle::lock::LOCKS;
+use crate::tally;
+pub(crate) use outside::OutsideWrite;
 
 /// The maximum number of states that the linearizability search tracks at once. The search gives up beyond this limit.
 const MAX_CONFIGURATIONS: usize = 50_000;
+
+/// The ID in the steps of outside writes.
+const OUTSIDE: OpId = OpId::MAX;
+
+/// The create and modify index of each version that was read. A version has the ID of its put. A version from an
+/// outside write has an ID beyond the history.
+type Observed = BTreeMap<OpId, (Index, Index)>;
 
 /// Result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,12 +64,13 @@ pub(crate) struct Witness {
     pub(crate) operations: Vec<OpId>,
 }
 
-/// The effect of an operation on one key: a put, a delete, or a read with its result.
+/// The effect of an operation on one key: a put, a delete, a read with its result, or an outside write.
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Put { expected: Option<Index> },
     Delete { expected: Option<Index> },
     Read(Option<OpId>),
+    Replace,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +95,8 @@ enum State {
     Written(OpId),
     /// The key has a value, but no read in the history returned that value.
     Unread,
+    /// An outside write has replaced the key, and no operation has revealed the result yet.
+    Replaced,
 }
 
 /// A state that the search can reach: the key's value and indexes, and the operations that have been linearized so far.
@@ -99,16 +111,18 @@ struct Configuration {
     linearized: u128,
     /// The number of deletes with an unknown outcome that the search has assumed to have taken effect.
     deletes_used: u32,
+    /// The same number for outside writes.
+    replacements_used: u32,
 }
 
 /// Checks a history for linearizability.
-pub(crate) fn check(history: &[Op]) -> Finding {
-    check_within(history, MAX_CONFIGURATIONS)
+pub(crate) fn check(history: &[Op], outside: &[OutsideWrite]) -> Finding {
+    check_within(history, outside, MAX_CONFIGURATIONS)
 }
 
 /// Checks a history for linearizability, one key at a time. If the search for a key exceeds `limit` states, that key is
 /// left undecided.
-pub(crate) fn check_within(history: &[Op], limit: usize) -> Finding {
+pub(crate) fn check_within(history: &[Op], outside: &[OutsideWrite], limit: usize) -> Finding {
     let mut keys: BTreeSet<Bytes> = BTreeSet::new();
     for op in history {
         match &op.request {
@@ -119,24 +133,32 @@ pub(crate) fn check_within(history: &[Op], limit: usize) -> Finding {
         }
     }
     // Lock keys also change when sessions end, which the history does not record.
-    keys.retain(|key| !LOCKS.iter().any(|lock| lock.as_bytes() == &key[..]));
+    for op in history {
+        if let Request::Put { key, mode: PutMode::Acquire(_) | PutMode::Release(_), .. } = &op.request {
+            keys.remove(key);
+        }
+    }
     let mut undecided = false;
     for key in &keys {
-        match check_key(history, key, limit) {
-            Finding::Linearizable => {}
-            Finding::Undecided => undecided = true,
+        match check_key(history, key, &outside::periods(outside, key), limit) {
+            Finding::Linearizable => tally::checked("kv/linearizable"),
+            Finding::Undecided => undecided = tally::exempts("kv/linearizable", true),
             violated @ Finding::Violated(_) => return violated,
         }
     }
     if undecided { Finding::Undecided } else { Finding::Linearizable }
 }
 
-fn check_key(history: &[Op], key: &Bytes, limit: usize) -> Finding {
-    let observed = match indexes(history, key) {
+fn check_key(history: &[Op], key: &Bytes, outside: &[(Instant, Instant)], limit: usize) -> Finding {
+    let observed = match if outside.is_empty() { indexes(history, key) } else { Ok(versions(history, key)) } {
         Ok(observed) => observed,
         Err(violation) => return Finding::Violated(violation),
     };
-    let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, key)).collect();
+    let mut steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, key, &observed)).collect();
+    steps.extend(outside.iter().map(|&(start, end)| {
+        let done = (end != Instant::NEVER).then_some(true);
+        Step { op: OUTSIDE, act: Act::Replace, done, start, end, is_vague: false }
+    }));
     let mut search = Search { limit, ..Search::new(&observed, &steps) };
     match search.run() {
         Ok(()) => Finding::Linearizable,
@@ -146,8 +168,8 @@ fn check_key(history: &[Op], key: &Bytes, limit: usize) -> Finding {
 }
 
 /// Collects the create and modify index of each value from all reads, including stale reads.
-fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>, Witness> {
-    let mut observed: BTreeMap<OpId, (Index, Index)> = BTreeMap::new();
+fn indexes(history: &[Op], key: &Bytes) -> Result<Observed, Witness> {
+    let mut observed = Observed::new();
     for (id, op) in history.iter().enumerate() {
         let Some((_, Outcome::Answer(response))) = &op.end else { continue };
         for entry in entries_of(response).into_iter().flatten().filter(|entry| entry.key == *key) {
@@ -180,8 +202,30 @@ fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>
     Ok(observed)
 }
 
+/// Like [`indexes`], for a key with outside writes. These bring other values, and a rollback repeats a value at a later
+/// index.
+fn versions(history: &[Op], key: &Bytes) -> Observed {
+    let results = history.iter().filter_map(|op| match &op.end {
+        Some((_, Outcome::Answer(response))) => entries_of(response),
+        _ => None,
+    });
+    let by_index: BTreeMap<_, _> =
+        results.flatten().filter(|entry| entry.key == *key).map(|entry| (entry.modify_index, entry)).collect();
+    let mut observed = Observed::new();
+    for (modified, entry) in by_index {
+        let put = writer_of(&entry.value).filter(|put| *put < history.len() && !observed.contains_key(put));
+        observed.insert(put.unwrap_or(history.len() + observed.len()), (entry.create_index, modified));
+    }
+    observed
+}
+
+/// Returns the version that has this modify index.
+fn version_at(observed: &Observed, index: Index) -> Option<OpId> {
+    observed.iter().find(|(_, (_, modified))| *modified == index).map(|(id, _)| *id)
+}
+
 /// Converts an operation into a search step for `key`, or returns `None` if the operation is irrelevant to that key.
-fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
+fn step(id: OpId, op: &Op, key: &Bytes, observed: &Observed) -> Option<Step> {
     if !op.concerns(key) {
         return None;
     }
@@ -203,7 +247,11 @@ fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
                 return None;
             }
             let entries = entries_of(answered?.1)?;
-            Act::Read(entries.iter().find(|entry| entry.key == *key).and_then(|entry| writer_of(&entry.value)))
+            Act::Read(entries.iter().find(|entry| entry.key == *key).and_then(|entry| {
+                let is_its_put =
+                    |put: &OpId| observed.get(put).is_some_and(|(_, modified)| *modified == entry.modify_index);
+                writer_of(&entry.value).filter(is_its_put).or_else(|| version_at(observed, entry.modify_index))
+            }))
         }
     };
     let end = answered.map_or(Instant::NEVER, |(at, _)| at);
@@ -218,7 +266,7 @@ enum Stuck {
 }
 
 struct Search<'a> {
-    observed: &'a BTreeMap<OpId, (Index, Index)>,
+    observed: &'a Observed,
     steps: &'a [Step],
     /// The operations in progress. Each occupied slot holds an index into `steps`.
     slots: Vec<Option<usize>>,
@@ -228,14 +276,24 @@ struct Search<'a> {
     unknown_puts: bool,
     /// The number of started deletes whose outcome is unknown.
     unknown_deletes: u32,
+    /// The same number for outside writes.
+    unknown_replacements: u32,
+    /// Whether the key has outside writes.
+    is_shared: bool,
     /// The maximum number of candidate states. The linearizability search gives up if it needs more.
     limit: usize,
 }
 
 impl<'a> Search<'a> {
-    fn new(observed: &'a BTreeMap<OpId, (Index, Index)>, steps: &'a [Step]) -> Self {
-        let start =
-            Configuration { state: State::Absent, created: None, modified: Index(0), linearized: 0, deletes_used: 0 };
+    fn new(observed: &'a Observed, steps: &'a [Step]) -> Self {
+        let start = Configuration {
+            state: State::Absent,
+            created: None,
+            modified: Index(0),
+            linearized: 0,
+            deletes_used: 0,
+            replacements_used: 0,
+        };
         Self {
             observed,
             steps,
@@ -243,6 +301,8 @@ impl<'a> Search<'a> {
             configurations: vec![start],
             unknown_puts: false,
             unknown_deletes: 0,
+            unknown_replacements: 0,
+            is_shared: steps.iter().any(|step| step.op == OUTSIDE),
             limit: MAX_CONFIGURATIONS,
         }
     }
@@ -269,6 +329,10 @@ impl<'a> Search<'a> {
         match (act, done) {
             (Act::Put { .. }, None) if !self.observed.contains_key(&op) => {
                 self.unknown_puts = true;
+                return Ok(());
+            }
+            (Act::Replace, None) => {
+                self.unknown_replacements += 1;
                 return Ok(());
             }
             (Act::Delete { .. }, None) => {
@@ -327,12 +391,15 @@ impl<'a> Search<'a> {
         if self.configurations.is_empty() { Err(Stuck::At(self.steps[step].op)) } else { Ok(()) }
     }
 
-    /// Removes duplicate search states from `configurations`. Among states that differ only in `deletes_used`, keeps
-    /// the one with the lowest value.
+    /// Removes duplicate search states from `configurations`. Among states that differ only in their use of
+    /// unknown writes, keeps those that used the fewest.
     fn deduplicate(&mut self) -> Result<(), Stuck> {
         self.configurations.sort_unstable();
-        self.configurations
-            .dedup_by(|later, first| Configuration { deletes_used: first.deletes_used, ..*later } == *first);
+        self.configurations.dedup_by(|later, first| {
+            let Configuration { deletes_used, replacements_used, .. } = *first;
+            later.replacements_used >= replacements_used
+                && Configuration { deletes_used, replacements_used, ..*later } == *first
+        });
         if self.configurations.len() > self.limit { Err(Stuck::TooMany) } else { Ok(()) }
     }
 
@@ -342,12 +409,30 @@ impl<'a> Search<'a> {
             self.linearize_reads(&mut next);
             found(next);
         };
+        if from.state == State::Replaced {
+            self.revelations(from).for_each(&mut add);
+        } else if from.replacements_used < self.unknown_replacements {
+            add(Configuration {
+                state: State::Replaced,
+                created: None,
+                replacements_used: from.replacements_used + 1,
+                ..from
+            });
+        }
         for (slot, step) in self.slots.iter().enumerate() {
             let Some(step) = step else { continue };
             if from.linearized & (1 << slot) != 0 {
                 continue;
             }
             if let Some(next) = self.after(from, &self.steps[*step]) {
+                add(Configuration { linearized: from.linearized | 1 << slot, ..next });
+            }
+            // The version that clients read may be a rollback's copy of this put.
+            if let Step { act: Act::Put { .. }, op, .. } = self.steps[*step]
+                && self.is_shared
+                && self.observed.contains_key(&op)
+                && let Some(next) = self.after(from, &Step { op: OUTSIDE, ..self.steps[*step] })
+            {
                 add(Configuration { linearized: from.linearized | 1 << slot, ..next });
             }
         }
@@ -362,11 +447,22 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// Returns the results of an outside write that could matter to an open operation.
+    fn revelations(&self, from: Configuration) -> impl Iterator<Item = Configuration> {
+        let versions = self.slots.iter().flatten().filter_map(|step| match self.steps[*step].act {
+            Act::Read(version) => version,
+            Act::Put { expected } | Act::Delete { expected } => version_at(self.observed, expected?),
+            Act::Replace => None,
+        });
+        versions.map(State::Written).chain([State::Absent]).map(move |state| Configuration { state, ..from })
+    }
+
     /// Applies a write to the search state `from`, and returns the new state. Returns `None` if the write could not
     /// have had its recorded outcome when starting in `from`.
     fn after(&self, from: Configuration, step: &Step) -> Option<Configuration> {
         match step.act {
             Act::Read(_) => None,
+            Act::Replace => Some(Configuration { state: State::Replaced, created: None, ..from }),
             _ if step.done == Some(false) => None,
             Act::Put { .. } if step.is_vague => Some(Configuration { state: State::Unread, ..from }),
             Act::Delete { .. } if step.is_vague => Some(Configuration { state: State::Absent, created: None, ..from }),
@@ -425,7 +521,7 @@ impl<'a> Search<'a> {
         match state {
             State::Absent => index == Index(0),
             State::Written(writer) => self.observed.get(&writer).is_some_and(|(_, modified)| *modified == index),
-            State::Unread => false,
+            State::Unread | State::Replaced => false,
         }
     }
 }

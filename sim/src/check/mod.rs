@@ -29,6 +29,7 @@ pub(crate) mod linear;
 pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
+pub(crate) mod paging;
 pub(crate) mod propagation;
 pub(crate) mod relay;
 pub(crate) mod session_log;
@@ -67,5 +68,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(budget::Budget::new(plan)),
         Box::new(needless_failures::NeedlessFailures),
         Box::new(identity::Identity),
+        Box::new(expiry::Expiry::default()),
+        Box::new(paging::Paging),
     ]
 }

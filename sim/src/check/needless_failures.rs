@@ -3,9 +3,7 @@
 //! No request may fail in a fault-free cluster that has a leader. Reads must also succeed when most disks are full,
 //! provided that there is no other fault. Failed writes must then report the full disks as the cause.
 
-use lictor_core::agent::Agent;
 use lictor_core::api::{Error, Request};
-use lictor_core::gossip::Status;
 use lictor_core::id::CallId;
 
 use super::{CheckOutcome, Checker};
@@ -13,9 +11,6 @@ use crate::event_log::name;
 use crate::fault::routine::FullDisks;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::violation;
-
-/// Maximum number of entries by which a server may lag in a fault-free cluster.
-const IN_TRANSIT: u64 = 20;
 
 /// A checker for the errors returned to clients.
 #[derive(Debug)]
@@ -41,12 +36,12 @@ impl Checker for NeedlessFailures {
                 return Ok(());
             }
             "the only fault is full disks"
-        } else if world.is_calm_since(call.invoked) && is_caught_up(world) {
+        } else if world.is_calm_since(call.invoked) && world.is_caught_up() {
             "the cluster is in a fault-free period"
         } else {
             return Ok(());
         };
-        match world.leader().filter(|leader| belongs_to_cluster(world, call.host, *leader)) {
+        match world.leader().filter(|leader| world.belongs_to_cluster(call.host, *leader)) {
             Some(leader) => Err(violation!(
                 "calls/no-needless-error",
                 [Host(call.host), Host(leader)],
@@ -66,26 +61,4 @@ fn involves_other_datacenters(world: &World, call: &OpenCall) -> bool {
     let is_implied = world.plan.is_secondary()
         || matches!(call.call.request.unwrapped(), Request::Prepared(_) | Request::Keyring(_));
     is_named || world.plan.datacenter.is_some() && is_implied
-}
-
-/// Returns whether all raft members have the leader's log, except for entries in transit.
-fn is_caught_up(world: &World) -> bool {
-    let Some(leader) = world.leader().and_then(|host| world.agent(host)) else { return false };
-    let last = |agent: &Agent| agent.raft().log().last().index.0;
-    let is_member = |(host, _): &(usize, &Agent)| leader.raft().members().is_member(world.hosts[*host].config.id);
-    world.agents().filter(is_member).all(|(_, agent)| last(agent) + IN_TRANSIT >= last(leader))
-}
-
-/// Returns whether a host belongs to the leader's cluster. A server must be a raft member and support the active
-/// protocol version. For a client agent, gossip must show the agent as alive on the leader, and the leader as alive on
-/// the agent.
-fn belongs_to_cluster(world: &World, host: usize, leader: usize) -> bool {
-    let (Some(agent), Some(leading)) = (world.agent(host), world.agent(leader)) else { return false };
-    let config = &world.hosts[host].config;
-    if config.server {
-        return leading.raft().members().is_member(config.id) && config.protocol >= leading.store().protocol();
-    }
-    let sees =
-        |agent: &Agent, name: &str| agent.gossip().member(name).is_some_and(|member| member.status() == Status::Alive);
-    sees(agent, &world.hosts[leader].config.name) && sees(leading, &config.name)
 }

@@ -14,7 +14,7 @@ use super::CheckOutcome;
 use super::model::Model;
 use crate::event_log::name;
 use crate::kernel::history::{Op, index_of, read_options};
-use crate::{require, violation};
+use crate::{require, tally, violation};
 
 /// The maximum difference between agent clocks and simulated time, in percent. This allows 2 % for each of two clocks,
 /// plus 1 % for rounding.
@@ -28,6 +28,7 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     let index = index_of(response).unwrap_or_default();
     let change = model.changed(|key| op.concerns(key), read.index, model.applied());
     // A query returns immediately if the store has reaped tombstones that are newer than the query's index.
+    // A restore has the same effect.
     let is_old = read.index < model.forgotten_at(model.applied());
     require!(
         !early || change.is_some() || is_old,
@@ -56,6 +57,7 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
         return Ok(());
     }
     let change = model.changed(|key| op.concerns(key), read.index, applied);
+    tally::checked("watch/no-missed-wake-up");
     match change {
         Some(change) => Err(violation!(
             "watch/no-missed-wake-up",

@@ -124,7 +124,7 @@ impl Cluster {
             if !self.has_other_writers {
                 check_put_counts(world)?;
                 let history = with_unique_values(&world.record.history);
-                if let Finding::Violated(witness) = linear::check_within(&history, SEARCH_LIMIT) {
+                if let Finding::Violated(witness) = linear::check_within(&history, &[], SEARCH_LIMIT) {
                     return Err(violation!("kv/linearizable", [], "{}", witness.what));
                 }
             }

@@ -460,8 +460,8 @@ impl World {
             }
             // The checksum of a frame does not cover the version in its header.
             Notice::Servers(ServerEvent::TooOld { name: other, .. })
-                if !self.plan.has("upgrade")
-                    && self.stats.messages_damaged == 0
+                if self.stats.messages_damaged == 0
+                    && !self.had_old_build
                     && self.hosts.iter().all(|host| host.config.protocol == Protocol::NEWEST) =>
             {
                 return Err(violation!(

@@ -1,10 +1,15 @@
 //! Tracks when the world was last disturbed, so that checkers can apply stricter rules to a fault-free (*calm*)
 //! cluster.
 
+use lictor_core::agent::Agent;
+use lictor_core::gossip::Status;
 use lictor_core::io::{Notice, PoolEvent, SnapshotEvent};
 use lictor_core::time::{Duration, Instant};
 
 use super::World;
+
+/// Maximum number of entries by which a server may lag in a fault-free cluster.
+const IN_TRANSIT: u64 = 20;
 
 /// A record of recent faults and other disturbances.
 #[derive(Debug, Default)]
@@ -47,6 +52,42 @@ impl World {
     pub(crate) fn sole_fault(&self, name: &str) -> Option<Instant> {
         let (sole, since) = self.disturbances.sole_fault?;
         (sole == name && self.disturbances.pending > 0).then_some(since)
+    }
+
+    /// Returns whether all raft members have the leader's log, except for entries in transit.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let Some(leader) = self.leader().and_then(|host| self.agent(host)) else { return false };
+        let last = |agent: &Agent| agent.raft().log().last().index.0;
+        let is_member = |(host, _): &(usize, &Agent)| leader.raft().members().is_member(self.hosts[*host].config.id);
+        self.agents().filter(is_member).all(|(_, agent)| last(agent) + IN_TRANSIT >= last(leader))
+    }
+
+    /// Returns whether a host belongs to the leader's cluster. A server must be a raft member and support the active
+    /// protocol version. For a client agent, gossip must show the agent as alive on the leader, and the leader as alive on
+    /// the agent.
+    pub(crate) fn belongs_to_cluster(&self, host: usize, leader: usize) -> bool {
+        let (Some(agent), Some(leading)) = (self.agent(host), self.agent(leader)) else { return false };
+        let config = &self.hosts[host].config;
+        if config.server {
+            return leading.raft().members().is_member(config.id) && config.protocol >= leading.store().protocol();
+        }
+        let sees = |agent: &Agent, name: &str| {
+            agent.gossip().member(name).is_some_and(|member| member.status() == Status::Alive)
+        };
+        sees(agent, &self.hosts[leader].config.name) && sees(leading, &config.name)
+    }
+
+    /// Returns whether a host has been part of a [calm](Self::is_calm_since) cluster since the given time.
+    pub(crate) fn is_connected_since(&self, host: usize, since: Instant) -> bool {
+        self.is_calm_since(since)
+            && self.is_caught_up()
+            && self.leader().is_some_and(|leader| self.belongs_to_cluster(host, leader))
+    }
+
+    /// Returns whether this is a secondary datacenter that may have applied its down policy since the given time.
+    pub(crate) fn may_miss_primary_since(&self, since: Instant) -> bool {
+        let is_troubled = self.remote.as_ref().is_some_and(|remote| since <= remote.troubled_until);
+        self.plan.is_secondary() && (is_troubled || !self.is_calm_since(since))
     }
 
     /// Returns whether no fault is in progress and the cluster has been [steady](Self::is_steady_since).

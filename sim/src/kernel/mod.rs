@@ -49,6 +49,7 @@ use lictor_core::agent::Agent;
 use lictor_core::config::Config;
 use lictor_core::id::CallId;
 use lictor_core::io::FileName;
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::SentCall;
 use lictor_core::time::{Duration, Instant};
@@ -181,10 +182,14 @@ pub struct World {
     checkers: Vec<Option<Box<dyn Checker>>>,
     /// The time at which each checker last passed its convergence check. Times are measured from the run's final write.
     content_after: Vec<Duration>,
+    /// The time at which each workload's convergence check first ran, measured in the same way.
+    reached_after: BTreeMap<usize, Duration>,
     /// Faults that are waiting for their trigger.
     pub(crate) aims: Vec<Aim>,
     /// Whether an operator manages the membership instead of the agents.
     pub(crate) is_operated: bool,
+    /// Whether the cluster started with agents of an earlier release.
+    had_old_build: bool,
     /// The live voters with a pending removal request from the operator. Each value is the latest time at which the
     /// removal can take effect.
     pub(crate) removing: BTreeMap<usize, Instant>,
@@ -236,8 +241,10 @@ impl World {
             running: None,
             content_after: vec![Duration::ZERO; checkers.len()],
             checkers: checkers.into_iter().map(Some).collect(),
+            reached_after: BTreeMap::new(),
             aims: Vec::new(),
             is_operated: false,
+            had_old_build: false,
             removing: BTreeMap::new(),
             mistakes: mistakes::Mistakes::default(),
             border: neighbor::Border::default(),
@@ -256,6 +263,7 @@ impl World {
 
     /// Starts all hosts and workloads.
     pub(crate) fn begin(&mut self) -> CheckOutcome {
+        self.had_old_build = self.hosts.iter().any(|host| host.config.protocol < Protocol::NEWEST);
         for host in 0..self.hosts.len() {
             self.start_host(host)?;
         }

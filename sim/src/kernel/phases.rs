@@ -214,8 +214,10 @@ impl World {
                 bound = workload.time_to_converge(world);
                 Ok(())
             })?;
+            // A workload may start a final script only once the checks before it have passed.
+            let reached = *self.reached_after.entry(number).or_insert(after);
             if let Err(why) = found {
-                let outcome = within(after, bound, &why);
+                let outcome = within(after, reached + bound, &why);
                 let name = self.names[number];
                 self.note_finder(&outcome, || name);
                 return outcome;

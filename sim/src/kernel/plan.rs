@@ -359,7 +359,12 @@ impl Plan {
     /// Returns whether the plan has no faults and its network neither loses nor corrupts messages.
     #[must_use]
     pub fn is_flawless(&self) -> bool {
-        self.faults.is_empty() && self.network.loss_ppm + self.network.damage_ppm == 0
+        self.faults.is_empty() && !self.restarts_agents() && self.network.loss_ppm + self.network.damage_ppm == 0
+    }
+
+    /// Returns whether agents restart even without a fault.
+    pub(crate) fn restarts_agents(&self) -> bool {
+        self.has("upgrade")
     }
 
     /// Returns whether [access control](crate::workload::access) is enabled.

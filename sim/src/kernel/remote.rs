@@ -79,6 +79,8 @@ pub(crate) struct RemoteLink {
     pub(super) is_done: bool,
     /// Whether all datacenters have finished, so that this one may end its run.
     pub(crate) is_released: bool,
+    /// The time until which faults in the WAN or in any datacenter may affect calls between datacenters.
+    pub(crate) troubled_until: Instant,
 }
 
 /// Returns a host's WAN IP address after `moves` address changes.
@@ -138,6 +140,7 @@ impl RemoteLink {
             taken_name: None,
             is_done: false,
             is_released: false,
+            troubled_until: Instant::NEVER,
         })
     }
 }

@@ -82,3 +82,41 @@ pub(super) const PRESET: Preset<'static> = Preset {
     sync_ms: &[3_000],
     ..BASE
 };
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::fault;
+    use crate::plan::{Plan, ScenarioName};
+    use crate::scenario::Size;
+
+    fn features(plan: &Plan) -> Vec<String> {
+        let mut features: Vec<String> = plan.workloads.keys().map(|key| key.replace("wan_keys", "keyring")).collect();
+        features.extend(plan.workloads.get("upgrade").map(|settings| format!("protocol {}", settings["from"])));
+        let is_mistake = |name| fault::mistakes::KINDS.iter().any(|kind| kind.name == name);
+        let others = [
+            ("client agents", plan.servers() < plan.hosts.len()),
+            ("datacenters", plan.wan.is_some()),
+            ("mistakes", plan.faults.iter().any(|fault| is_mistake(fault.fault.name()))),
+        ];
+        features.extend(others.iter().filter(|(_, has)| *has).map(|(name, _)| (*name).to_owned()));
+        features
+    }
+
+    #[test]
+    fn every_pair_of_features_occurs_in_a_thousand_plans() {
+        let name: ScenarioName = NAME.parse().unwrap();
+        let plans: Vec<_> =
+            (0..1_000).map(|seed| features(&Plan::draw_sized(seed, name.for_seed(seed), Size::default()))).collect();
+        let all: BTreeSet<&String> = plans.iter().flatten().collect();
+        // The workloads, ACLs, three released protocols and the three other features.
+        assert_eq!(all.len(), WORKLOADS.len() + 7, "{all:?}");
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            let are_alternatives = one.starts_with("protocol") && other.starts_with("protocol");
+            let meet = plans.iter().any(|plan| plan.contains(one) && plan.contains(other));
+            assert!(meet || are_alternatives, "{one} never meets {other}");
+        }
+    }
+}

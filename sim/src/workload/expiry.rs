@@ -1,24 +1,23 @@
 //! Simulates clients that write keys with and without TTLs, and read them in pages.
-//! [`check::expiry`](crate::check::expiry) checks the results.
-
-mod limits;
+//! [`check::expiry`](crate::check::expiry) and [`check::paging`](crate::check::paging) check the results.
 
 use bytes::Bytes;
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::kv::{self, ExpiringPut, PageRequest, PutMode};
 use lictor_core::api::txn::{self, KvOp, Verb};
-use lictor_core::api::{Consistency, ReadOptions, Request, Response};
-use lictor_core::id::{CallId, Index};
+use lictor_core::api::{Consistency, Error, ReadOptions, Request, Response};
+use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
+use super::client::{Clients, Step, TIMEOUT, Traffic, Turn};
 use super::{Kind, Workload, json, read};
-use crate::check::expiry::{self, DELETED_BY_CLIENTS, LONGEST_TTL, NARROW_RULES, NARROW_TOKEN, WAIT};
-use crate::check::{CheckOutcome, Checker};
+use crate::check::expiry::{self, LONGEST_TTL, YEAR_MS};
+use crate::check::paging::{NARROW_RULES, NARROW_TOKEN};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
-use crate::rest;
+use crate::plan::KEYS;
 use crate::stats::{Counts, counts};
 
 pub(super) const KIND: Kind = Kind {
@@ -29,18 +28,18 @@ pub(super) const KIND: Kind = Kind {
         if !(1..=64).contains(&settings.clients) || !(10..=600_000).contains(&settings.pause_ms) {
             return Err("`clients` must be from 1 to 64, and `pause_ms` from 10 to 600000".to_owned());
         }
-        Ok(Box::new(Clients {
-            settings,
-            rng: Rng::seeded(0),
-            http: rest::Client::default(),
-            narrow_token: if plan.has_access_control() { NarrowToken::Missing } else { NarrowToken::Unneeded },
-            is_stopped: false,
-            counts: Sent::default(),
-        }))
+        let narrow_token = if plan.has_access_control() { NarrowToken::Missing } else { NarrowToken::Unneeded };
+        let traffic = Expiring { narrow_token, counts: Sent::default() };
+        Ok(Clients::boxed(traffic, settings.clients, (settings.pause_ms / 10, settings.pause_ms)))
     },
 };
 
-const TIMEOUT: Duration = Duration::from_secs(4);
+/// The workload's own keys, separated by spaces. It also writes those of the key-value clients.
+const OWN_KEYS: &str =
+    "x/a x/a/1 x/a/2 x/a/3/i x/a0 x/b x/b/1 x/b/2 x/b/open x/c/1 x/c/2 x/c/3 x/d/1 x/d/2 x/d/3 x/e x/f/1 x/f/2 x/g x/h";
+
+/// The `wait` of the workload's blocking queries.
+const WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,43 +73,32 @@ enum NarrowToken {
 }
 
 #[derive(Debug)]
-struct Clients {
-    settings: Settings,
-    rng: Rng,
-    http: rest::Client,
+struct Expiring {
     narrow_token: NarrowToken,
-    is_stopped: bool,
     counts: Sent,
 }
 
-impl Clients {
-    fn pause(&mut self, world: &mut World, client: usize) {
-        let longest = Duration::from_millis(self.settings.pause_ms);
-        world.set_timer(self.rng.duration(longest / 10, longest), client as u64);
-    }
-
-    fn send(&mut self, world: &mut World, client: usize, ask: Ask) -> CheckOutcome {
-        let host = self.rng.below(world.host_count() as u64) as usize;
-        if self.http.ask(world, host, client, ask.within(TIMEOUT))?.is_none() {
-            self.pause(world, client);
-        }
-        Ok(())
-    }
-
-    fn draw(&mut self, world: &World) -> Ask {
-        if self.narrow_token == NarrowToken::Missing && self.rng.one_in(2) {
+impl Expiring {
+    fn draw(&self, world: &World, rng: &mut Rng) -> Ask {
+        if self.narrow_token == NarrowToken::Missing && rng.one_in(2) {
             let (id, kind, rules) = (NARROW_TOKEN.to_owned(), "client".to_owned(), NARROW_RULES.to_owned());
             return Ask::new(acl::Request::Set(NewToken { id, kind, rules, ..NewToken::default() }));
         }
-        let key = self.rng.pick(&expiry::keys().collect::<Vec<_>>()).clone();
+        let key = Bytes::from(*rng.pick(&OWN_KEYS.split(' ').chain(KEYS[3..].iter().copied()).collect::<Vec<_>>()));
         let modified = world.record.model.row(&key).map_or(Index(0), |(index, _)| index);
-        let mode = self.rng.pick(&[PutMode::Set, PutMode::Set, PutMode::Cas(modified), PutMode::Cas(Index(0))]).clone();
-        let value = expiry::value(None, world.now());
-        match self.rng.below(18) {
+        let sessions: Vec<_> = world.record.model.latest().sessions.keys().collect();
+        let mode = match rng.below(6) {
+            0 => PutMode::Cas(modified),
+            1 => PutMode::Cas(Index(0)),
+            2 if !sessions.is_empty() => PutMode::Acquire(rng.pick(&sessions).to_string()),
+            _ => PutMode::Set,
+        };
+        let value = Bytes::from(format!("value of call {}", world.call_count()));
+        match rng.below(18) {
             0..7 => {
-                let longest = if self.rng.one_in(5) { LONGEST_TTL } else { Duration::from_secs(4) };
-                let ttl = Duration::from_millis(self.rng.between(1_000, longest.as_secs() * 1_000));
-                let put = ExpiringPut::new(key, expiry::value(Some(ttl), world.now()), 0, mode, ttl);
+                let longest = if rng.one_in(5) { LONGEST_TTL } else { Duration::from_secs(4) };
+                let ttl = Duration::from_millis(rng.between(1_000, longest.as_secs() * 1_000));
+                let put = ExpiringPut::new(key, value, rng.below(3), mode, ttl);
                 Ask::new(kv::Request::PutWithTtl(Box::new(put)))
             }
             7 | 8 => Ask::new(kv::Request::Put { key, value, flags: 0, mode }),
@@ -118,92 +106,77 @@ impl Clients {
                 let op = KvOp { verb: Verb::Set, key, value, flags: 0, index: Index(0), session: String::new() };
                 Ask::new(txn::Request { ops: vec![op.into()], read: ReadOptions::default() })
             }
-            10 if key.starts_with(DELETED_BY_CLIENTS.as_bytes()) => Ask::new(kv::Request::Delete { key, cas: None }),
-            10 => Ask::new(kv::Request::DeleteTree { prefix: DELETED_BY_CLIENTS.into() }),
-            11 | 12 => self.draw_read(key, world.record.model.applied()),
-            _ => self.draw_read(key, Index(0)),
+            10 if rng.one_in(2) => Ask::new(kv::Request::Delete { key, cas: None }),
+            10 => Ask::new(kv::Request::DeleteTree { prefix: "x/d/".into() }),
+            11 | 12 => self.draw_read(rng, key, world.record.model.latest().index()),
+            _ => self.draw_read(rng, key, Index(0)),
         }
     }
 
     /// Generates a read. If `index` is not 0, the read blocks until there is a change after `index`.
-    fn draw_read(&mut self, key: Bytes, index: Index) -> Ask {
-        let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
+    fn draw_read(&self, rng: &mut Rng, key: Bytes, index: Index) -> Ask {
+        let consistency = *rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
         let read = ReadOptions { consistency, index, wait: (index > Index(0)).then_some(WAIT) };
-        let (prefix, limit) = (Bytes::from(*self.rng.pick(&["x/", "x/", "x/a", "x/c/"])), *self.rng.pick(&[1, 2, 5]));
-        let ask = if self.rng.one_in(5) {
+        let (prefix, limit) = (Bytes::from(*rng.pick(&["x/", "x/", "x/a", "x/c/", "c/"])), *rng.pick(&[1, 2, 5]));
+        let ask = if rng.one_in(5) {
             Ask::new(kv::Request::GetWithTtl { key, read })
         } else {
-            let page = match *self.rng.pick(&[None, Some(""), Some("/")]) {
+            let page = match *rng.pick(&[None, Some(""), Some("/")]) {
                 None => PageRequest::entries(prefix, limit),
                 Some(separator) => PageRequest::keys(prefix, separator.into(), limit),
             };
-            let page = if self.rng.one_in(3) { page.after(key) } else { page };
+            let page = if rng.one_in(3) { page.after(key) } else { page };
             Ask::new(kv::Request::Page { page: Box::new(page), read })
         };
-        let is_narrow = self.narrow_token == NarrowToken::Created && !self.rng.one_in(3);
+        let is_narrow = self.narrow_token == NarrowToken::Created && !rng.one_in(3);
         if is_narrow { ask.with_token(Some(NARROW_TOKEN.to_owned())) } else { ask }
     }
 }
 
-impl Workload for Clients {
-    fn name(&self) -> &'static str {
-        "expiry"
+impl Traffic for Expiring {
+    fn next(&mut self, world: &mut World, Turn { rng, .. }: Turn<'_>) -> Option<Step> {
+        Some(if rng.one_in(12) { Step::new(draw_extreme(rng)).direct() } else { self.draw(world, rng).into() })
     }
 
-    fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(expiry::Expiry::default())]
-    }
-
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("expiry", 0);
-        self.http = rest::Client::new(world, self.settings.clients);
-        (0..self.settings.clients).for_each(|client| self.pause(world, client));
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, client: u64) -> CheckOutcome {
-        if self.is_stopped {
-            return Ok(());
-        }
-        if self.rng.one_in(12) {
-            // The HTTP layer would reject an invalid request before the agent sees it.
-            let host = self.rng.below(world.host_count() as u64) as usize;
-            world.ask(host, Ask::new(limits::draw(&mut self.rng)).by(self.settings.clients).within(TIMEOUT));
-        }
-        let ask = self.draw(world);
-        self.send(world, client as usize, ask)
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        if call.client == self.settings.clients {
-            return limits::check_answer(&call, &answer);
-        }
-        self.http.check(id, &call, &answer)?;
-        let is_page = matches!(answer, Answer::Reply(Ok(Response::KvPage(_))));
-        self.counts.narrow += u64::from(is_page && call.call.token.as_deref() == Some(NARROW_TOKEN));
-        match (call.call.request, answer) {
-            (Request::Acl(_), Answer::Reply(Ok(_))) => self.narrow_token = NarrowToken::Created,
-            (Request::Kv(kv::Request::PutWithTtl(_)), Answer::Reply(Ok(Response::Done(true)))) => {
-                self.counts.expiring += 1;
-            }
-            (Request::Kv(request), Answer::Reply(Ok(Response::KvPage(found)))) => match (request, found.value.next) {
-                (kv::Request::Page { page, read }, Some(next)) if !self.is_stopped => {
+    fn answered(&mut self, _: &mut World, _: Turn<'_>, call: OpenCall, answer: Answer) -> Result<Option<Step>, String> {
+        let Answer::Reply(reply) = answer else { return Ok(None) };
+        let is_narrow = call.call.token.as_deref() == Some(NARROW_TOKEN);
+        self.counts.narrow += u64::from(is_narrow && reply.is_ok());
+        match (call.call.request, reply) {
+            (Request::Acl(_), Ok(_)) => self.narrow_token = NarrowToken::Created,
+            // A restore may remove the token.
+            (_, Err(Error::UnknownToken)) if is_narrow => self.narrow_token = NarrowToken::Missing,
+            (Request::Kv(kv::Request::PutWithTtl(_)), Ok(Response::Done(true))) => self.counts.expiring += 1,
+            (Request::Kv(request), Ok(Response::KvPage(found))) => match (request, found.value.next) {
+                (kv::Request::Page { page, read }, Some(next)) => {
                     self.counts.continued += 1;
                     let read = ReadOptions { consistency: read.consistency, ..ReadOptions::default() };
                     let request = kv::Request::Page { page: Box::new(page.after(next)), read };
-                    return self.send(world, call.client, Ask::new(request).with_token(call.call.token));
+                    return Ok(Some(Ask::new(request).with_token(call.call.token).into()));
                 }
                 _ => self.counts.last += 1,
             },
             _ => {}
         }
-        self.pause(world, call.client);
-        Ok(())
+        Ok(None)
     }
+}
 
-    fn stop(&mut self, _: &mut World) -> CheckOutcome {
-        self.is_stopped = true;
-        Ok(())
+/// Generates a request whose TTL or page size is just inside or just outside its range.
+fn draw_extreme(rng: &mut Rng) -> kv::Request {
+    if rng.one_in(2) {
+        let page = PageRequest::entries("x/".into(), *rng.pick(&[0, 1, 10_000, 10_001]));
+        return kv::Request::Page { page: Box::new(page), read: ReadOptions::default() };
+    }
+    let ttl = Duration::from_millis(*rng.pick(&[999, 1_000, YEAR_MS, YEAR_MS + 1]));
+    // The condition never holds, because a key with the longest TTL would outlive the run.
+    let put = ExpiringPut::new("x/a".into(), Bytes::new(), 0, PutMode::Cas(Index(1 << 40)), ttl);
+    kv::Request::PutWithTtl(Box::new(put))
+}
+
+impl Workload for Expiring {
+    fn name(&self) -> &'static str {
+        "expiry"
     }
 
     fn time_to_finish(&self, world: &World) -> Duration {

@@ -6,10 +6,10 @@ use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::api::{Error, ReadOptions, Response, operator};
 use lictor_core::config::Config;
 use lictor_core::id::CallId;
-use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
+use super::client::{Client, Step};
 use super::{Kind, Workload, json, read};
 use crate::check::catch_up::CatchUp;
 use crate::check::{CheckOutcome, Checker};
@@ -30,7 +30,13 @@ pub(super) const KIND: Kind = Kind {
                 "`keys` and `every_ms` must be greater than 0, and `value_bytes` must be at most 65536".to_owned()
             );
         }
-        Ok(Box::new(Load { plan, rng: Rng::seeded(0), written: 0, failing_since: None, counts: Loaded::default() }))
+        Ok(Box::new(Load {
+            plan,
+            client: Client::new("load"),
+            written: 0,
+            failing_since: None,
+            counts: Loaded::default(),
+        }))
     },
 };
 
@@ -83,7 +89,7 @@ counts! {
 #[derive(Debug)]
 struct Load {
     plan: LoadPlan,
-    rng: Rng,
+    client: Client,
     /// The number of writes that were sent.
     written: u64,
     /// The start of the current series of failed writes. Every write since then has failed because the leader cannot
@@ -106,7 +112,7 @@ impl Load {
         let fits =
             |host: &usize| world.hosts[*host].plan.client == is_client_agent && world.net.bandwidth(*host).is_none();
         let hosts: Vec<usize> = (0..world.host_count()).filter(fits).collect();
-        hosts.get(self.rng.below(hosts.len().max(1) as u64) as usize).copied()
+        hosts.get(self.client.rng(world).below(hosts.len().max(1) as u64) as usize).copied()
     }
 }
 
@@ -124,11 +130,10 @@ impl Workload for Load {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(CatchUp::new(self.plan.value_bytes as u64 * 1_000 / self.plan.every_ms))]
+        vec![Box::new(CatchUp::default())]
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("load", 0);
         [WRITER, MONITOR, OCCASIONAL_WRITER]
             .into_iter()
             .for_each(|client| world.set_timer(Duration::ZERO, client as u64));
@@ -142,18 +147,19 @@ impl Workload for Load {
         let client = timer as usize;
         let (ask, pause_ms) = match client {
             WRITER => (Ask::new(self.put()), self.plan.every_ms),
-            MONITOR if self.rng.one_in(2) => (Ask::new(operator::Request::AutopilotHealth), 500),
+            MONITOR if self.client.rng(world).one_in(2) => (Ask::new(operator::Request::AutopilotHealth), 500),
             MONITOR => (Ask::new(Request::Get { key: "load/1".into(), read: ReadOptions::default() }), 500),
-            _ => (Ask::new(self.put()), self.rng.between(3_000, 12_000)),
+            _ => (Ask::new(self.put()), self.client.rng(world).between(3_000, 12_000)),
         };
         if let Some(host) = self.pick(world, client == OCCASIONAL_WRITER) {
-            world.ask(host, ask.by(client).within(TIMEOUT));
+            self.client.send(world, Step::from(ask.by(client).within(TIMEOUT)).at(host))?;
         }
         world.set_timer(Duration::from_millis(pause_ms), timer);
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        self.client.receive(id, &call, &answer)?;
         let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some_and(|since| since <= call.invoked);
         match answer {
             Answer::TimedOut => require!(

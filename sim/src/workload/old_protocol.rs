@@ -9,8 +9,6 @@ use lictor_core::protocol::Protocol;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
-use crate::check::CheckOutcome;
-use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 
 pub(super) const KIND: Kind = Kind {
@@ -35,9 +33,5 @@ impl Workload for OldProtocol {
 
     fn configure(&self, _: usize, config: &mut Config) {
         config.protocol = Protocol(self.version);
-    }
-
-    fn begin(&mut self, _: &mut World) -> CheckOutcome {
-        Ok(())
     }
 }

@@ -10,21 +10,20 @@ use lictor_core::api::kv::{self, ExpiringPut, PutMode};
 use lictor_core::api::prepared::{Query, Request, Service};
 use lictor_core::api::{Error, ReadOptions, Response};
 use lictor_core::config::Config;
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::Index;
 use lictor_core::io::{Notice, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Payload};
 use lictor_core::rng::Rng;
 use lictor_core::store::Command;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use uuid::Uuid;
 
+use super::client::{Clients, Step, Traffic, Turn};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::CheckOutcome;
 use crate::event_log::name;
-use crate::fault::Severity;
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
@@ -35,7 +34,10 @@ pub(crate) const KIND: Kind = Kind {
     key: "upgrade",
     draw: |rng, cluster| json(&Settings { from: Protocol::V7, plan: UpgradePlan::draw(rng, cluster.election_ms) }),
     build: |_, settings| match read::<Settings>(settings)? {
-        settings if (Protocol::V7..Protocol::NEWEST).contains(&settings.from) => Ok(Box::new(Upgrade::new(settings))),
+        settings if (Protocol::V7..Protocol::NEWEST).contains(&settings.from) => {
+            let pause_ms = settings.plan.ask_ms;
+            Ok(Clients::boxed(Upgrade::new(settings), 2, pause_ms))
+        }
         _ => Err(format!("`from` must be a protocol version from {} to {}", Protocol::V7, Protocol::NEWEST.0 - 1)),
     },
 };
@@ -46,10 +48,8 @@ pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
     settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&releases));
 }
 
-/// The ID of the operator's timer.
-const OPERATOR: u64 = 0;
-/// The ID of the users' timer.
-const USER: u64 = 1;
+/// The operator's pause once three quarters of the fault phase have passed, and the upgrade must be completed.
+const HURRIED_PAUSE: Duration = Duration::from_millis(100);
 
 /// The workload's entry in a plan. It extends [`UpgradePlan`], which is public and cannot gain fields.
 #[derive(Serialize, Deserialize)]
@@ -112,9 +112,6 @@ struct Upgrade {
     from: Protocol,
     plan: UpgradePlan,
     rng: Rng,
-    /// The pending calls that create or read a prepared query. Each value holds the query's node metadata and, for a
-    /// read, the query's ID.
-    open: BTreeMap<CallId, (Meta, Option<Uuid>)>,
     /// The outdated servers, keyed by host. A server is *outdated* if it was set up with the previous build although
     /// the cluster had already activated the new protocol version.
     outdated: BTreeMap<usize, usize>,
@@ -124,20 +121,17 @@ struct Upgrade {
 
 impl Upgrade {
     fn new(Settings { from, plan }: Settings) -> Self {
-        Self {
-            from,
-            plan,
-            rng: Rng::seeded(0),
-            open: BTreeMap::new(),
-            outdated: BTreeMap::new(),
-            asked: 0,
-            steps: Steps::default(),
-        }
+        Self { from, plan, rng: Rng::seeded(0), outdated: BTreeMap::new(), asked: 0, steps: Steps::default() }
     }
 
-    fn set_timer(&mut self, world: &mut World, timer: u64) {
-        let (low, high) = if timer == OPERATOR { self.plan.pause_ms } else { self.plan.ask_ms };
-        world.set_timer(Duration::from_millis(self.rng.between(low, high)), timer);
+    fn is_late(world: &World) -> bool {
+        world.now() >= Instant::from_millis(world.plan.fault_ms * 3 / 4)
+    }
+
+    fn pause(&mut self, world: &mut World) {
+        let (low, high) = self.plan.pause_ms;
+        let pause = Duration::from_millis(self.rng.between(low, high).min(world.plan.fault_ms / 8).max(1));
+        world.set_timer(if Self::is_late(world) { HURRIED_PAUSE } else { pause }, 0);
     }
 
     /// Restarts an agent with a build that supports the given protocol version.
@@ -162,9 +156,12 @@ impl Upgrade {
     /// Upgrades or rolls back a random agent, if that agent is running.
     fn operate(&mut self, world: &mut World) {
         let host = self.rng.below(world.host_count() as u64) as usize;
-        let goes_back = self.rng.percent(self.plan.back_percent);
+        let goes_back = self.rng.percent(self.plan.back_percent) && !Self::is_late(world);
         let target = &world.hosts[host];
-        if target.agent.is_none() || target.leaving.is_some() {
+        if target.agent.is_none()
+            || target.leaving.is_some()
+            || Self::is_late(world) && self.outdated.contains_key(&host)
+        {
             return;
         }
         let is_new = target.config.protocol > self.from;
@@ -191,41 +188,40 @@ impl Upgrade {
         }
         Ok(())
     }
+}
 
-    /// Picks a random agent, and sends it a request that the base protocol cannot express. Does nothing unless that
-    /// agent runs the new build.
-    fn ask(&mut self, world: &mut World) {
-        let host = self.rng.below(world.host_count() as u64) as usize;
-        if world.hosts[host].config.protocol == self.from {
-            return;
+impl Traffic for Upgrade {
+    /// Sends an upgraded agent a request that an earlier protocol cannot express.
+    fn next(&mut self, world: &mut World, Turn { rng, host, .. }: Turn<'_>) -> Option<Step> {
+        if world.hosts[host].config.protocol == self.from || world.phase() != Phase::Faults && self.steps.done > 0 {
+            return None;
         }
         self.asked += 1;
-        // Later builds already support the query below. An expiring key needs protocol 10, and attribution needs 11.
-        if self.from > Protocol::V7 && self.rng.one_in(2) {
+        // A query's metadata needs protocol 8, an expiring key needs 10, and attribution needs 11.
+        if rng.one_in(3) {
             let key = format!("upgrade/{}", self.asked % 4);
             let put = ExpiringPut::new(key.into(), "expires".into(), 0, PutMode::Set, Duration::from_secs(2));
-            world.ask(host, Ask::new(kv::Request::PutWithTtl(Box::new(put))).audited());
-            return;
+            return Some(Step::from(Ask::new(kv::Request::PutWithTtl(Box::new(put))).audited()).at(host));
         }
         let node_meta = Meta::from([("rack".to_owned(), self.asked.to_string())]);
-        let service = Service { service: "web".to_owned(), node_meta: node_meta.clone(), ..Service::default() };
+        let service = Service { service: "web".to_owned(), node_meta, ..Service::default() };
         let query = Query { name: format!("by-rack-{}", self.asked), service, ..Query::default() };
-        if let Some(id) = world.ask(host, Ask::new(Request::Create(Box::new(query)))) {
-            self.open.insert(id, (node_meta, None));
-        }
+        Some(Step::new(Request::Create(Box::new(query))).at(host))
     }
 
-    /// Reads a newly created prepared query back, using an agent that has already been upgraded.
-    fn read_again(&mut self, world: &mut World, node_meta: Meta, query: Uuid) {
-        let newer = |host: &usize| world.hosts[*host].config.protocol > self.from;
-        let hosts: Vec<usize> = (0..world.host_count()).filter(newer).collect();
-        if hosts.is_empty() {
-            return;
+    /// Reads each new query back, so that its new fields also travel in a reply.
+    fn answered(&mut self, _: &mut World, _: Turn<'_>, call: OpenCall, answer: Answer) -> Result<Option<Step>, String> {
+        match answer {
+            Answer::Reply(Ok(_))
+                if Protocol::needed_by(&call.call.request) > self.from || call.attribution.is_some() =>
+            {
+                self.steps.done += 1
+            }
+            Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
+            _ => {}
         }
-        let request = Request::Get { id: query.to_string(), read: ReadOptions::default() };
-        if let Some(id) = world.ask(*self.rng.pick(&hosts), Ask::new(request)) {
-            self.open.insert(id, (node_meta, Some(query)));
-        }
+        let Answer::Reply(Ok(Response::QueryCreated(id))) = answer else { return Ok(None) };
+        Ok(Some(Step::new(Request::Get { id: id.to_string(), read: ReadOptions::default() }).at(call.host)))
     }
 }
 
@@ -247,46 +243,17 @@ impl Workload for Upgrade {
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("upgrade", 0);
-        self.set_timer(world, OPERATOR);
-        self.set_timer(world, USER);
+        self.pause(world);
         Ok(())
     }
 
-    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
         if world.phase() != Phase::Faults {
             return Ok(());
         }
-        self.set_timer(world, timer);
-        self.check_outdated(world)?;
-        if timer == USER {
-            self.ask(world);
-        } else if Severity::of(&world.plan.faults) == Severity::Full {
-            self.operate(world);
-        }
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        match answer {
-            Answer::Reply(Ok(_)) if Protocol::needed_by(&call.call.request) > self.from => self.steps.done += 1,
-            Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
-            _ => {}
-        }
-        let Some((node_meta, read)) = self.open.remove(&id) else { return Ok(()) };
-        match answer {
-            Answer::Reply(Ok(Response::QueryCreated(query))) => self.read_again(world, node_meta, query),
-            Answer::Reply(Ok(Response::Queries(queries))) => {
-                let found = queries.value.first().map(|query| &query.service.node_meta);
-                require!(
-                    found.is_none_or(|found| *found == node_meta),
-                    "upgrade/query-preserved",
-                    [],
-                    "query {read:?} was created with the node metadata {node_meta:?}, but now has {found:?}"
-                );
-            }
-            _ => {}
-        }
-        Ok(())
+        self.pause(world);
+        self.operate(world);
+        self.check_outdated(world)
     }
 
     /// Provisions some wiped servers with the previous build, as if from an old image.

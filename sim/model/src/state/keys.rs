@@ -1,6 +1,7 @@
 //! Writes to keys: puts, locks, deletions, TTLs, transactions and rollbacks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use lictor_core::api::history::{Answer, Scope};
@@ -99,6 +100,11 @@ impl State {
         for (key, _) in crate::history::within(&self.ttls.clone(), scope) {
             self.ttls.remove(key);
         }
+    }
+
+    /// Returns the time until a key expires, as of the last clock reading in the log.
+    pub fn time_left(&self, key: &Key) -> Option<Duration> {
+        self.ttls.get(key).map(|(deadline, _)| deadline.saturating_sub(self.clock))
     }
 
     /// Applies a put with a TTL, or deletes expired keys.

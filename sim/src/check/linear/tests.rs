@@ -60,7 +60,7 @@ impl History {
     }
 
     fn is_good(&self) -> bool {
-        match check(&self.0) {
+        match check(&self.0, &[]) {
             Finding::Linearizable => true,
             Finding::Violated(_) => false,
             Finding::Undecided => panic!("such a small history can be decided"),
@@ -193,7 +193,7 @@ fn violation_lists_only_the_contradicting_operations() {
     history.get(None, 1_000, 1_001);
     let lost = history.0.len() - 1;
     history.set(1_002, 1_003);
-    let Finding::Violated(Witness { what, operations }) = check(&history.0) else { panic!("a write is lost") };
+    let Finding::Violated(Witness { what, operations }) = check(&history.0, &[]) else { panic!("a write is lost") };
     assert_eq!(operations, [last, lost], "{what}");
     assert_eq!(what.lines().count(), 3, "{what}");
 }
@@ -204,7 +204,8 @@ fn violation_lists_only_the_contradicting_operations() {
 fn every_subset_of_a_linearizable_history_can_be_ordered() {
     for history in (0..500).map(random_history).filter(History::is_good) {
         let observed = indexes(&history.0, &KEY).unwrap();
-        let steps: Vec<Step> = history.0.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY)).collect();
+        let steps: Vec<Step> =
+            history.0.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY, &observed)).collect();
         for part in 0..1_u32 << history.0.len() {
             let part = (0..history.0.len()).filter(|op| part & 1 << op != 0).collect();
             assert!(!witness::contradicts(&observed, &steps, &part), "{part:?} of {steps:?}");
@@ -255,9 +256,15 @@ fn random_history(seed: u64) -> History {
 /// checker, but none of its optimizations.
 fn some_order_fits(history: &[Op]) -> bool {
     let observed = indexes(history, &KEY).expect("random histories read what was written");
-    let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY)).collect();
-    let start =
-        Configuration { state: State::Absent, created: None, modified: Index(0), linearized: 0, deletes_used: 0 };
+    let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY, &observed)).collect();
+    let start = Configuration {
+        state: State::Absent,
+        created: None,
+        modified: Index(0),
+        linearized: 0,
+        deletes_used: 0,
+        replacements_used: 0,
+    };
     fits(&Search::new(&observed, &steps), start, 0)
 }
 
@@ -281,4 +288,25 @@ fn fits(search: &Search<'_>, from: Configuration, used: u32) -> bool {
         };
         next.is_some_and(|next| fits(search, next, used | 1 << n))
     })
+}
+
+#[test]
+fn a_restore_explains_one_step_back_while_it_runs() {
+    use lictor_core::api::snapshot;
+
+    let restore = |from, to| {
+        let request = snapshot::Request::Restore { id: uuid::Uuid::nil(), step: snapshot::Step::Finish { pieces: 1 } };
+        let write = OutsideWrite::of(&request.into(), Instant::from_millis(from)).unwrap();
+        [write.ended(Instant::from_millis(to), &Outcome::Answer(Response::Done(true))).unwrap()]
+    };
+    let mut history = History::default();
+    let first = history.set(0, 1);
+    let second = history.set(10, 11);
+    history.get(Some((first, 1, 1)), 20, 21);
+    assert_eq!(check(&history.0, &restore(12, 40)), Finding::Linearizable);
+    assert!(matches!(check(&history.0, &restore(2, 9)), Finding::Violated(_)));
+    assert!(matches!(check(&history.0, &restore(22, 40)), Finding::Violated(_)));
+
+    history.get(Some((second, 1, 2)), 30, 31);
+    assert!(matches!(check(&history.0, &restore(12, 40)), Finding::Violated(_)));
 }

@@ -6,18 +6,15 @@
 //! time span or not at all, and its value is never read. If there is still no valid order, the subset is contradictory
 //! regardless of the other operations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
-use super::{Act, Search, Step, Stuck, Witness};
+use super::{Act, OUTSIDE, Observed, Search, Step, Stuck, Witness};
 use crate::event_log::name;
 use crate::kernel::history::{Op, OpId, describe, describe_outcome};
-
-/// Create and modify index of each value that was read.
-type Observed = BTreeMap<OpId, (Index, Index)>;
 
 /// Builds the evidence for a linearizability violation: a small set of operations on `key` that have no valid order.
 /// `stuck` is the operation that the search could not linearize.
@@ -52,7 +49,7 @@ pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &
 /// contradiction.
 fn smallest_part(observed: &Observed, steps: &[Step]) -> BTreeSet<OpId> {
     // Prefer the subset with the earliest operations, because a write is more informative than the reads of its value.
-    let mut part: Vec<OpId> = steps.iter().rev().map(|step| step.op).collect();
+    let mut part: Vec<OpId> = steps.iter().rev().map(|step| step.op).filter(|op| *op != OUTSIDE).collect();
     let mut size = part.len();
     while size > 1 {
         size = size.div_ceil(2);
@@ -79,13 +76,14 @@ pub(super) fn contradicts(observed: &Observed, steps: &[Step], part: &BTreeSet<O
         // An operation that refers to an omitted value is omitted as well.
         let is_kept = part.contains(&step.op)
             && match step.act {
+                Act::Replace => true,
                 Act::Read(writer) => writer.is_none_or(|writer| !left_out.contains(&writer)),
                 Act::Put { expected } | Act::Delete { expected } => {
                     expected.is_none_or(|index| !unknown_indexes.contains(&index))
                 }
             };
         match step.act {
-            _ if is_kept => Some(*step),
+            _ if is_kept || step.op == OUTSIDE => Some(*step),
             Act::Read(_) => None,
             _ if step.done == Some(false) => None,
             // The put's value may be read within the subset, so drop only its condition.

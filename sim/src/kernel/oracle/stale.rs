@@ -11,7 +11,7 @@ use lictor_core::id::Index;
 use super::model::Model;
 use crate::event_log::name;
 use crate::kernel::history::{Op, entries_of, index_of, read_options};
-use crate::violation;
+use crate::{tally, violation};
 
 /// The indexes that reads have returned so far.
 #[derive(Debug)]
@@ -44,6 +44,7 @@ impl Reads {
             return Err(violation!("kv/response-type", [], "unexpected response to a read: {response:?}"));
         };
         let stale = read.consistency == Consistency::Stale;
+        tally::checked(if stale { "kv/monotonic-stale-read" } else { "kv/read-is-current" });
         let low = if stale { self.reached_by(op) } else { op.floor };
         let Some(index) = model.find(|key| op.concerns(key), entries, low, model.applied()) else {
             let found = model.find(|key| op.concerns(key), entries, Index(0), model.applied());
@@ -84,7 +85,7 @@ impl Reads {
         let Request::Put { key, value, .. } = &op.request else { return Ok(()) };
         let index = match model.has_repeated_values {
             true => model.first_index_of(key, value, op.floor).filter(|_| *done),
-            false => model.index_of(key, value),
+            false => model.first_index_of(key, value, Index(0)),
         };
         match (done, index) {
             (true, Some(index)) => {
