@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Service;
-use lictor_core::api::health::{CRITICAL, Instance as Healthy, PASSING};
+use lictor_core::api::health::Instance as Healthy;
 use lictor_core::api::{Call, Consistency, Read, ReadMeta, Response};
 use lictor_core::dns::{Answer, Data, Following, Kind, Lookup, Options, Question, look_up};
 use lictor_core::rng::Rng;
-use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
+use super::names::dns::{Asked, Judge, Subject};
 use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::kernel::World;
@@ -26,14 +26,12 @@ use crate::{require, violation};
 /// Number of steps between two DNS queries.
 const INTERVAL: u64 = 120;
 
-/// The interval between alias lookups, as a multiple of `INTERVAL`. If the plan has no workloads, only servers are
-/// registered, and ordinary DNS queries also use this longer interval.
+/// The interval between alias lookups, as a multiple of `INTERVAL`. While only servers are registered, ordinary DNS
+/// queries also use this longer interval.
 const RARELY: u64 = 7;
 
 /// The configured TTLs in seconds, by service name pattern. Each of the first few services gets a different TTL.
 const TTLS: [(&str, u64); 4] = [("service-0", 5), ("service-0*", 6), ("service-*", 7), ("*", 8)];
-const TTL_OF: [(&str, u32); 2] = [("service-0", 5), ("service-1", 7)];
-const OTHER_TTL: u32 = 8;
 
 /// Maximum age of the data in an answer.
 const MAX_STALE: Duration = Duration::from_millis(500);
@@ -50,15 +48,8 @@ impl Checker for Dns {
         if !self.steps.is_multiple_of(INTERVAL) || world.plan.pool.is_none() {
             return Ok(());
         }
-        // The `names` workload registers IPv6 and tagged addresses, and checks DNS against its own complete model.
-        if world.plan.has("names") {
-            return Ok(());
-        }
         let is_rare = self.steps.is_multiple_of(RARELY * INTERVAL);
-        if !is_rare && world.plan.workloads.is_empty() {
-            return Ok(());
-        }
-        let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
+let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
         // A view cannot resolve a token that is missing from its store.
         let acl = &agent.view().config().acl;
         let lacks_token = acl.master_token.as_ref().map_or(acl.is_on(), |token| agent.store().token(token).is_none());
@@ -66,51 +57,40 @@ impl Checker for Dns {
             return Ok(());
         }
         // The view was published by the last batch, so it may be older than the store.
-        let store = agent.store();
-        if agent.view().index() != store.index() || !agent.raft().has_state() {
+        if agent.view().index() != agent.store().index() || !agent.raft().has_state() {
             return Ok(());
         }
-        let services: BTreeSet<&str> =
-            store.nodes().flat_map(|node| store.services_of(&node.name)).map(|service| &*service.name).collect();
-        let chosen = (self.steps / INTERVAL) as usize % services.len().max(1);
-        let Some(name) = services.into_iter().nth(chosen) else { return Ok(()) };
+        let state = world.record.model.at(agent.store().index());
+        let is_label = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let services = state.nodes().flat_map(|node| state.services_of(&node.name));
+        let services: BTreeSet<&str> = services.map(|service| &*service.name).filter(is_label).collect();
+        let rng = &mut Rng::seeded(self.steps);
+        let chosen = services.iter().nth(rng.below(services.len().max(1) as u64) as usize);
+        let Some(name) = chosen.filter(|_| is_rare || services.len() > 1) else { return Ok(()) };
         let options = Options {
-            only_passing: self.steps.is_multiple_of(2 * INTERVAL),
+            datacenter: world.hosts[host].config.datacenter.clone(),
+only_passing: rng.one_in(2),
             max_stale: MAX_STALE,
             service_ttl: TTLS.map(|(name, ttl)| (name.to_owned(), Duration::from_secs(ttl))).into(),
             ..Options::default()
         };
         let now = world.hosts[host].clock.local(world.now());
         let ask = |question: &Question| ask(agent, &options, question, (now, self.steps));
-        let question = question(&format!("{name}.service.consul"));
+        let kind = *rng.pick(&[Kind::A, Kind::A, Kind::Srv]);
+let question = Question { kind, ..question(&format!("{name}.service.consul")) };
         let Some(answer) = ask(&question)? else { return Ok(()) };
-        let (addresses, expected) = (addresses(&answer), healthy(store, name, options.only_passing));
-        require!(
-            addresses == expected,
-            "dns/healthy-addresses",
-            [Host(host)],
-            "{} resolved {name} to {addresses:?}, but the healthy addresses are {expected:?}",
-            event_log::name(host)
-        );
-        let ttl = answer.answers.first().map(|record| record.ttl);
-        let known = TTL_OF.iter().find(|(known, _)| *known == name).map_or(OTHER_TTL, |(_, ttl)| *ttl);
-        require!(
-            ttl.is_none_or(|ttl| ttl == known),
-            "dns/ttl",
-            [Host(host)],
-            "the DNS answer for {name} has a TTL of {ttl:?} s, expected {known} s"
-        );
+        let subject = Subject::Service(name.to_lowercase(), None);
+        let asked = Asked { question, subject, datacenter: options.datacenter.clone(), domain: options.domain.clone(), most: usize::MAX };
+        let judge = Judge { options: &options, asked: &asked, answer: &answer, is_elsewhere: false };
+        judge.check(std::slice::from_ref(state), false, None)?;
         // Only the workload that registered an alias knows its target.
         if !is_rare || answer.answers.iter().any(|record| record.target().is_some()) {
             return Ok(());
         }
-
-        let nodes: Vec<_> = store.nodes().collect();
-        let Some(node) = nodes.get((self.steps / INTERVAL / RARELY) as usize % nodes.len().max(1)) else {
-            return Ok(());
-        };
-        let of_node = node.address.parse().into_iter().collect();
-        for (target, expected) in [(question.name, expected), (format!("{}.node.consul", node.name), of_node)] {
+        let node = state.node(&world.hosts[host].config.name);
+        let node = node.map(|node| (format!("{}.node.consul", node.name), node.address.parse().into_iter().collect()));
+        let service = (kind == Kind::A).then(|| (asked.question.name, addresses(&answer)));
+        for (target, expected) in service.into_iter().chain(node) {
             let Some(addresses) = resolve_through_aliases(&options, &target, ask)? else { continue };
             require!(
                 addresses == expected,
@@ -122,22 +102,6 @@ impl Checker for Dns {
         }
         Ok(())
     }
-}
-
-/// Returns the IPv4 addresses of the instances that have no critical check. With `only_passing`, all checks must be
-/// passing.
-fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
-    let mut addresses = BTreeSet::new();
-    for node in store.nodes() {
-        for service in store.services_of(&node.name).filter(|service| service.name.eq_ignore_ascii_case(name)) {
-            let concerns = |id: &str| id.is_empty() || id.eq_ignore_ascii_case(&service.id);
-            let fails = |status: &str| status == CRITICAL || only_passing && status != PASSING;
-            let is_down = store.checks_of(&node.name).any(|check| concerns(&check.service_id) && fails(&check.status));
-            let address = if service.address.is_empty() { &node.address } else { &service.address };
-            addresses.extend(address.parse::<IpAddr>().ok().filter(|address| address.is_ipv4() && !is_down));
-        }
-    }
-    addresses
 }
 
 fn question(name: &str) -> Question {

@@ -41,6 +41,7 @@ pub(crate) mod transactions;
 pub(crate) mod txn;
 pub(crate) mod wakes;
 pub(crate) mod watch;
+pub(crate) mod window;
 
 pub use crate::kernel::checker::{CheckOutcome, Checker};
 pub(crate) use crate::kernel::ensure;
@@ -63,6 +64,8 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(gossip::Pool),
         Box::new(catalog::Catalog::default()),
         Box::new(dns::Dns::default()),
+Box::new(filters::Filters::default()),
+Box::new(names::Discovery::default()),
         Box::new(propagation::Propagation::new(plan)),
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),

@@ -122,7 +122,24 @@ fn escape(bytes: &[u8]) -> String {
 /// Encodes a call to an agent in `datacenter`. `rng` chooses among equivalent encodings. Returns `None` if the request
 /// has no route or the encoder does not support it.
 pub(super) fn encode(rng: &mut Rng, call: &Call, datacenter: &str) -> Option<Draft> {
+    let mut inner = |request: &Request| encode(rng, &Call { request: request.clone(), ..call.clone() }, datacenter);
     let mut draft = match &call.request {
+        Request::Cached(cached) => {
+            let draft = inner(&cached.request)?.flag("cached", true);
+            return Some(match cached.freshness.max_age.map(|age| age.as_secs()) {
+                None => draft,
+                Some(0) => draft.header("Cache-Control", "no-cache"),
+                Some(seconds) => draft.header("Cache-Control", format!("max-age={seconds}")),
+            });
+        }
+        Request::Refined(refined) => {
+            let criteria = refined.criteria().cloned().unwrap_or_default();
+            let draft = inner(&refined.request)?
+                .params("tag", criteria.tags)
+                .params("filter", Some(criteria.expression).filter(|text| !text.is_empty()))
+                .params("max_stale", refined.max_stale().map(|bound| format!("{}ms", bound.as_millis())));
+            return Some(draft);
+        }
         Request::Kv(request) => kv(rng, request),
         Request::Catalog(request) => catalog(request)?,
         Request::Health(request) => health(request),
@@ -202,7 +219,8 @@ fn catalog(request: &catalog::Request) -> Option<Draft> {
         catalog::Request::RegisterKeepingNode(what) => register(what, true),
         catalog::Request::Deregister(what) => Draft::new("PUT", "catalog/deregister", "")
             .json(&json!({ "Node": what.node, "ServiceID": what.service_id, "CheckID": what.check_id })),
-        catalog::Request::Node { name, .. } => Draft::new("GET", "catalog/node/", name),
+        catalog::Request::Nodes { filter, .. } => Draft::new("GET", "catalog/nodes", "").filter(filter),
+catalog::Request::Node { name, .. } => Draft::new("GET", "catalog/node/", name),
         catalog::Request::Service { name, tag, filter, .. } => {
             Draft::new("GET", "catalog/service/", name).params("tag", tag).filter(filter)
         }

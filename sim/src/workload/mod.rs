@@ -19,6 +19,7 @@ pub(crate) mod client;
 mod components;
 pub mod copies;
 pub mod exec;
+mod existing;
 mod expiry;
 pub mod filters;
 mod history;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use lictor_core::api::catalog::{self, Check, Node, Service};
+use lictor_core::api::catalog::{self, Node, Service};
 use lictor_core::api::{Request, Response, health};
 
-use super::{State, Window};
+use super::distance;
 use crate::check::CheckOutcome;
+use crate::check::filters::rows::{Row, rows_of};
+use crate::check::window::Window;
+use crate::kernel::OpenCall;
 use crate::require;
-
-/// A row in a list, identified by its node name and its ID on that node.
-type Row = (String, String);
 
 /// Returns a node as other datacenters see it.
 fn wan_node(node: &Node) -> Arc<Node> {
@@ -42,7 +42,7 @@ pub(super) fn translate(instance: &mut health::Instance) {
 
 /// Checks WAN address translation. Rewrites the addresses in `response` as the HTTP server would, and compares the
 /// result with the model's.
-pub(crate) fn check_translation(response: &Response, asked: Option<&str>, own: &str) -> CheckOutcome {
+pub(super) fn check_translation(response: &Response, asked: Option<&str>, own: &str) -> CheckOutcome {
     let mut actual = response.clone();
     if actual.is_from_other_datacenter(asked, own) {
         actual.use_wan_addresses();
@@ -77,66 +77,35 @@ pub(crate) fn check_translation(response: &Response, asked: Option<&str>, own: &
     Ok(())
 }
 
-/// Checks the contents and order of a list response. `agent` is the name of the agent that received the call.
-pub(crate) fn check_order(
-    window: Window<'_>,
-    (datacenter, agent): (&str, &str),
-    request: &Request,
-    response: &Response,
-) -> CheckOutcome {
-    let Some(actual) = rows_of(response).filter(|_| !window.may_hide(datacenter)) else { return Ok(()) };
-    let states = window.states(datacenter);
+/// Checks the order of a list, and the cost of a list that a read-only view returned.
+pub(super) fn check_list(window: Window<'_>, call: &OpenCall, response: &Response) -> CheckOutcome {
+    let (Request::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
+    | Request::Health(
+        health::Request::Service { filter, .. } | health::Request::Checks { filter, .. } | health::Request::State { filter, .. },
+    )) = call.call.request.unwrapped()
+    else {
+        return Ok(());
+    };
+    let (rows, _) = rows_of(response).unwrap_or_default();
+    let is_shared = response.shares_rows() || rows.is_empty() || matches!(response, Response::Checks(_));
     require!(
-        states.iter().any(|state| expected_rows(state, agent, request).is_none_or(|rows| rows == actual)),
+        call.is_fed || is_shared && !response.is_long(),
+        "catalog/response-cost",
+        [],
+        "a read-only view returned {} rows that are expensive to encode, or that are copies of the store's rows",
+        rows.len()
+    );
+    let origin = match filter.near.as_deref() {
+        Some("_agent") => window.world.hosts[call.host].config.name.as_str(),
+        Some(node) => node,
+        None => return Ok(()),
+    };
+    let nodes: Vec<_> = rows.iter().map(Row::node_name).collect();
+    require!(
+        window.states().iter().any(|state| nodes.is_sorted_by_key(|it| (distance(state, origin, it), it.to_lowercase()))),
         "catalog/nearest-first",
         [],
-        "{agent} answered {request:?} in {datacenter} with {actual:?}, expected {:?}",
-        expected_rows(&states[0], agent, request)
+        "the nodes {nodes:?} are not sorted by their distance from {origin}"
     );
     Ok(())
-}
-
-/// Returns the rows of a list response, or `None` for any other response.
-pub(crate) fn rows_of(response: &Response) -> Option<Vec<Row>> {
-    Some(match response {
-        Response::Nodes(read) => read.value.iter().map(node_row).collect(),
-        Response::Instances(read) => read.value.iter().map(|it| service_row(&it.node, &it.service)).collect(),
-        Response::HealthOf(read) => read.value.iter().map(|it| service_row(&it.node, &it.service)).collect(),
-        Response::Checks(read) => read.value.iter().map(check_row).collect(),
-        _ => return None,
-    })
-}
-
-fn expected_rows(state: &State, agent: &str, request: &Request) -> Option<Vec<Row>> {
-    let (filter, mut rows): (_, Vec<Row>) = match request {
-        Request::Catalog(catalog::Request::Nodes { filter, .. }) => (filter, state.nodes().map(node_row).collect()),
-        Request::Catalog(catalog::Request::Service { name, filter, .. })
-        | Request::Health(health::Request::Service { name, filter, .. }) => {
-            (filter, state.instances(Some(name)).iter().map(|it| service_row(&it.node, &it.service)).collect())
-        }
-        Request::Health(health::Request::Checks { service, filter, .. }) => {
-            let checks = state.checks().filter(|check| check.service_name.eq_ignore_ascii_case(service));
-            (filter, checks.map(check_row).collect())
-        }
-        Request::Health(health::Request::State { state: status, filter, .. }) => {
-            let checks = state.checks().filter(|check| status == "any" || check.status == *status);
-            (filter, checks.map(check_row).collect())
-        }
-        _ => return None,
-    };
-    let origin = filter.near.as_deref().map_or("", |near| if near == "_agent" { agent } else { near });
-    rows.sort_by_cached_key(|(node, _)| state.distance(origin, node));
-    Some(rows)
-}
-
-fn node_row(node: &Arc<Node>) -> Row {
-    (node.name.clone(), String::new())
-}
-
-fn service_row(node: &Node, service: &Service) -> Row {
-    (node.name.clone(), service.id.clone())
-}
-
-fn check_row(check: &Arc<Check>) -> Row {
-    (check.node.clone(), check.id.clone())
 }

@@ -9,14 +9,13 @@ use lictor_core::api::catalog::Node;
 use lictor_core::api::health::Instance;
 use lictor_core::api::{Error, Reply, Response};
 use lictor_core::dns::{Answer, Code, Data, Kind, Options, Question, Record};
+use lictor_model::State;
 
 use super::catalog::{translate, translate_node};
-use super::{State, has_tag, is_healthy, queries_in};
+use super::{has_tag, instances_of, is_healthy};
 use crate::check::CheckOutcome;
 use crate::require;
-
-/// The service TTLs in seconds, in descending order of precedence.
-pub(crate) const SERVICE_TTLS: [(&str, u32); 4] = [("web", 11), ("web*", 12), ("db*", 13), ("d*", 14)];
+use crate::tally::exempts;
 
 /// The object that a DNS name refers to.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,48 +104,37 @@ pub(crate) struct Judge<'a> {
 
 impl Judge<'_> {
     /// Checks the answer against each possible state of the store. `last` is the agent's last reply, or `None` if the
-    /// lookup sent no request to the agent.
-    pub(crate) fn check(&self, states: &[State], last: Option<&Reply>) -> CheckOutcome {
-        let mut newest = None;
-        let mut accepts = |expected: Expected| {
-            let is_accepted = self.accepts(&expected);
-            newest.get_or_insert(expected);
-            is_accepted
-        };
-        let subject = &self.asked.subject;
-        let is_accepted = match last {
-            Some(Err(Error::NoSuchQuery)) => {
-                subject.code_without_records() == Code::Found && accepts(Expected::empty(Code::Found))
-            }
-            Some(Err(Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })) => {
-                accepts(Expected::empty(subject.code_without_records()))
-            }
-            Some(Err(_)) => accepts(Expected::empty(Code::Failed)),
-            _ => {
-                // A name without records requires a second read, which may observe a different state.
-                let mut has_second_read = false;
-                let first = |state: &State| {
-                    let expected = self.first_read(state, last);
-                    has_second_read |= expected.is_none();
-                    expected
-                };
-                let is_first = states.iter().filter_map(first).any(&mut accepts);
-                is_first || has_second_read && states.iter().any(|state| accepts(self.second_read(state)))
-            }
-        };
+    /// lookup sent no request to the agent. If `may_hide` is set, a read may also have seen no rows.
+    pub(crate) fn check(&self, states: &[Arc<State>], may_hide: bool, last: Option<&Reply>) -> CheckOutcome {
         require!(
-            is_accepted,
+            self.is_explained(states, last)
+                || exempts("dns/exact-answer", may_hide && self.is_explained(&[states, &[Arc::default()]].concat(), last)),
             "dns/exact-answer",
             [],
             "the answer to {:?} matches no state that existed during the lookup\n    answer: {:?}\n    expected now: \
-         {newest:?}",
+             {:?}",
             self.asked,
-            self.answer
+            self.answer,
+            self.first_read(&states[0], last).unwrap_or_else(|| self.second_read(&states[0]))
         );
         Ok(())
     }
 
-    fn accepts(&self, expected: &Expected) -> bool {
+    fn is_explained(&self, states: &[Arc<State>], last: Option<&Reply>) -> bool {
+        let code = self.asked.subject.code_without_records();
+        match last {
+            Some(Err(Error::NoSuchQuery)) => code == Code::Found && self.accepts(&Expected::empty(code)),
+            Some(Err(Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })) => self.accepts(&Expected::empty(code)),
+            Some(Err(_)) => self.accepts(&Expected::empty(Code::Failed)),
+            // A name without records requires a second read, which may observe a different state.
+            _ => states.iter().any(|state| match self.first_read(state, last) {
+                Some(expected) => self.accepts(&expected),
+                None => states.iter().any(|state| self.accepts(&self.second_read(state))),
+            }),
+        }
+    }
+
+fn accepts(&self, expected: &Expected) -> bool {
         let Answer { code, answers, authority, additionals } = self.answer;
         let is_selection = match expected.is_ordered {
             true => distinct(&expected.pool).starts_with(answers),
@@ -183,7 +171,7 @@ impl Judge<'_> {
                 _ => Expected::empty(subject.code_without_records()),
             },
             Subject::Udp(service) => {
-                let mut instances = state.instances(Some(service));
+                let mut instances = instances_of(state, Some(service));
                 instances.retain(|instance| !self.options.only_passing || is_healthy(instance, true, &[]));
                 instances.iter().find(|instance| has_tag(instance, "udp"))?;
                 self.service(state, service, Some("udp"))
@@ -210,7 +198,7 @@ impl Judge<'_> {
         let has_children = match &self.asked.subject {
             Subject::Udp(service) => return self.service(state, service, None),
             Subject::Reverse(address) => {
-                let mut instances = state.instances(None);
+                let mut instances = instances_of(state, None);
                 instances.retain(|instance| instance.service.address.parse() == Ok(*address));
                 let name = |it: &Instance| self.name_in(&self.asked.datacenter, "service", &it.service.name);
                 let unknown = || Expected { is_elsewhere: true, ..Expected::empty(Code::NoSuchName) };
@@ -218,12 +206,12 @@ impl Judge<'_> {
             }
             Subject::Node(parent) => state.nodes().any(|node| is_below(&node.name, parent)),
             Subject::Service(service, Some(parent)) => {
-                let instances = state.instances(Some(service));
+                let instances = instances_of(state, Some(service));
                 instances.iter().flat_map(|it| it.service.tags.iter().flatten()).any(|tag| is_below(tag, parent))
             }
             Subject::Query(parent) => {
-                let applies = |kind: &str, name: &str| !state.is_hidden && (!kind.is_empty() || is_below(name, parent));
-                queries_in(&state.store).iter().any(|query| applies(&query.template.kind, &query.name))
+                let applies = |kind: &str, name: &str| !kind.is_empty() || is_below(name, parent);
+                state.queries.values().any(|query| applies(&query.template.kind, &query.name))
             }
             _ => false,
         };
@@ -234,7 +222,7 @@ impl Judge<'_> {
         let Asked { question: Question { name, kind, .. }, datacenter, .. } = self.asked;
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
         if matches!(kind, Kind::Ns | Kind::Any) {
-            for server in state.instances(Some("consul")).iter().take(3) {
+            for server in instances_of(state, Some("consul")).iter().take(3) {
                 let target = self.name_in(datacenter, "node", &server.node.name);
                 additionals.extend(host(&target, self.node_ttl(), &node_addresses(&server.node, "lan"), Kind::Any));
                 answers.push(Record { name: name.clone(), ttl: self.node_ttl(), data: Data::Ns(target) });
@@ -259,7 +247,7 @@ impl Judge<'_> {
     }
 
     fn service(&self, state: &State, service: &str, tag: Option<&str>) -> Expected {
-        let mut instances = state.instances(Some(service));
+        let mut instances = instances_of(state, Some(service));
         instances.retain(|it| is_healthy(it, self.options.only_passing, &[]) && tag.is_none_or(|tag| has_tag(it, tag)));
         self.instances(instances, &self.asked.datacenter, self.service_ttl(service))
     }
@@ -339,12 +327,11 @@ impl Judge<'_> {
         self.options.node_ttl.as_secs() as u32
     }
 
+    /// Returns the TTL for the service's name, or otherwise for the longest pattern that matches the name.
     fn service_ttl(&self, service: &str) -> u32 {
-        let applies = |pattern: &str| {
-            let matches = pattern.strip_suffix('*').map_or(pattern == service, |prefix| service.starts_with(prefix));
-            matches && self.options.service_ttl.contains_key(pattern)
-        };
-        SERVICE_TTLS.iter().find(|(pattern, _)| applies(pattern)).map_or(0, |(_, ttl)| *ttl)
+        let ttls = &self.options.service_ttl;
+        let by_prefix = || (0..=service.len()).rev().find_map(|end| ttls.get(&format!("{}*", service.get(..end)?)));
+        ttls.get(service).or_else(by_prefix).map_or(0, |ttl| ttl.as_secs() as u32)
     }
 }
 

@@ -1,98 +1,79 @@
-//! Models of service discovery: [DNS answers](dns), [prepared queries](queries), and [sorted or translated catalog reads](catalog).
+//! Checks service discovery: [DNS answers](dns), [prepared queries](queries), and [sorted or translated catalog
+//! reads](catalog).
 
-pub(crate) mod catalog;
+mod catalog;
 pub(crate) mod dns;
 pub(crate) mod queries;
 
 use std::sync::Arc;
 
-use lictor_core::api::catalog::{Check, Node};
 use lictor_core::api::health::Instance;
-use lictor_core::api::prepared::{self, Query};
-use lictor_core::api::{ReadOptions, Response};
-use lictor_core::coordinate::distance;
-use lictor_core::store::Store;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::api::{Request, Response};
+use lictor_core::coordinate;
+use lictor_core::id::CallId;
+use lictor_core::time::Duration;
+use lictor_model::State;
 
-use super::store_history::StoreHistory;
-use crate::kernel::World;
-use crate::kernel::remote::datacenter_name;
+use super::window::{Window, sees_everything, unwrapped};
+use super::{CheckOutcome, Checker};
+use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
 
-/// The time span of a call. It determines which states the call may have observed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Window<'a> {
-    pub(crate) world: &'a World,
-    pub(crate) since: Instant,
-    pub(crate) is_stale: bool,
+/// The number of consecutive results in catalog order which shows that prepared queries do not shuffle them.
+const MAX_UNSHUFFLED: u32 = 40;
+
+/// A checker for the executions of prepared queries, and for the order and addresses of catalog reads.
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    unshuffled: u32,
 }
 
-impl Window<'_> {
-    /// Returns whether `acl.down_policy` may hide rows from a query's result. This is possible when a server has to ask
-    /// another datacenter to resolve the token.
-    pub(crate) fn may_hide(&self, datacenter: &str) -> bool {
-        let plan = &self.world.plan;
-        plan.has_access_control() && (plan.is_secondary() || datacenter != datacenter_name(0))
-    }
-
-    /// Returns every state of a datacenter that the reply being checked could reflect, newest first.
-    pub(crate) fn states(&self, datacenter: &str) -> Vec<State> {
-        let versions = StoreHistory::versions(self.world, datacenter, self.since, self.is_stale);
-        let variants: &[bool] = if self.may_hide(datacenter) { &[false, true] } else { &[false] };
-        let states =
-            |store: Arc<Store>| variants.iter().map(move |&is_hidden| State { store: Arc::clone(&store), is_hidden });
-        versions.into_iter().flat_map(states).collect()
-    }
-}
-
-/// One version of a store, as a caller sees it.
-#[derive(Debug)]
-pub(crate) struct State {
-    store: Arc<Store>,
-    /// Whether access control hides all rows from the caller.
-    is_hidden: bool,
-}
-
-impl State {
-    fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.store.nodes().filter(|_| !self.is_hidden)
-    }
-
-    fn checks(&self) -> impl Iterator<Item = &Arc<Check>> {
-        self.nodes().flat_map(|node| self.store.checks_of(&node.name))
-    }
-
-    /// Returns the instances of the named service, or of all services if `name` is `None`, ordered by node and ID.
-    fn instances(&self, name: Option<&str>) -> Vec<Instance> {
-        let mut instances = Vec::new();
-        for node in self.nodes() {
-            let services = self.store.services_of(&node.name);
-            for service in services.filter(|service| name.is_none_or(|name| service.name.eq_ignore_ascii_case(name))) {
-                let applies = |id: &str| id.is_empty() || id.eq_ignore_ascii_case(&service.id);
-                let checks = self.store.checks_of(&node.name).filter(|check| applies(&check.service_id));
-                let mut checks: Vec<_> = checks.cloned().collect();
-                checks.sort_by(|a, b| a.id.cmp(&b.id));
-                instances.push(Instance { node: Arc::clone(node), service: Arc::clone(service), checks });
-            }
+impl Checker for Discovery {
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        let request = call.call.request.unwrapped();
+        let (Answer::Reply(reply), Request::Catalog(_) | Request::Health(_) | Request::Prepared(_)) = (answer, request)
+        else {
+            return Ok(());
+        };
+        if !sees_everything(world, call) {
+            return Ok(());
         }
-        instances
+        let config = &world.hosts[call.host].config;
+        let window = Window::of(world, call);
+        queries::check(window, &config.name, request, reply)?;
+        let Ok(response) = reply else { return Ok(()) };
+        if let Response::Executed(read) = response
+            // Instances on the same node have the same distance from any origin, so they are always shuffled.
+            && let Some(pair) = read.value.instances.windows(2).find(|pair| pair[0].node == pair[1].node)
+        {
+            self.unshuffled = if pair[0].service.id < pair[1].service.id { self.unshuffled + 1 } else { 0 };
+            require!(self.unshuffled < MAX_UNSHUFFLED, "query/random-order", [], "prepared queries do not shuffle their results");
+        }
+        catalog::check_list(window, call, unwrapped(response))?;
+        catalog::check_translation(unwrapped(response), call.call.datacenter.as_deref(), &config.datacenter)
     }
+}
 
-    /// Returns a node's distance from `origin`, which is the sort key for `?near`. If `origin` has no coordinate, all
-    /// nodes are equally distant.
-    fn distance(&self, origin: &str, node: &str) -> Duration {
-        match (self.store.coordinate(origin), self.store.coordinate(node)) {
-            (Some(origin), Some(node)) => distance(origin, node),
-            _ => Duration::MAX,
+/// Returns the instances of the named service, or of all services if `name` is `None`, ordered by node and ID.
+pub(super) fn instances_of(state: &State, name: Option<&str>) -> Vec<Instance> {
+    let mut instances = Vec::new();
+    for node in state.nodes() {
+        let services = state.services_of(&node.name);
+        for service in services.filter(|service| name.is_none_or(|name| service.name.eq_ignore_ascii_case(name))) {
+            let applies = |id: &str| id.is_empty() || id.eq_ignore_ascii_case(&service.id);
+            let mut checks: Vec<_> = state.checks_of(&node.name).filter(|it| applies(&it.service_id)).cloned().collect();
+            checks.sort_by(|a, b| a.id.cmp(&b.id));
+            instances.push(Instance { node: Arc::clone(node), service: Arc::clone(service), checks });
         }
     }
+    instances
 }
 
-/// Returns all prepared queries of a store.
-pub(crate) fn queries_in(store: &Store) -> Vec<Arc<Query>> {
-    match store.read(&prepared::Request::List { read: ReadOptions::default() }).map(|result| result.reply) {
-        Some(Ok(Response::Queries(read))) => read.value,
-        _ => Vec::new(),
-    }
+/// Returns a node's distance from `origin`, which is the sort key for `?near`. If `origin` has no coordinate, all nodes
+/// are equally distant.
+fn distance(state: &State, origin: &str, node: &str) -> Duration {
+    let both = state.coordinate(origin).zip(state.coordinate(node));
+    both.map_or(Duration::MAX, |(origin, node)| coordinate::distance(origin, node))
 }
 
 fn has_tag(instance: &Instance, tag: &str) -> bool {

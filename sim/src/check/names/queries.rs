@@ -1,17 +1,18 @@
-//! A model of prepared queries: writes, name resolution, templates, filters, order and failover.
+//! A model of prepared queries: name resolution, templates, filters, order and failover.
 
 use std::net::IpAddr;
 
 use lictor_core::api::catalog::Meta;
 use lictor_core::api::health::Instance;
 use lictor_core::api::prepared::{ExecutedQuery, Query, Request, Service};
-use lictor_core::api::{Error, Reply, Response};
-use lictor_core::store::Store;
+use lictor_core::api::{self, Error, Reply, Response};
+use lictor_model::State;
 
-use super::{State, Window, has_tag, is_healthy, queries_in};
+use super::{distance, has_tag, instances_of, is_healthy};
 use crate::check::CheckOutcome;
-use crate::check::store_history::StoreHistory;
+use crate::check::window::{Window, unwrapped};
 use crate::require;
+use crate::tally::exempts;
 
 /// The regular expression for query templates. The model can compute capture groups only for this expression.
 pub(crate) const REGEXP: &str = "^geo-([a-z]+)(-([a-z]+))?$";
@@ -28,9 +29,8 @@ enum Resolved {
     TemplateById,
 }
 
-fn resolve(store: &Store, name: &str) -> Resolved {
-    let queries = queries_in(store);
-    if let Some(query) = queries.iter().find(|query| query.id.to_string().eq_ignore_ascii_case(name)) {
+fn resolve(state: &State, name: &str) -> Resolved {
+    if let Some(query) = state.queries.values().find(|query| query.id.to_string().eq_ignore_ascii_case(name)) {
         let is_plain = query.template.kind.is_empty();
         return if is_plain { Resolved::Found(Box::new(Query::clone(query))) } else { Resolved::TemplateById };
     }
@@ -38,7 +38,7 @@ fn resolve(store: &Store, name: &str) -> Resolved {
         true => query.name.eq_ignore_ascii_case(name),
         false => name.to_lowercase().starts_with(&query.name.to_lowercase()),
     };
-    let longest = queries.iter().filter(|query| !name.is_empty() && applies(query)).max_by_key(|it| it.name.len());
+    let longest = state.queries.values().filter(|query| !name.is_empty() && applies(query)).max_by_key(|it| it.name.len());
     longest.map_or(Resolved::Missing, |query| Resolved::Found(Box::new(render(query, name))))
 }
 
@@ -85,52 +85,67 @@ fn render(template: &Query, name: &str) -> Query {
     query
 }
 
-/// The parameters of a request to execute or explain a prepared query.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Execution<'a> {
-    pub(crate) datacenter: &'a str,
-    pub(crate) name: &'a str,
-    pub(crate) limit: usize,
-    pub(crate) near: Option<&'a str>,
+/// The parameters of an execution that affect the order and the number of its instances.
+#[derive(Clone, Copy, Debug, Default)]
+struct Execution<'a> {
+    limit: usize,
+    near: Option<&'a str>,
     /// The agent that received the call.
-    pub(crate) agent: &'a str,
-    pub(crate) client: Option<IpAddr>,
+    agent: &'a str,
+    client: Option<IpAddr>,
+    /// Whether the down policy hides the local instances.
+    is_hidden: bool,
+}
+
+/// Checks the reply to a request that executes or explains a prepared query. `agent` received the request.
+pub(crate) fn check(window: Window<'_>, agent: &str, request: &api::Request, reply: &Reply) -> CheckOutcome {
+    let (name, execution) = match request {
+        _ if !matches!(reply, Ok(_) | Err(Error::NoSuchQuery | Error::BadQuery(_))) => return Ok(()),
+        api::Request::Prepared(Request::Execute { name, limit, near, client, .. }) => {
+            (name, Execution { limit: *limit, near: near.as_deref(), agent, client: *client, is_hidden: false })
+        }
+        api::Request::Prepared(Request::Explain { name, .. }) => (name, Execution::default()),
+        _ => return Ok(()),
+    };
+    let explains = |state: &State, execution: Execution<'_>| match (resolve(state, name), reply.as_ref().map(unwrapped)) {
+        (Resolved::Found(query), Ok(_)) if !is_modeled(window, &query) => true,
+        (Resolved::Found(query), Ok(Response::Explained(read))) => *read.value == *query,
+        (Resolved::Found(query), Ok(Response::Executed(read))) => execution.explains(window, state, &query, &read.value),
+        (Resolved::Missing, Err(Error::NoSuchQuery)) | (Resolved::TemplateById, Err(Error::BadQuery(_))) => true,
+        _ => false,
+    };
+    let states = window.states();
+    let is_explained = |is_hidden| states.iter().any(|state| explains(state, Execution { is_hidden, ..execution }));
+    require!(
+        is_explained(false) || exempts("query/exact-result", window.may_hide() && is_explained(true)),
+        "query/exact-result",
+        [],
+        "the reply to {request:?} matches no state that existed during the call\n    newest definition of the \
+         prepared query: {:?}\n    reply: {reply:?}",
+        resolve(&states[0], name)
+    );
+    Ok(())
+}
+
+/// Returns whether a query's result depends neither on its own token nor on an unknown regular expression.
+fn is_modeled(window: Window<'_>, query: &Query) -> bool {
+    ["", REGEXP].contains(&query.template.regexp.as_str())
+        && (query.token.is_empty() || !window.world.hosts[0].config.acl.is_on())
 }
 
 impl Execution<'_> {
-    /// Checks a reply. Errors that are unrelated to the query are left to other checkers.
-    pub(crate) fn check(&self, window: Window<'_>, reply: &Reply) -> CheckOutcome {
-        let states = window.states(self.datacenter);
-        let explains = |state: &State| match (resolve(&state.store, self.name), reply) {
-            (Resolved::Found(query), Ok(Response::Explained(read))) => *read.value == *query,
-            (Resolved::Found(query), Ok(Response::Executed(read))) => self.explains(window, state, &query, &read.value),
-            (Resolved::Missing, Err(Error::NoSuchQuery)) | (Resolved::TemplateById, Err(Error::BadQuery(_))) => true,
-            (_, Ok(_) | Err(Error::NoSuchQuery | Error::BadQuery(_))) => false,
-            (_, Err(_)) => true,
-        };
-        require!(
-            states.iter().any(explains),
-            "query/exact-result",
-            [],
-            "the reply to {self:?} matches no state that existed during the call\n    newest definition of the \
-             prepared query: {:?}\n    reply: {reply:?}",
-            resolve(&states[0].store, self.name)
-        );
-        Ok(())
-    }
-
     fn explains(&self, window: Window<'_>, state: &State, query: &Query, result: &ExecutedQuery) -> bool {
-        let lookup = &query.service;
+let lookup = &query.service;
         if result.service != lookup.service || result.dns_ttl != query.dns_ttl {
             return false;
         }
         let local = selected(state, lookup);
-        if !local.is_empty() {
-            let is_local = result.datacenter == self.datacenter && result.failovers == 0;
+        if !local.is_empty() && !self.is_hidden {
+            let is_local = result.datacenter == window.datacenter && result.failovers == 0;
             return is_local && self.is_sorted_selection(state, lookup, &local, &result.instances);
         }
         let mut named: Vec<&String> = lookup.failover.datacenters.iter().flatten().collect();
-        named.retain(|name| *name != self.datacenter);
+        named.retain(|name| *name != window.datacenter);
         named.sort();
         named.dedup();
         let nearest = usize::try_from(lookup.failover.nearest_n).unwrap_or_default();
@@ -139,14 +154,14 @@ impl Execution<'_> {
             return false;
         }
         if result.instances.is_empty() {
-            return result.datacenter == self.datacenter;
+            return result.datacenter == window.datacenter;
         }
-        let is_candidate = result.datacenter != self.datacenter && (nearest > 0 || named.contains(&&result.datacenter));
+        let is_candidate = result.datacenter != window.datacenter && (nearest > 0 || named.contains(&&result.datacenter));
         // The caller's network position is irrelevant in another datacenter.
         let remote = Self { near: None, agent: "", client: None, ..*self };
         let matches =
             |state: &State| remote.is_sorted_selection(state, lookup, &selected(state, lookup), &result.instances);
-        is_candidate && result.failovers > 0 && window.states(&result.datacenter).iter().any(matches)
+        is_candidate && result.failovers > 0 && Window { datacenter: &result.datacenter, ..window }.states().iter().any(|state| matches(state))
     }
 
     /// Returns whether `actual` holds the nearest of the `expected` instances. The instances must be sorted by distance
@@ -163,7 +178,7 @@ impl Execution<'_> {
             node => node,
         };
         let distances = |instances: &[Instance]| -> Vec<_> {
-            instances.iter().map(|instance| state.distance(origin, &instance.node.name)).collect()
+            instances.iter().map(|instance| distance(state, origin, &instance.node.name)).collect()
         };
         let (mut sorted, shown) = (distances(expected), distances(actual));
         sorted.sort();
@@ -173,7 +188,7 @@ impl Execution<'_> {
         }
         // Ties are in random order. Before the origin's instance moved to the front, it could have had any position
         // among the equally distant instances.
-        let own = state.distance(origin, origin);
+        let own = distance(state, origin, origin);
         (0..sorted.len()).filter(|position| sorted[*position] == own).any(|position| {
             let mut order = sorted.clone();
             if position < SEARCH_DEPTH {
@@ -187,7 +202,7 @@ impl Execution<'_> {
 /// Returns the instances that pass all filters of a query.
 fn selected(state: &State, lookup: &Service) -> Vec<Instance> {
     let contains = |meta: &Meta, wanted: &Meta| wanted.iter().all(|(key, value)| meta.get(key) == Some(value));
-    let mut instances = state.instances(Some(&lookup.service));
+    let mut instances = instances_of(state, Some(&lookup.service));
     instances.retain(|instance| {
         let allows = |tag: &String| has_tag(instance, tag.trim_start_matches('!')) != tag.starts_with('!');
         !lookup.connect
@@ -197,76 +212,4 @@ fn selected(state: &State, lookup: &Service) -> Vec<Instance> {
             && lookup.tags.iter().flatten().all(allows)
     });
     instances
-}
-
-/// Checks the reply to a prepared query write, and checks the write's effect. If the query is invalid, `flaw` is a
-/// substring of the expected error.
-pub(crate) fn check_write(window: Window<'_>, request: &Request, flaw: Option<&str>, reply: &Reply) -> CheckOutcome {
-    let (id, wanted) = match request {
-        Request::Create(query) => (None, Some(&**query)),
-        Request::Update { id, query } => (Some(id.as_str()), Some(&**query)),
-        Request::Delete { id } => (Some(id.as_str()), None),
-        Request::Get { .. }
-        | Request::List { .. }
-        | Request::Execute { .. }
-        | Request::Remote { .. }
-        | Request::Explain { .. } => return Ok(()),
-    };
-    let datacenter = &window.world.hosts[0].config.datacenter;
-    let versions = StoreHistory::versions(window.world, datacenter, window.since, true);
-    let is_explained = match reply {
-        Ok(response) => {
-            let target =
-                if let Response::QueryCreated(id) = response { Some(*id) } else { id.and_then(|id| id.parse().ok()) };
-            versions.windows(2).any(|pair| {
-                let (after, before) = (&pair[0], &pair[1]);
-                let (mut expected, index) = (queries_in(before), after.visible_index());
-                let created = expected.iter().find(|query| Some(query.id) == target).map(|query| query.create_index);
-                expected.retain(|query| Some(query.id) != target);
-                expected.extend(wanted.zip(target).map(|(query, id)| {
-                    Query { id, create_index: created.unwrap_or(index), modify_index: index, ..query.clone() }.into()
-                }));
-                expected.sort_by_key(|query| query.id);
-                refusal(before, id, wanted, flaw).is_none() && queries_in(after) == expected
-            })
-        }
-        Err(error @ (Error::BadQuery(_) | Error::InvalidSession(_))) => {
-            let text = error.to_string();
-            versions.iter().any(|store| refusal(store, id, wanted, flaw).is_some_and(|part| text.contains(part)))
-        }
-        Err(_) => true,
-    };
-    require!(
-        is_explained,
-        "query/write-matches-model",
-        [],
-        "the reply {reply:?} matches no state that existed during the call\n    deliberate error in the request: \
-         {flaw:?}\n    request: {request:?}"
-    );
-    Ok(())
-}
-
-/// Returns a substring of the expected error if the store must reject a write. Returns `None` if the write is valid.
-fn refusal<'a>(store: &Store, id: Option<&str>, wanted: Option<&Query>, flaw: Option<&'a str>) -> Option<&'a str> {
-    let queries = queries_in(store);
-    let has_id = |id: &str| queries.iter().any(|query| query.id.to_string() == id);
-    if id.is_some_and(|id| !has_id(id)) {
-        return Some("non-existent prepared query");
-    }
-    let wanted = wanted?;
-    let mut namesakes =
-        queries.iter().filter(|it| it.name.eq_ignore_ascii_case(&wanted.name) && Some(&*it.id.to_string()) != id);
-    let is_template = |query: &Query| !query.template.kind.is_empty();
-    if flaw.is_some() {
-        flaw
-    } else if !wanted.name.is_empty() && namesakes.next().is_some() {
-        Some("aliases an existing query name")
-    } else if is_template(wanted) && namesakes.any(|query| is_template(query)) {
-        Some("template with an empty name already exists")
-    } else if has_id(&wanted.name) {
-        Some("aliases an existing query ID")
-    } else {
-        // The workload uses only sessions that do not exist.
-        (!wanted.session.is_empty()).then_some("invalid session")
-    }
 }

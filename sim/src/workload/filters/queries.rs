@@ -1,199 +1,100 @@
-//! Generates random rows and queries, encodes them as HTTP requests, and decodes the responses.
+//! Generates registrations, and filtered queries for them and for the services of other workloads.
 
-use lictor_core::api::Request;
-use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
-use lictor_core::id::Index;
+use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Meta, Node, Registration, Service};
+use lictor_core::api::filter::Criteria;
+use lictor_core::api::{ReadOptions, Request, health, refined};
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
-use serde_json::Value;
 
-use crate::check::filters::model::{Expression, Query, Route, Row};
-use crate::check::filters::{Read, SERIAL, Shown};
+use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
-use crate::rest::{Draft, body_of, header};
-use crate::violation;
+use crate::workload::existing;
 
-const NODES: [&str; 4] = ["f-0", "f-1", "f-2", "f-3"];
-const RACKS: [&str; 2] = ["east", "west"];
-const SERVICES: [&str; 4] = ["f-web", "f-web", "f-web", "f-db"];
-const TAGS: [&str; 3] = ["red", "green", "blue"];
-const PORTS: [i64; 2] = [80, 443];
-const STATUSES: [&str; 4] = ["passing", "passing", "warning", "critical"];
+const NODES: &[&str] = &["f-0", "f-1", "f-2", "f-3"];
+const RACKS: &[&str] = &["east", "west"];
+const SERVICES: &[&str] = &["f-web", "f-web", "f-web", "f-db"];
+const TAGS: &[&str] = &["red", "green", "blue"];
+const PORTS: &[i64] = &[80, 443];
+const STATUSES: &[&str] = &["passing", "passing", "warning", "critical"];
 
-fn one_of(rng: &mut Rng, names: &[&'static str]) -> &'static str {
-    names[rng.below(names.len() as u64) as usize]
+/// The fields that expressions can test in each kind of row.
+const HEALTH: &[&str] = &["Node.Node", "Node.Meta.rack", "Service.Tags", "Service.Port", "Checks.Status"];
+const INSTANCE: &[&str] = &["Node", "NodeMeta.rack", "ServiceTags", "ServicePort"];
+const CHECK: &[&str] = &["Node", "ServiceTags", "Status"];
+const NODE: &[&str] = &["Node", "Meta.rack"];
+
+fn text(rng: &mut Rng, of: &[&str]) -> String {
+    (*rng.pick(of)).to_owned()
 }
 
-pub(super) fn draw_row(rng: &mut Rng) -> Row {
-    Row {
-        node: one_of(rng, &NODES),
-        rack: one_of(rng, &RACKS),
-        service: one_of(rng, &SERVICES),
-        tags: TAGS.into_iter().filter(|_| rng.percent(60)).collect(),
-        port: *rng.pick(&PORTS),
-        status: one_of(rng, &STATUSES),
+fn rack(rng: &mut Rng) -> Meta {
+    [("rack".to_owned(), text(rng, RACKS))].into()
+}
+
+/// Generates a write to a node, its service or its check.
+pub(super) fn write(rng: &mut Rng) -> catalog::Request {
+    let name = text(rng, NODES);
+    if rng.one_in(8) {
+        return catalog::Request::Deregister(Deregistration { node: name, ..Deregistration::default() });
     }
-}
-
-/// Returns the request that writes a row. The node, the service and the check all contain the serial number. Each write
-/// therefore changes the result of every query that selects the row.
-pub(super) fn register(row: &Row, serial: usize) -> Request {
-    let meta =
-        [("rack", row.rack.to_owned()), (SERIAL, serial.to_string())].map(|(key, value)| (key.to_owned(), value));
-    let node =
-        Node { name: row.node.to_owned(), address: "10.98.0.1".to_owned(), meta: meta.into(), ..Node::default() };
-    let service = Service {
+    let node = Node { name, address: "10.98.0.1".to_owned(), meta: rack(rng), ..Node::default() };
+    let service = rng.percent(80).then(|| Service {
         id: "main".to_owned(),
-        name: row.service.to_owned(),
-        tags: Some(row.tags.iter().map(|tag| (*tag).to_owned()).collect()),
-        address: format!("write-{serial}.example"),
-        port: row.port,
+        name: text(rng, SERVICES),
+        tags: Some(TAGS.iter().filter(|_| rng.percent(60)).map(|tag| (*tag).to_owned()).collect()),
+        port: *rng.pick(PORTS),
         ..Service::default()
-    };
-    let check = Check {
+    });
+    let check = rng.percent(80).then(|| Check {
         id: "alive".to_owned(),
         name: "alive".to_owned(),
-        status: row.status.to_owned(),
-        output: serial.to_string(),
-        service_id: service.id.clone(),
+        status: text(rng, STATUSES),
+        output: rng.below(100).to_string(),
+        service_id: text(rng, &["main", "main", "main", ""]),
         ..Check::default()
-    };
-    catalog::Request::Register(Box::new(Registration { node, service: Some(service), checks: vec![check] })).into()
-}
-
-pub(super) fn deregister(node: &str) -> Request {
-    let what = Deregistration { node: node.to_owned(), service_id: String::new(), check_id: String::new() };
-    catalog::Request::Deregister(what).into()
+    });
+    catalog::Request::Register(Box::new(Registration { node, service, checks: check.into_iter().collect() }))
 }
 
 /// Generates two queries that differ only in their filter expression. A cache must keep their results separate.
-pub(super) fn draw_pair(rng: &mut Rng) -> [Query; 2] {
-    use Route::{CatalogNodes, CatalogService, HealthChecks, HealthService};
-
-    let route = *rng.pick(&[
-        HealthService,
-        HealthService,
-        HealthService,
-        CatalogService,
-        CatalogService,
-        HealthChecks,
-        CatalogNodes,
-    ]);
-    let tags = if is_cacheable(route) { *rng.pick(&[0, 0, 1, 2, 2, 3]) } else { 0 };
-    let first = rng.below(TAGS.len() as u64) as usize;
-    let query = Query {
-        route,
-        service: (route != CatalogNodes).then(|| one_of(rng, &SERVICES)),
-        tags: TAGS.into_iter().cycle().skip(first).take(tags).collect(),
-        passing: route == HealthService && rng.one_in(2),
-        // Filtering by rack excludes the nodes that agents and other workloads have registered.
-        rack: (route == CatalogNodes || rng.one_in(4)).then(|| one_of(rng, &RACKS)),
-        expression: rng.one_in(3).then(|| draw_expression(rng, route, 2)),
+pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::Request; 2] {
+    let name = if is_foreign { existing::service(rng, world) } else { text(rng, SERVICES) };
+    let count = if is_foreign { 0 } else { *rng.pick(&[0, 0, 1, 2, 2, 3]) };
+    let mut tags = TAGS.iter().cycle().skip(rng.below(3) as usize).take(count).map(|tag| (*tag).to_owned());
+    let tag = tags.next();
+    let node_meta = if !is_foreign && rng.one_in(4) { rack(rng) } else { Meta::new() };
+    let filter = Filter { near: None, node_meta: node_meta.clone() };
+    let read = ReadOptions::default();
+    let (request, fields): (Request, _) = match rng.below(12) {
+        0..5 => (health::Request::Service { name, tag, passing: rng.one_in(2), filter, read }.into(), HEALTH),
+        5..8 => (catalog::Request::Service { name, tag, filter, read }.into(), INSTANCE),
+        8 => (health::Request::Checks { service: name, filter, read }.into(), CHECK),
+        9 => (health::Request::State { state: text(rng, &["any", "passing"]), filter, read }.into(), CHECK),
+        10 => (catalog::Request::Nodes { filter, read }.into(), NODE),
+        _ => (catalog::Request::Services { node_meta, read }.into(), &[][..]),
     };
-    [Query { expression: Some(draw_expression(rng, route, 2)), ..query.clone() }, query]
-}
-
-/// Returns whether agents cache the results of a route.
-pub(super) const fn is_cacheable(route: Route) -> bool {
-    matches!(route, Route::HealthService | Route::CatalogService)
-}
-
-fn draw_expression(rng: &mut Rng, route: Route, depth: u32) -> Expression {
-    let inner = |rng: &mut Rng| draw_expression(rng, route, depth.saturating_sub(1));
-    loop {
-        let expression = match rng.below(if depth == 0 { 5 } else { 11 }) {
-            0 => Expression::Node(one_of(rng, &NODES)),
-            1 => Expression::Rack(one_of(rng, &RACKS)),
-            2 => Expression::Tag(one_of(rng, &TAGS)),
-            3 => Expression::Port(*rng.pick(&PORTS)),
-            4 => Expression::Status(one_of(rng, &STATUSES)),
-            5 | 6 => Expression::Not(Box::new(inner(rng))),
-            7 | 8 => Expression::And(Box::new([inner(rng), inner(rng)])),
-            _ => Expression::Or(Box::new([inner(rng), inner(rng)])),
-        };
-        if text(&expression, route).is_some() {
-            return expression;
+    [100, 30].map(|percent| {
+        let mut criteria = Criteria::default();
+        criteria.tags.extend(tags.clone().filter(|_| fields == HEALTH || fields == INSTANCE));
+        if !fields.is_empty() && rng.percent(percent) {
+            criteria.expression = expression(rng, world, fields, 2);
         }
-    }
-}
-
-/// Formats an expression in the filter language. Returns `None` if the expression uses a field that the route's records
-/// lack.
-fn text(expression: &Expression, route: Route) -> Option<String> {
-    let both =
-        |[one, other]: &[Expression; 2], word| Some(format!("({} {word} {})", text(one, route)?, text(other, route)?));
-    match expression {
-        Expression::And(parts) => both(parts, "and"),
-        Expression::Or(parts) => both(parts, "or"),
-        Expression::Not(inner) => {
-            condition(inner, route, ["!=", "not in"]).or_else(|| Some(format!("not ({})", text(inner, route)?)))
-        }
-        _ => condition(expression, route, ["==", "in"]),
-    }
-}
-
-/// Formats a condition on a single field. Returns `None` if the expression is compound or the route lacks the field.
-fn condition(expression: &Expression, route: Route, [equal, within]: [&str; 2]) -> Option<String> {
-    // The selectors are in the order of the variants of `Route`.
-    let field = |selectors: [&'static str; 4]| Some(selectors[route as usize]).filter(|name| !name.is_empty());
-    Some(match expression {
-        Expression::Node(node) => format!("{} {equal} {node:?}", field(["Node.Node", "Node", "Node", "Node"])?),
-        Expression::Rack(rack) => format!("{}.rack {equal} {rack:?}", field(["Node.Meta", "", "NodeMeta", "Meta"])?),
-        Expression::Tag(tag) => {
-            format!("{tag:?} {within} {}", field(["Service.Tags", "ServiceTags", "ServiceTags", ""])?)
-        }
-        Expression::Port(port) => format!("{} {equal} {port}", field(["Service.Port", "", "ServicePort", ""])?),
-        Expression::Status(status) => format!("{} {equal} {status:?}", field(["Checks.Status", "Status", "", ""])?),
-        Expression::Not(_) | Expression::And(_) | Expression::Or(_) => return None,
+        let query = refined::Request::new(request.clone());
+        if criteria == Criteria::default() { query } else { query.with_filter(criteria) }
     })
 }
 
-/// Encodes a read as an HTTP request without a token.
-pub(super) fn encode(Read { query, options, max_stale, is_cached }: &Read) -> Draft {
-    let route = match query.route {
-        Route::HealthService => "health/service/",
-        Route::HealthChecks => "health/checks/",
-        Route::CatalogService => "catalog/service/",
-        Route::CatalogNodes => "catalog/nodes",
-    };
-    Draft::new("GET", route, query.service.unwrap_or_default())
-        .params("tag", &query.tags)
-        .flag("passing", query.passing)
-        .params("node-meta", query.rack.map(|rack| format!("rack:{rack}")))
-        .params("filter", query.expression.as_ref().and_then(|expression| text(expression, query.route)))
-        .params("max_stale", max_stale.map(|bound| format!("{}ms", bound.as_millis())))
-        .flag("cached", *is_cached)
-        .read(options)
-}
-
-/// Decodes a successful response.
-pub(super) fn decode(route: Route, response: &http::Response<bytes::Bytes>) -> Result<Shown, String> {
-    let serial = |record: &Value| {
-        let serial = match route {
-            Route::HealthService => &record["Node"]["Meta"][SERIAL],
-            Route::HealthChecks => &record["Output"],
-            Route::CatalogService => &record["NodeMeta"][SERIAL],
-            Route::CatalogNodes => &record["Meta"][SERIAL],
-        };
-        serial.as_str()?.parse().ok()
-    };
-    let number = |name| header(response, name)?.parse().ok();
-    let body = body_of(response)?;
-    let shown = || {
-        Some(Shown {
-            serials: body.as_array()?.iter().map(serial).collect::<Option<_>>()?,
-            index: Index(number("x-consul-index")?),
-            last_contact: Duration::from_millis(number("x-consul-lastcontact")?),
-            is_from_leader: header(response, "x-consul-effective-consistency") == Some("leader")
-                && header(response, "x-cache").is_none(),
-        })
-    };
-    shown().ok_or_else(|| {
-        violation!(
-            "filter/exact-result",
-            [],
-            "the response is not a list of records that this workload registered, or it lacks a valid \
-             X-Consul-Index or X-Consul-LastContact header: {body}"
-        )
-    })
+fn expression(rng: &mut Rng, world: &World, fields: &[&str], depth: u32) -> String {
+    let inner = |rng: &mut Rng| expression(rng, world, fields, depth - 1);
+    let field = *rng.pick(fields);
+    let (equal, within) = *rng.pick(&[("==", "in"), ("!=", "not in")]);
+    match rng.below(6) {
+        0 if depth > 0 => format!("not ( {} )", inner(rng)),
+        1 | 2 if depth > 0 => format!("( {} {} {} )", inner(rng), rng.pick(&["and", "or"]), inner(rng)),
+        _ if field.ends_with("Tags") => format!("{:?} {within} {field}", rng.pick(TAGS)),
+        _ if field.ends_with("Port") => format!("{field} {equal} {}", rng.pick(PORTS)),
+        _ if field.ends_with("rack") => format!("{field} {equal} {:?}", rng.pick(RACKS)),
+        _ if field.ends_with("Status") => format!("{field} {equal} {:?}", rng.pick(STATUSES)),
+        3 => format!("{field} {equal} {:?}", existing::node(rng, world)),
+        _ => format!("{field} {equal} {:?}", rng.pick(NODES)),
+    }
 }

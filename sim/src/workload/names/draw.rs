@@ -16,9 +16,9 @@ use lictor_core::rng::Rng;
 use uuid::Uuid;
 
 use crate::check::names::queries::REGEXP;
-use crate::check::names::queries_in;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
+use crate::workload::existing;
 
 /// Nodes that have no agent. The last name is not valid in DNS.
 const NODES: [&str; 5] = ["ext-a", "ext-b", "Ext-C", "ext-d.rack", "ext-e f"];
@@ -38,27 +38,27 @@ const TAGGED: [(&str, &[&str]); 5] = [
 /// An ID that matches no query and no session.
 const UNKNOWN_ID: &str = "00000000-0000-4000-8000-000000000001";
 
-/// A function that makes a query invalid, paired with a substring of the expected error.
-type Flaw = (fn(&mut Query), &'static str);
+/// A function that makes a query invalid.
+type Flaw = fn(&mut Query);
 
 const FLAWS: [Flaw; 5] = [
-    (|query| query.token = "<hidden>".to_owned(), "Bad Token"),
-    (|query| query.service.service.clear(), "Must provide a Service name"),
-    (|query| query.service.failover.nearest_n = -1, "Bad NearestN '-1'"),
-    (|query| query.dns_ttl = "soon".to_owned(), "Bad DNS TTL 'soon'"),
-    (|query| query.dns_ttl = "-1s".to_owned(), "must be >=0"),
+    |query| query.token = "<hidden>".to_owned(),
+    |query| query.service.service.clear(),
+    |query| query.service.failover.nearest_n = -1,
+    |query| query.dns_ttl = "soon".to_owned(),
+    |query| query.dns_ttl = "-1s".to_owned(),
 ];
 
 const TEMPLATE_FLAWS: [Flaw; 9] = [
-    (|query| query.template.kind = "name_match".to_owned(), "Bad Template.Type 'name_match'"),
-    (|query| query.template.regexp = "(".to_owned(), "Bad Regexp"),
-    (|query| query.service.service = "${name".to_owned(), "Service.Service: expected closing brace"),
-    (|query| query.service.near = "${name.middle}".to_owned(), "Service.Near: unknown variable accessed: name.middle"),
-    (|query| query.service.tags = Some(vec!["${len(1)}".to_owned()]), "Service.Tags[0]: unknown function called: len"),
-    (|query| query.service.ignored_checks = vec!["${match(x)}".to_owned()], "IgnoreCheckIDs[0]: match takes a number"),
-    (|query| query.service.failover.datacenters = Some(vec!["${}".to_owned()]), "Failover.Datacenters[0]: unknown"),
-    (|query| query.service.node_meta = [("k".to_owned(), "${}".to_owned())].into(), "Service.NodeMeta[k]: unknown"),
-    (|query| query.service.service_meta = [("k".to_owned(), "${}".to_owned())].into(), "ServiceMeta[k]: unknown"),
+    |query| query.template.kind = "name_match".to_owned(),
+    |query| query.template.regexp = "(".to_owned(),
+    |query| query.service.service = "${name".to_owned(),
+    |query| query.service.near = "${name.middle}".to_owned(),
+    |query| query.service.tags = Some(vec!["${len(1)}".to_owned()]),
+    |query| query.service.ignored_checks = vec!["${match(x)}".to_owned()],
+    |query| query.service.failover.datacenters = Some(vec!["${}".to_owned()]),
+    |query| query.service.node_meta = [("k".to_owned(), "${}".to_owned())].into(),
+    |query| query.service.service_meta = [("k".to_owned(), "${}".to_owned())].into(),
 ];
 
 /// The generator of the workload's random requests.
@@ -103,12 +103,14 @@ impl Draw<'_> {
         match self.rng.below(6) {
             0 => self.rng.pick(&self.world.hosts).config.name.clone(),
             1 => self.text(&["rack", "ack"]),
+2 => existing::node(self.rng, self.world).to_lowercase(),
             _ => self.text(&NODES).to_lowercase(),
         }
     }
 
     pub(super) fn service(&mut self) -> String {
-        self.text(&["web", "web", "web", "db", "db", "webs", "consul"])
+        if self.rng.one_in(4) { return existing::service(self.rng, self.world); }
+self.text(&["web", "web", "web", "db", "db", "webs"])
     }
 
     fn near(&mut self) -> String {
@@ -123,16 +125,18 @@ impl Draw<'_> {
     /// Returns the ID of one of the workload's queries, or occasionally `UNKNOWN_ID`. Always returns `UNKNOWN_ID` if
     /// the workload has no queries.
     fn query_id(&mut self) -> String {
-        let leader = self.world.leader().and_then(|host| self.world.agent(host));
-        let mut queries = leader.map(|agent| queries_in(agent.store())).unwrap_or_default();
-        queries.retain(|query| query.service.ignored_checks.iter().any(|id| id == "names"));
-        match queries.is_empty() || self.rng.one_in(12) {
-            true => UNKNOWN_ID.to_owned(),
-            false => self.rng.pick(&queries).id.to_string(),
-        }
+        let queries = self.world.record.model.latest().queries.values();
+        let own = existing::any(self.rng, queries.filter(|it| it.service.ignored_checks.iter().any(|id| id == "names")));
+        own.filter(|_| !self.rng.one_in(12)).map_or_else(|| UNKNOWN_ID.to_owned(), |query| query.id.to_string())
     }
 
-    /// Returns the name or ID of a prepared query to execute.
+    /// Returns the ID of any workload's session, or `UNKNOWN_ID` if there is no session.
+    fn session(&mut self) -> String {
+        let found = existing::any(self.rng, self.world.record.model.latest().sessions.keys());
+        found.map_or_else(|| UNKNOWN_ID.to_owned(), ToString::to_string)
+    }
+
+/// Returns the name or ID of a prepared query to execute.
     pub(super) fn query_name(&mut self) -> String {
         match self.rng.one_in(3) {
             true => self.query_id(),
@@ -206,20 +210,19 @@ impl Draw<'_> {
         txn::Request { ops, read: ReadOptions::default() }.into()
     }
 
-    /// Returns a request that creates, updates or deletes a prepared query. Also returns a substring of the expected
-    /// error if the query is invalid.
-    pub(super) fn query_write(&mut self) -> (prepared::Request, Option<&'static str>) {
+    /// Returns a request that creates, updates or deletes a prepared query, and whether the query is invalid.
+    pub(super) fn query_write(&mut self) -> (prepared::Request, bool) {
         let mut query = Box::new(self.query());
         let flaws: &[Flaw] = if query.is_template() && !self.rng.one_in(3) { &TEMPLATE_FLAWS } else { &FLAWS };
         let flaw = self.rng.one_in(5).then(|| *self.rng.pick(flaws));
-        if let Some((damage, _)) = flaw {
+        if let Some(damage) = flaw {
             damage(&mut query);
         }
-        let flaw = flaw.map(|(_, error)| error);
+        
         match self.rng.below(8) {
-            0 | 1 => (prepared::Request::Delete { id: self.query_id() }, None),
-            2..5 => (prepared::Request::Update { id: self.query_id(), query }, flaw),
-            _ => (prepared::Request::Create(query), flaw),
+            0 | 1 => (prepared::Request::Delete { id: self.query_id() }, false),
+            2..5 => (prepared::Request::Update { id: self.query_id(), query }, flaw.is_some()),
+            _ => (prepared::Request::Create(query), flaw.is_some()),
         }
     }
 
@@ -259,7 +262,7 @@ impl Draw<'_> {
         Query {
             id: Uuid::nil(),
             name,
-            session: if self.rng.one_in(20) { UNKNOWN_ID.to_owned() } else { String::new() },
+            session: if self.rng.one_in(8) { self.session() } else { String::new() },
             token: if is_alone { self.text(&["", "secret"]) } else { String::new() },
             template: Template {
                 kind: if is_template { "name_prefix_match".to_owned() } else { String::new() },

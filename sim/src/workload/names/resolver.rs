@@ -2,19 +2,23 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use lictor_core::api::{Call, Consistency, Reply, Response};
+use lictor_core::api::{Call, Consistency, Reply, Request, Response, prepared};
 use lictor_core::dns::{self, Answer, Code, Data, Following, Kind, Lookup, Query, Question, Record};
 use lictor_core::rng::Rng;
 use lictor_core::time::Instant;
 
-use super::{Names, Open, TIMEOUT};
+use super::{Names, Open};
 use crate::check::CheckOutcome;
-use crate::check::names::Window;
-use crate::check::names::catalog::rows_of;
+use crate::check::filters::rows::rows_of;
 use crate::check::names::dns::{Asked, Judge, Subject};
-use crate::check::names::queries::Execution;
+use crate::check::names::queries;
+use crate::check::window::Window;
 use crate::kernel::{Ask, World};
 use crate::require;
+use crate::workload::client::{Step, Turn};
+
+/// The next call of a lookup, or `None` if the lookup is complete.
+type Progress = Result<Option<Step>, String>;
 
 /// The maximum number of reads for one DNS lookup: one that is discarded as too stale, one for the name, and one for
 /// the name's children.
@@ -35,7 +39,7 @@ pub(super) struct Resolution {
 }
 
 impl Names {
-    pub(super) fn resolve(&mut self, world: &mut World, host: usize, asked: Asked) -> CheckOutcome {
+    pub(super) fn resolve(&mut self, world: &World, turn: Turn<'_>, asked: Asked) -> Progress {
         let lookup = dns::look_up(&self.options, asked.question.clone());
         let (class, expected) = (lookup.class().name(), asked.subject.class());
         require!(
@@ -45,28 +49,26 @@ impl Names {
             "the lookup of {} is classified as {class}, expected {expected}",
             asked.question.name
         );
-        let resolution = Resolution { host, asked, since: world.now(), reads: 0, is_stale: self.options.allow_stale };
-        self.advance(world, resolution, lookup, None)
+        let resolution = Resolution { host: turn.host, asked, since: world.now(), reads: 0, is_stale: self.options.allow_stale };
+        self.advance(world, turn, resolution, lookup, None)
     }
 
     fn advance(
         &mut self,
-        world: &mut World,
+        world: &World, turn: Turn<'_>,
         mut resolution: Resolution,
         lookup: Lookup,
-        last: Option<&Reply>,
-    ) -> CheckOutcome {
+        last: Option<&Reply>) -> Progress {
         let is_elsewhere = matches!(lookup, Lookup::Elsewhere(_));
         let query = match lookup {
             Lookup::Ask(query) => query.up_to(resolution.asked.most),
             Lookup::Answer(answer) | Lookup::Elsewhere(answer) => {
                 let Resolution { asked, since, .. } = &resolution;
-                let states =
-                    Window { world, since: *since, is_stale: self.options.allow_stale }.states(&asked.datacenter);
-                Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(&states, last)?;
+                let window = Window { world, datacenter: &asked.datacenter, since: *since, is_stale: self.options.allow_stale };
+Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(&window.states(), window.may_hide(), last)?;
                 self.counts.answers += u64::from(!answer.answers.is_empty());
                 self.counts.missing += u64::from(answer.code == Code::NoSuchName);
-                return check_following(&asked.question, answer);
+                return check_following(&asked.question, answer).map(|()| None);
             }
         };
         let (host, name) = (resolution.host, &resolution.asked.question.name);
@@ -77,27 +79,26 @@ impl Names {
         require!(
             resolution.reads <= MAX_READS
                 && call.request.read_options().is_none_or(|read| read.consistency == consistency)
-                && call.token == Some(token.unwrap_or_default()),
+                && call.token == Some(token.unwrap_or_default())
+&& executes_as_asked(&call, &resolution.asked),
             "dns/expected-read",
             [],
             "read number {} of the lookup of {name} is {call:?}, expected at most {MAX_READS} reads, each with the \
              DNS token and the consistency {consistency:?}",
             resolution.reads
         );
-        if let Some(reply) = self.execute_on_view(world, host, &resolution.asked, &call)? {
-            return self.handle_dns_reply(world, resolution, &query, &reply);
+        if let Some(reply) = self.execute_on_view(world, turn.rng, host, &resolution.asked, &call)? {
+            return self.handle_dns_reply(world, turn, resolution, &query, &reply);
         }
-        let id = world.ask(host, Ask::of(call).within(TIMEOUT));
-        self.open.extend(id.map(|id| (id, Open::Dns(Box::new((resolution, query))))));
-        Ok(())
-    }
+        self.open.insert(turn.client, Open::Dns(Box::new((resolution, query))));
+Ok(Some(Step::from(Ask::of(call)).at(host).direct()))
+}
 
-    /// Tries to execute a prepared query on the published view. Only prepared queries need this step, because the
+/// Tries to execute a prepared query on the published view. Only prepared queries need this step, because the
     /// simulator's kernel already tries all other reads on the view.
     fn execute_on_view(
         &mut self,
-        world: &World,
-        host: usize,
+        world: &World, rng: &mut Rng, host: usize,
         asked: &Asked,
         call: &Call,
     ) -> Result<Option<Reply>, String> {
@@ -107,7 +108,8 @@ impl Names {
         let (store, is_slow) = (view.store(), view.goes_through_much(&call.request));
         let services = || store.nodes().flat_map(|node| store.services_of(&node.name));
         let is_crowded = |name: &str| services().filter(|service| service.name == name).count() >= LARGE_ROW_COUNT;
-        let reply = view.execute(target.clock.local(world.now()), call, &mut self.rng);
+        let reply = view.execute(target.clock.local(world.now()), call, rng);
+if let Some(reply) = &reply { queries::check(Window::local(world, world.now()), &target.config.name, &call.request, reply)?; }
         let must_be_slow = match (&asked.subject, &reply) {
             (Subject::Service(name, _), _) => is_crowded(name),
             (_, Some(Ok(Response::Executed(read)))) => is_crowded(&read.value.service),
@@ -134,23 +136,15 @@ impl Names {
 
     pub(super) fn handle_dns_reply(
         &mut self,
-        world: &mut World,
+        world: &World, turn: Turn<'_>,
         mut resolution: Resolution,
         query: &Query,
-        reply: &Reply,
-    ) -> CheckOutcome {
-        let Resolution { host, asked, since, is_stale, reads } = &resolution;
+        reply: &Reply) -> Progress {
+        let Resolution { host, asked, is_stale, .. } = &resolution;
         let name = &asked.question.name;
-        if let Subject::Query(name) = &asked.subject
-            && (*reads == 1 || matches!(reply, Ok(Response::Executed(_))))
-        {
-            let (datacenter, agent) = (asked.datacenter.as_str(), world.hosts[*host].config.name.as_str());
-            let execution = Execution { datacenter, name, limit: 0, near: None, agent, client: asked.question.client };
-            execution.check(Window { world, since: *since, is_stale: *is_stale }, reply)?;
-        }
         let (rows, meta) = match reply {
             Ok(Response::Executed(read)) => (read.value.instances.len(), Some(read.meta)),
-            Ok(response) => (rows_of(response).map_or(0, |rows| rows.len()), response.clone().meta_mut().copied()),
+            Ok(response) => (rows_of(response).map_or(0, |(rows, _)| rows.len()), response.clone().meta_mut().copied()),
             Err(_) => (0, None),
         };
         require!(
@@ -161,7 +155,7 @@ impl Names {
         );
         let is_too_stale = *is_stale && meta.is_some_and(|meta| meta.last_contact > self.options.max_stale);
         let answer = |rng: &mut Rng| query.clone().answer(&self.options, reply.clone(), rng);
-        let lookup = answer(&mut self.rng);
+        let lookup = answer(turn.rng);
         require!(
             !is_too_stale || matches!(lookup, Lookup::Ask(_)),
             "dns/max-stale",
@@ -179,8 +173,15 @@ impl Names {
             );
         }
         resolution.is_stale &= !is_too_stale;
-        self.advance(world, resolution, lookup, Some(reply))
+        self.advance(world, turn, resolution, lookup, Some(reply))
     }
+}
+
+/// Returns whether a call that executes a prepared query has the name, the datacenter and the client of its question.
+fn executes_as_asked(call: &Call, asked: &Asked) -> bool {
+    let Request::Prepared(prepared::Request::Execute { name, client, .. }) = &call.request else { return true };
+    asked.subject == Subject::Query(name.clone()) && *client == asked.question.client
+        && call.datacenter.as_ref().is_none_or(|name| *name == asked.datacenter)
 }
 
 /// Resolves the external host names in a DNS answer through a simulated recursor. Checks that the addresses of those

@@ -1,5 +1,4 @@
-//! Generates the requests of simulated users. Where a request needs the log index of an earlier change, the generator
-//! uses a placeholder: the number of the request that made the change.
+//! Generates the requests of simulated users. All values come from small sets, so that they often collide.
 
 use std::sync::Arc;
 
@@ -15,279 +14,254 @@ use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::belongings::{Belongings, FULL_NAME};
+use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
+use crate::workload::existing::{self, any};
 
-const SERVICES: [&str; 3] = ["s0", "s1", "s2"];
-const CHECKS: [&str; 4] = ["c0", "c1", "c2", "c3"];
-const STATUSES: [&str; 6] = [PASSING, PASSING, PASSING, WARNING, CRITICAL, ""];
-const TAGS: [&str; 2] = ["blue", "green"];
+const OWN_NODE: &str = "u-0";
+/// External nodes that other workloads write too.
+const SHARED_NODES: &[&str] = &["f-0", "ext-a", "ext-fed-a1"];
+const SERVICE_IDS: &[&str] = &["s0", "s1", "s2"];
+const SERVICES: &[&str] = &["u-web", "u-db"];
+const SHARED_SERVICES: &[&str] = &["web", "f-web", "fed-web"];
+const ADDRESSES: &[&str] = &["10.100.0.1", "10.100.0.2"];
+const CHECKS: &[&str] = &["c0", "c1", "c2", "c3"];
+const STATUSES: &[&str] = &[PASSING, PASSING, PASSING, WARNING, CRITICAL, ""];
+const TAGS: &[&str] = &["blue", "green"];
+const KEYS: &[&str] = &["u/a", "u/b", "u/b/1", "u/b/2/x"];
+const PREFIXES: &[&str] = &["u/", "u/b", "u/b/"];
+/// The prefixes of other workloads whose values mean nothing to a client or an agent.
+const SHARED_PREFIXES: &[&str] = &["a/", "c/", "fed/", "hist/", "lock/", "txn/", "x/"];
+/// An ID that matches no query and no session.
+const UNKNOWN_ID: &str = "00000000-0000-0000-0000-000000000001";
 
-/// Names that belong to one user.
-#[derive(Debug)]
-pub(super) struct Names {
-    pub(super) node: String,
-    /// Names of services, which prepared queries also refer to.
-    services: [String; 2],
-    /// Names of prepared queries. The last two are templates.
-    queries: [String; 4],
-    /// The names used to execute prepared queries.
-    asked: [String; 5],
-    keys: [Key; 4],
-    prefixes: [Key; 3],
-    /// Addresses of services.
-    addresses: [String; 2],
+/// The generator of one request.
+pub(super) struct Draw<'a> {
+    rng: &'a mut Rng,
+    world: &'a World,
+    /// The node that all parts of the request refer to.
+    node: String,
 }
 
-impl Names {
-    pub(super) fn of(user: usize, generation: u32) -> Self {
-        let me = format!("u{user}-{generation}");
-        let named = |rest: &str| format!("{me}-{rest}");
-        let key = |rest: &str| Key::from(format!("{me}/{rest}"));
-        Self {
-            services: ["web", "db"].map(named),
-            queries: [named("near"), named("web"), named(""), named("w")],
-            asked: ["near", "web", "db", "wood", "none"].map(named),
-            keys: ["a", "b", "b/1", "b/2/x"].map(key),
-            prefixes: ["", "b", "b/"].map(key),
-            addresses: [1, 2].map(|last| format!("10.{}.{}.{last}", 100 + user % 100, generation % 250)),
-            node: me,
-        }
+impl<'a> Draw<'a> {
+    pub(super) fn new(rng: &'a mut Rng, world: &'a World) -> Self {
+        let node = if rng.one_in(6) { *rng.pick(SHARED_NODES) } else { OWN_NODE }.to_owned();
+        Self { rng, world, node }
     }
-}
 
-/// Generates a random request.
-pub(super) fn draw(rng: &mut Rng, names: &Names, known: &Belongings) -> Request {
-    match rng.below(20) {
-        0 => catalog::Request::RegisterKeepingNode(Box::new(registration(rng, names))).into(),
-        1..4 => catalog::Request::Register(Box::new(registration(rng, names))).into(),
-        4 => catalog::Request::Deregister(deregistration(rng, names)).into(),
-        5..7 => sessions(rng, names, known).into(),
-        7..9 => queries(rng, names, known).into(),
-        9..11 => kv(rng, names, known).into(),
-        11..14 => {
-            let ops = (0..rng.between(1, 5)).map(|_| operation(rng, names, known)).collect();
-            txn::Request { ops, read: read(rng) }.into()
-        }
-        _ => {
-            let all = all(names, known);
-            let mut chosen = rng.pick(&all).clone();
-            if let Some(options) = chosen.read_options_mut() {
-                *options = read(rng);
+    pub(super) fn request(&mut self) -> Request {
+        match self.rng.below(20) {
+            0 => catalog::Request::RegisterKeepingNode(self.registration()).into(),
+            1..4 => catalog::Request::Register(self.registration()).into(),
+            4 => catalog::Request::Deregister(self.deregistration()).into(),
+            5..7 => self.session_write().into(),
+            7..9 => self.query_write().into(),
+            9..12 => self.key_write().into(),
+            12..15 => {
+                let ops = (0..self.rng.between(1, 4)).map(|_| self.operation()).collect();
+                txn::Request { ops, read: self.options() }.into()
             }
-            chosen
+            15 if self.rng.one_in(4) => {
+                // The agent must undo this write. Unlike a registration, a transaction cannot create the node.
+                self.node.clone_from(&self.rng.pick(&self.world.hosts).config.name);
+                let verb = self.rng.pick(&[CatalogVerb::Set, CatalogVerb::Delete]).clone();
+                let ops = vec![CatalogOp { verb, record: Record::Service(Arc::new(self.service())) }.into()];
+                txn::Request { ops, read: ReadOptions::default() }.into()
+            }
+            _ => self.read(),
         }
     }
-}
 
-/// Returns reads that together cover all of a user's data.
-pub(super) fn all(names: &Names, known: &Belongings) -> Vec<Request> {
-    let read = || ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
-    let mut all: Vec<Request> = vec![
-        catalog::Request::Node { name: names.node.clone(), read: read() }.into(),
-        health::Request::Node { name: names.node.clone(), read: read() }.into(),
-        Sessions::Node { node: names.node.clone(), read: read() }.into(),
-    ];
-    for name in &names.services {
-        let (name, filter) = (name.clone(), Filter::default);
-        for tag in [None, Some(TAGS[0].to_owned())] {
-            let name = name.clone();
-            all.push(catalog::Request::Service { name, tag, filter: filter(), read: read() }.into());
+    pub(super) fn read(&mut self) -> Request {
+        let read = self.options();
+        let filter = Filter::default();
+        let name = if self.rng.one_in(4) { existing::service(self.rng, self.world) } else { self.text(SERVICES) };
+        let node = if self.rng.one_in(4) { existing::node(self.rng, self.world) } else { self.node.clone() };
+        let tag = self.rng.one_in(3).then(|| self.text(TAGS));
+        match self.rng.below(18) {
+            0 => catalog::Request::Node { name: node, read }.into(),
+            1 => catalog::Request::Service { name, tag, filter, read }.into(),
+            2 => catalog::Request::At { address: [10, 100, 0, 1].into(), read }.into(),
+            3 => health::Request::Node { name: node, read }.into(),
+            4 => health::Request::Checks { service: name, filter, read }.into(),
+            5..8 => health::Request::Service { name, tag, passing: self.rng.one_in(2), filter, read }.into(),
+            8 => Sessions::Node { node, read }.into(),
+            9 => Sessions::Info { id: self.session(), read }.into(),
+            10 => Kv::Get { key: self.key(), read }.into(),
+            11 => Kv::List { prefix: self.prefix(), read }.into(),
+            12 => Kv::Keys { prefix: self.prefix(), separator: Bytes::from_static(b"/"), read }.into(),
+            13 => Prepared::Get { id: self.query_id(), read }.into(),
+            _ => {
+                let name = self.text(&["u-near", "u-web", "u-web", "u-db", "u-wood"]);
+                Prepared::Execute { name, limit: 0, near: None, agent: String::new(), client: None, read }.into()
+            }
         }
-        for passing in [false, true] {
-            let name = name.clone();
-            all.push(health::Request::Service { name, tag: None, passing, filter: filter(), read: read() }.into());
+    }
+
+    fn text(&mut self, of: &[&str]) -> String {
+        (*self.rng.pick(of)).to_owned()
+    }
+
+    /// Returns an empty string once in `n` calls, and otherwise an item of `of`.
+    fn optional(&mut self, n: u64, of: &[&str]) -> String {
+        if self.rng.one_in(n) { String::new() } else { self.text(of) }
+    }
+
+    fn options(&mut self) -> ReadOptions {
+        use Consistency::{Consistent, Default, Stale};
+        ReadOptions { consistency: *self.rng.pick(&[Default, Default, Consistent, Stale]), ..ReadOptions::default() }
+    }
+
+    fn registration(&mut self) -> Box<Registration> {
+        Box::new(Registration {
+            node: self.node(),
+            service: (!self.rng.one_in(3)).then(|| self.service()),
+            checks: (0..self.rng.below(3)).map(|_| self.check()).collect(),
+        })
+    }
+
+    fn node(&mut self) -> Node {
+        let address = self.text(&["10.99.0.1", "10.99.0.1", "10.99.0.2"]);
+        Node { name: self.node.clone(), address, ..Node::default() }
+    }
+
+    fn service(&mut self) -> Service {
+        Service {
+            node: self.node.clone(),
+            id: self.text(SERVICE_IDS),
+            name: if self.rng.one_in(5) { self.text(SHARED_SERVICES) } else { self.text(SERVICES) },
+            tags: Some(TAGS.iter().filter(|_| self.rng.one_in(2)).map(|tag| (*tag).to_owned()).collect()),
+            address: self.optional(2, ADDRESSES),
+            port: *self.rng.pick(&[80, 443]),
+            ..Service::default()
         }
-        all.push(health::Request::Checks { service: name, filter: filter(), read: read() }.into());
     }
-    for address in &names.addresses {
-        let address = address.parse().expect("the generated address should be valid");
-        all.push(catalog::Request::At { address, read: read() }.into());
-    }
-    for prefix in &names.prefixes {
-        all.push(Kv::List { prefix: prefix.clone(), read: read() }.into());
-        let separator = Bytes::from_static(b"/");
-        all.push(Kv::Keys { prefix: prefix.clone(), separator, read: read() }.into());
-    }
-    all.extend(names.keys.iter().map(|key| Kv::Get { key: key.clone(), read: read() }.into()));
-    all.extend(known.sessions().map(|id| Sessions::Info { id: id.to_string(), read: read() }.into()));
-    all.extend(known.queries().map(|id| Prepared::Get { id: id.to_string(), read: read() }.into()));
-    all.extend(names.asked.iter().map(|name| {
-        let (name, agent) = (name.clone(), String::new());
-        Prepared::Execute { name, limit: 0, near: None, agent, client: None, read: read() }.into()
-    }));
-    all
-}
 
-fn read(rng: &mut Rng) -> ReadOptions {
-    let consistency =
-        *rng.pick(&[Consistency::Default, Consistency::Default, Consistency::Consistent, Consistency::Stale]);
-    ReadOptions { consistency, ..ReadOptions::default() }
-}
-
-fn registration(rng: &mut Rng, names: &Names) -> Registration {
-    Registration {
-        node: node(rng, names),
-        service: (!rng.one_in(3)).then(|| service(rng, names)),
-        checks: (0..rng.below(3)).map(|_| check(rng, names)).collect(),
-    }
-}
-
-fn node(rng: &mut Rng, names: &Names) -> Node {
-    let address = rng.pick(&["10.99.0.1", "10.99.0.1", "10.99.0.2"]).to_string();
-    Node { name: names.node.clone(), address, ..Node::default() }
-}
-
-fn service(rng: &mut Rng, names: &Names) -> Service {
-    Service {
-        node: names.node.clone(),
-        id: rng.pick(&SERVICES).to_string(),
-        name: rng.pick(&names.services).clone(),
-        tags: Some(TAGS.iter().filter(|_| rng.one_in(2)).map(|tag| (*tag).to_owned()).collect()),
-        address: if rng.one_in(2) { String::new() } else { rng.pick(&names.addresses).clone() },
-        port: rng.between(1, 2) as i64,
-        ..Service::default()
-    }
-}
-
-fn check(rng: &mut Rng, names: &Names) -> Check {
-    let id = rng.pick(&CHECKS).to_string();
-    Check {
-        node: names.node.clone(),
-        name: format!("check {id}"),
-        id,
-        status: rng.pick(&STATUSES).to_string(),
-        service_id: if rng.one_in(3) { String::new() } else { rng.pick(&SERVICES).to_string() },
-        ..Check::default()
-    }
-}
-
-fn deregistration(rng: &mut Rng, names: &Names) -> Deregistration {
-    let [mut service_id, mut check_id] = [String::new(), String::new()];
-    match rng.below(8) {
-        0 => {}
-        1..4 => service_id = rng.pick(&SERVICES).to_string(),
-        _ => check_id = rng.pick(&CHECKS).to_string(),
-    }
-    Deregistration { node: names.node.clone(), service_id, check_id }
-}
-
-/// Returns the ID of one of the user's sessions, or a nonexistent ID if the user has none.
-fn session(rng: &mut Rng, known: &Belongings) -> String {
-    let ids: Vec<String> = known.sessions().map(|id| id.to_string()).collect();
-    if ids.is_empty() { "00000000-0000-0000-0000-000000000001".to_owned() } else { rng.pick(&ids).clone() }
-}
-
-fn sessions(rng: &mut Rng, names: &Names, known: &Belongings) -> Sessions {
-    match rng.below(6) {
-        0..3 => Sessions::Create(NewSession {
-            name: "mine".to_owned(),
-            node: Some(names.node.clone()),
-            checks: Some((0..rng.below(3)).map(|_| rng.pick(&CHECKS).to_string()).collect()),
-            lock_delay: Duration::ZERO,
-            behavior: rng.pick(&["", "release", "delete"]).to_string(),
-            ..NewSession::default()
-        }),
-        3 => Sessions::Renew { id: session(rng, known) },
-        _ => Sessions::Destroy { id: session(rng, known) },
-    }
-}
-
-fn queries(rng: &mut Rng, names: &Names, known: &Belongings) -> Prepared {
-    let ids: Vec<String> = known.queries().map(|id| id.to_string()).collect();
-    match rng.below(6) {
-        0 if !ids.is_empty() => Prepared::Delete { id: rng.pick(&ids).clone() },
-        1..3 if !ids.is_empty() => {
-            Prepared::Update { id: rng.pick(&ids).clone(), query: Box::new(query(rng, names, known)) }
+    fn check(&mut self) -> Check {
+        let id = self.text(CHECKS);
+        Check {
+            node: self.node.clone(),
+            name: format!("check {id}"),
+            id,
+            status: self.text(STATUSES),
+            service_id: self.optional(3, SERVICE_IDS),
+            ..Check::default()
         }
-        _ => Prepared::Create(Box::new(query(rng, names, known))),
     }
-}
 
-fn query(rng: &mut Rng, names: &Names, known: &Belongings) -> Query {
-    let chosen = rng.below(names.queries.len() as u64) as usize;
-    let is_template = chosen >= 2;
-    let kind = if is_template { "name_prefix_match" } else { "" };
-    Query {
-        name: names.queries[chosen].clone(),
-        session: if rng.one_in(3) { session(rng, known) } else { String::new() },
-        template: Template { kind: kind.to_owned(), regexp: String::new(), remove_empty_tags: false },
-        service: prepared::Service {
-            service: if is_template { FULL_NAME.to_owned() } else { rng.pick(&names.services).clone() },
-            only_passing: rng.one_in(2),
-            tags: rng.one_in(3).then(|| vec![rng.pick(&["blue", "!blue", "green"]).to_string()]),
-            ignored_checks: (0..rng.below(2)).map(|_| rng.pick(&CHECKS).to_string()).collect(),
-            ..prepared::Service::default()
-        },
-        ..Query::default()
+    fn deregistration(&mut self) -> Deregistration {
+        let mut what = Deregistration { node: self.node.clone(), ..Deregistration::default() };
+        match self.rng.below(8) {
+            0 => {}
+            1..4 => what.service_id = self.text(SERVICE_IDS),
+            _ => what.check_id = self.text(CHECKS),
+        }
+        what
     }
-}
 
-/// Returns the number of the request that last wrote a key, or occasionally 0.
-fn written(rng: &mut Rng, known: &Belongings, key: &Key) -> Index {
-    if rng.one_in(4) { Index(0) } else { known.written(key) }
-}
+    /// Returns the ID of a session, which usually belongs to the request's node.
+    fn session(&mut self) -> String {
+        let takes_any = self.rng.one_in(8);
+        let sessions = self.world.record.model.latest().sessions.values();
+        let found = any(self.rng, sessions.filter(|session| takes_any || session.node == self.node));
+        found.map_or_else(|| UNKNOWN_ID.to_owned(), |session| session.id.to_string())
+    }
 
-fn value(rng: &mut Rng) -> Bytes {
-    Bytes::from(format!("value {:08}", rng.below(100_000_000)))
-}
+    fn session_write(&mut self) -> Sessions {
+        match self.rng.below(6) {
+            0..3 => Sessions::Create(NewSession {
+                name: "mine".to_owned(),
+                node: Some(self.node.clone()),
+                checks: Some((0..self.rng.below(3)).map(|_| self.text(CHECKS)).collect()),
+                lock_delay: Duration::from_millis(*self.rng.pick(&[0, 0, 500])),
+                behavior: self.optional(3, &["release", "delete"]),
+                ..NewSession::default()
+            }),
+            3 => Sessions::Renew { id: self.session() },
+            _ => Sessions::Destroy { id: self.session() },
+        }
+    }
 
-fn kv(rng: &mut Rng, names: &Names, known: &Belongings) -> Kv {
-    let key = rng.pick(&names.keys).clone();
-    match rng.below(8) {
-        0 => Kv::Delete { cas: rng.one_in(2).then(|| written(rng, known, &key)).filter(|cas| *cas > Index(0)), key },
-        1 if rng.one_in(3) => Kv::DeleteTree { prefix: rng.pick(&names.prefixes).clone() },
-        drawn => {
-            let mode = match drawn {
-                1..4 => PutMode::Acquire(session(rng, known)),
-                4 => PutMode::Release(session(rng, known)),
-                5 => PutMode::Cas(written(rng, known, &key)),
-                _ => PutMode::Set,
+    fn query_id(&mut self) -> String {
+        let queries = self.world.record.model.latest().queries.values().filter(|query| query.name.starts_with("u-"));
+        any(self.rng, queries).map_or_else(|| UNKNOWN_ID.to_owned(), |query| query.id.to_string())
+    }
+
+    fn query_write(&mut self) -> Prepared {
+        let is_template = self.rng.one_in(2);
+        let kind = if is_template { "name_prefix_match" } else { "" };
+        let query = Box::new(Query {
+            name: self.text(if is_template { &["u-", "u-w"] } else { &["u-near", "u-web"] }),
+            session: if self.rng.one_in(3) { self.session() } else { String::new() },
+            template: Template { kind: kind.to_owned(), regexp: String::new(), remove_empty_tags: false },
+            service: prepared::Service {
+                service: self.text(if is_template { &["${name.full}", "u-${name.suffix}"] } else { SERVICES }),
+                only_passing: self.rng.one_in(2),
+                tags: self.rng.one_in(3).then(|| vec![self.text(&["blue", "!blue", "green"])]),
+                ignored_checks: (0..self.rng.below(2)).map(|_| self.text(CHECKS)).collect(),
+                ..prepared::Service::default()
+            },
+            ..Query::default()
+        });
+        match self.rng.below(6) {
+            0 => Prepared::Delete { id: self.query_id() },
+            1..3 => Prepared::Update { id: self.query_id(), query },
+            _ => Prepared::Create(query),
+        }
+    }
+
+    fn key(&mut self) -> Key {
+        let shared = self.rng.one_in(3).then(|| existing::key(self.rng, self.world, SHARED_PREFIXES));
+        shared.flatten().unwrap_or_else(|| self.text(KEYS).into())
+    }
+
+    fn prefix(&mut self) -> Key {
+        if self.rng.one_in(4) { self.text(SHARED_PREFIXES) } else { self.text(PREFIXES) }.into()
+    }
+
+    /// Returns an index for a check-and-set: usually the key's modify index, and otherwise an older index or 0.
+    fn index(&mut self, key: &Key) -> Index {
+        let current = self.world.record.model.latest().keys.get(key).map_or(0, |entry| entry.modify_index.0);
+        Index(current.saturating_sub(*self.rng.pick(&[0, 0, 0, 1, u64::MAX])))
+    }
+
+    fn value(&mut self) -> Bytes {
+        Bytes::from(format!("value {:016x}", self.rng.u64()))
+    }
+
+    fn key_write(&mut self) -> Kv {
+        let key = self.key();
+        let index = self.index(&key);
+        let mode = match self.rng.below(9) {
+            0 => return Kv::Delete { cas: (index > Index(0) && self.rng.one_in(2)).then_some(index), key },
+            1 if self.rng.one_in(2) => return Kv::DeleteTree { prefix: self.prefix() },
+            1..4 => PutMode::Acquire(self.session()),
+            4 => PutMode::Release(self.session()),
+            5 | 6 => PutMode::Cas(index),
+            _ => PutMode::Set,
+        };
+        Kv::Put { value: self.value(), flags: self.rng.below(3), mode, key }
+    }
+
+    fn operation(&mut self) -> txn::Op {
+        use Verb::{Cas, CheckIndex, CheckNotExists, CheckSession, Delete, DeleteCas, Get, GetTree, Lock, Set, Unlock};
+        if self.rng.one_in(3) {
+            let record = match self.rng.below(4) {
+                0 => Record::Node(Arc::new(self.node())),
+                1 => Record::Service(Arc::new(self.service())),
+                _ => Record::Check(Arc::new(self.check())),
             };
-            Kv::Put { value: value(rng), flags: rng.below(3), mode, key }
+            let verb = match self.rng.below(8) {
+                0 => CatalogVerb::Delete,
+                1..3 => CatalogVerb::Get,
+                _ => CatalogVerb::Set,
+            };
+            return CatalogOp { verb, record }.into();
         }
+        let verbs = [Set, Set, Cas, Lock, Unlock, Get, GetTree, CheckIndex, CheckSession, CheckNotExists, Delete, DeleteCas];
+        let verb = self.rng.pick(&verbs).clone();
+        let key = if verb == GetTree { self.prefix() } else { self.key() };
+        let flags = self.rng.below(3);
+        KvOp { verb, value: self.value(), flags, index: self.index(&key), session: self.session(), key }.into()
     }
-}
-
-fn operation(rng: &mut Rng, names: &Names, known: &Belongings) -> txn::Op {
-    if rng.one_in(3) {
-        let record = match rng.below(4) {
-            0 => Record::Node(Arc::new(node(rng, names))),
-            1 => Record::Service(Arc::new(service(rng, names))),
-            _ => Record::Check(Arc::new(check(rng, names))),
-        };
-        let verb = match rng.below(8) {
-            0 => CatalogVerb::Delete,
-            1..3 => CatalogVerb::Get,
-            _ => CatalogVerb::Set,
-        };
-        return CatalogOp { verb, record }.into();
-    }
-    let key = rng.pick(&names.keys).clone();
-    let verb = rng.pick(&[
-        Verb::Set,
-        Verb::Set,
-        Verb::Cas,
-        Verb::Lock,
-        Verb::Unlock,
-        Verb::Get,
-        Verb::GetTree,
-        Verb::CheckIndex,
-        Verb::CheckSession,
-        Verb::CheckNotExists,
-        Verb::Delete,
-        Verb::DeleteCas,
-    ]);
-    let mut op = KvOp {
-        verb: verb.clone(),
-        value: value(rng),
-        flags: rng.below(3),
-        index: written(rng, known, &key),
-        session: session(rng, known),
-        key,
-    };
-    if op.verb == Verb::GetTree {
-        op.key = rng.pick(&names.prefixes).clone();
-    }
-    op.into()
 }
