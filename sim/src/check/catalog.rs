@@ -25,30 +25,34 @@ use crate::{require, violation};
 pub(crate) struct Catalog {
     /// The lowercase names of all agents that have ever started.
     agents: BTreeSet<String>,
-    /// The lowercase names of the nodes that clients have asked to register.
+    /// The lowercase names of the nodes that clients have asked to register, or that a restore has brought.
     registered: BTreeSet<String>,
+}
+
+/// Returns the nodes whose rows a client's request may change.
+pub(super) fn written_nodes(request: &Request) -> Vec<&str> {
+    fn node_of(op: &Op) -> Option<&str> {
+        match op {
+            Op::Kv(_) | Op::Catalog(CatalogOp { verb: CatalogVerb::Get, .. }) => None,
+            Op::Catalog(CatalogOp { record: Record::Node(node), .. }) => Some(&node.name),
+            Op::Catalog(CatalogOp { record: Record::Service(service), .. }) => Some(&service.node),
+            Op::Catalog(CatalogOp { record: Record::Check(check), .. }) => Some(&check.node),
+        }
+    }
+    match request {
+        Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
+            vec![&what.node.name]
+        }
+        Request::Catalog(catalog::Request::Deregister(what)) => vec![&what.node],
+        Request::Txn(txn) => txn.ops.iter().filter_map(node_of).collect(),
+        _ => Vec::new(),
+    }
 }
 
 impl Catalog {
     /// Records the nodes that a client's request may create.
     fn note_request(&mut self, request: &Request) {
-        match request {
-            Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
-                self.registered.insert(what.node.name.to_lowercase());
-            }
-            Request::Txn(txn) => {
-                for op in &txn.ops {
-                    if let Op::Catalog(CatalogOp {
-                        verb: CatalogVerb::Set | CatalogVerb::Cas,
-                        record: Record::Node(node),
-                    }) = op
-                    {
-                        self.registered.insert(node.name.to_lowercase());
-                    }
-                }
-            }
-            _ => {}
-        }
+        self.registered.extend(written_nodes(request).into_iter().map(str::to_lowercase));
     }
 
     /// Returns whether `node` is external: a client has registered the node, and no agent has ever had its name.
@@ -82,6 +86,9 @@ impl Checker for Catalog {
             return Ok(());
         }
         members_are_the_servers(world)?;
+        let model = &world.record.model;
+        let restored = model.restores().iter().flat_map(|index| model.at(*index).nodes());
+        self.registered.extend(restored.map(|node| node.name.to_lowercase()));
         let agents: Vec<_> = world.agents().map(|(host, agent)| (&world.hosts[host].config, agent)).collect();
         agents.first().map_or(Ok(()), |(_, first)| agrees(first.store(), &agents, |node| self.is_external(node)))
     }

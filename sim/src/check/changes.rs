@@ -1,25 +1,29 @@
-//! Checks the state held by each reader of a change stream.
-//!
-//! This module replays the committed log into a store, and derives the expected states from that store's raw rows. It
-//! applies selectors and permissions itself, so it shares no code with the stream.
+//! Checks the state held by each reader of a change stream against the model.
 
 mod batches;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use lictor_client::changes::{Mirror, Update, UpdateKind};
-use lictor_core::api::snapshot::Step;
-use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
-use lictor_core::store::{Command, Store, kv};
-use lictor_core::time::Instant;
+use lictor_core::acl::Access;
+use lictor_core::api::{health, kv};
+use lictor_core::id::{Index, SessionId};
+use lictor_core::time::{Duration, Instant};
+use lictor_model::State;
+use lictor_model::acl::Rights;
 use serde::{Deserialize, Serialize};
 
 use super::CheckOutcome;
+use super::window::Window;
 use crate::kernel::World;
+use crate::kernel::remote::datacenter_name;
+use crate::tally::{checked, exempts};
 use crate::{require, violation};
 pub(crate) use batches::{Batches, Resumed};
+
+/// The time within which a connected reader receives a change that all servers have applied.
+const DELIVERY: Duration = Duration::from_millis(1_500);
 
 /// The keys, prefixes and services that a reader follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,90 +33,90 @@ pub(crate) struct Selectors {
     pub(crate) services: Vec<String>,
 }
 
-/// The read permissions of a token. The token may read the keys, services and nodes that have the given prefixes,
-/// except for `denied_key`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Permissions {
-    keys: &'static str,
-    denied_key: &'static str,
-    services: &'static str,
-    nodes: &'static str,
-}
-
-/// The permission sets assigned to readers. The first set hides nothing.
-pub(crate) const PERMISSIONS: [Permissions; 5] = [
-    Permissions { keys: "", denied_key: "unused", services: "", nodes: "" },
-    Permissions { keys: "fed/a/", denied_key: "unused", services: "", nodes: "" },
-    Permissions { keys: "", denied_key: "fed/a/1", services: "", nodes: "" },
-    Permissions { keys: "", denied_key: "unused", services: "fed-web", nodes: "" },
-    Permissions { keys: "fed/", denied_key: "fed/b/0", services: "", nodes: "ext-fed-a" },
-];
-
-impl Permissions {
-    /// Returns the rules of a token with these permissions.
-    pub(crate) fn rules(&self) -> String {
-        let rule =
-            |resource: &str, name: &str, policy: &str| format!("{resource} {name:?} {{ policy = {policy:?} }}\n");
-        rule("key_prefix", self.keys, "read")
-            + &rule("key", self.denied_key, "deny")
-            + &rule("service_prefix", self.services, "read")
-            + &rule("node_prefix", self.nodes, "read")
-    }
-}
-
-/// A set of keys and service instances. This common form makes it possible to compare the store with a reader's local
+/// A set of keys and service instances. This common form makes it possible to compare the model with a reader's local
 /// mirror.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct State {
-    /// The value, flags, create index and modify index of each key.
-    keys: BTreeMap<String, (Bytes, u64, u64, u64)>,
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Rows {
+    /// The entries by name, without their `key`.
+    keys: BTreeMap<String, kv::Entry>,
     /// The instances by service, node and ID.
     instances: BTreeMap<(String, String, String), Instance>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Instance {
-    node_address: String,
-    port: i64,
-    /// The status of each check on the instance or on the instance's node.
-    checks: BTreeMap<String, String>,
+    /// The node's address and metadata.
+    node: (String, BTreeMap<String, String>),
+    /// The service's port and modify index.
+    service: (i64, u64),
+    /// The status and modify index of each check on the instance or on the instance's node.
+    checks: BTreeMap<String, (String, u64)>,
 }
 
-impl State {
-    fn of_store(store: &Store, selectors: &Selectors, permissions: &Permissions) -> Self {
-        let mut state = Self::default();
-        for entry in store.contents().entries {
-            let key = String::from_utf8_lossy(&entry.key).into_owned();
-            let is_selected = selectors.keys.contains(&key) || selectors.prefixes.iter().any(|it| key.starts_with(it));
-            if is_selected && key.starts_with(permissions.keys) && key != permissions.denied_key {
-                state.keys.insert(key, (entry.value, entry.flags, entry.create_index.0, entry.modify_index.0));
+const fn everything() -> Rights {
+    Rights::new(Vec::new(), Access::Write)
+}
+
+impl Rows {
+    fn of_model(state: &State, selectors: &Selectors, rights: &Rights) -> Self {
+        let mut rows = Self::default();
+        let reads = |resource, name: &str| rights.allows(resource, name, Access::Read);
+        let named = selectors.keys.iter().filter_map(|key| state.keys.get(key.as_bytes()));
+        let below = selectors.prefixes.iter().flat_map(|prefix| state.under(prefix.as_bytes()));
+        named.chain(below).for_each(|entry| rows.add_entry(entry));
+        rows.keys.retain(|key, _| reads("key", key));
+        for name in selectors.services.iter().filter(|name| reads("service", name)) {
+            for (node, service) in state.catalog.instances(name).filter(|(_, service)| reads("node", &service.node)) {
+                rows.add_instance(name, &node.health_of(service));
             }
         }
-        for node in store.nodes().filter(|node| node.name.starts_with(permissions.nodes)) {
-            let is_shown = |name: &String| selectors.services.contains(name) && name.starts_with(permissions.services);
-            for service in store.services_of(&node.name).filter(|service| is_shown(&service.name)) {
-                let checks =
-                    store.checks_of(&node.name).filter(|it| ["", &service.id].contains(&it.service_id.as_str()));
-                let checks = checks.map(|check| (check.id.clone(), check.status.clone())).collect();
-                let instance = Instance { node_address: node.address.clone(), port: service.port, checks };
-                state.instances.insert((service.name.clone(), node.name.clone(), service.id.clone()), instance);
-            }
-        }
-        state
+        rows
+    }
+
+    fn add_entry(&mut self, entry: &kv::Entry) {
+        self.keys.insert(
+            String::from_utf8_lossy(&entry.key).into_owned(),
+            kv::Entry { key: kv::Key::new(), ..entry.clone() },
+        );
+    }
+
+    fn add_instance(&mut self, name: &str, health::Instance { node, service, checks }: &health::Instance) {
+        let instance = Instance {
+            node: (node.address.clone(), node.meta.clone()),
+            service: (service.port, service.modify_index.0),
+            checks: checks.iter().map(|it| (it.id.clone(), (it.status.clone(), it.modify_index.0))).collect(),
+        };
+        self.instances.insert((name.to_lowercase(), node.name.clone(), service.id.clone()), instance);
     }
 
     fn of_mirror(mirror: &Mirror) -> Self {
-        let keys =
-            mirror.keys("").map(|it| (it.key.clone(), (it.value.clone(), it.flags, it.create_index, it.modify_index)));
-        let mut state = Self { keys: keys.collect(), ..Self::default() };
+        let mut rows = Self::default();
+        for held in mirror.keys("") {
+            rows.add_entry(&kv::Entry {
+                key: held.key.clone().into(),
+                value: held.value.clone(),
+                flags: held.flags,
+                create_index: Index(held.create_index),
+                modify_index: Index(held.modify_index),
+                lock_index: held.lock_index,
+                session: held.session.as_ref().and_then(|id| id.parse().ok()).map(SessionId),
+            });
+        }
         for name in mirror.services() {
             for held in mirror.instances(name) {
-                let checks = held.checks.iter().map(|check| (check.id.clone(), check.status.clone())).collect();
-                let instance = Instance { node_address: held.node.address.clone(), port: held.service.port, checks };
-                state.instances.insert((name.to_owned(), held.node.node.clone(), held.service.id.clone()), instance);
+                let instance = Instance {
+                    node: (held.node.address.clone(), held.node.meta.clone()),
+                    service: (held.service.port, held.service.modify_index),
+                    checks: held
+                        .checks
+                        .iter()
+                        .map(|it| (it.id.clone(), (it.status.clone(), it.modify_index)))
+                        .collect(),
+                };
+                rows.instances.insert((name.to_owned(), held.node.node.clone(), held.service.id.clone()), instance);
             }
         }
-        state
+        rows
     }
 
     /// Describes the first row in which this state differs from the expected one.
@@ -128,75 +132,33 @@ impl State {
     }
 }
 
-/// The store after one committed command.
-#[derive(Debug, Default)]
-struct Version {
-    store: Store,
-    is_restored: bool,
-    has_reaped: bool,
-    /// The index up to which tombstones have been reaped in this version of the store.
-    reaped: Index,
-    /// Whether a server's change journal is guaranteed to record all of this command's changes.
-    is_journaled: bool,
-}
-
-/// Every version of the store. The workload must call `Record::keep_commands` when it begins.
-#[derive(Debug)]
-pub(crate) struct Versions(Vec<Version>);
-
-impl Versions {
-    pub(crate) fn new() -> Self {
-        Self(vec![Version::default()])
-    }
-
-    /// Applies the commands that were committed since the last call.
-    pub(crate) fn follow(&mut self, world: &World) {
-        for (index, bytes) in &world.record.commands()[self.0.len() - 1..] {
-            let command = Command::decode(bytes, Protocol::NEWEST).expect("the record has decoded this command");
-            let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
-            let has_reaped = matches!(command, Command::ReapTombstones { .. });
-            let reaped = if let Command::ReapTombstones { up_to } = command { up_to } else { Index(0) };
-            let reaped = reaped.max(self.0[self.0.len() - 1].reaped);
-            let is_journaled = matches!(
-                command,
-                Command::Kv(kv::Command::Put { .. } | kv::Command::Delete { .. })
-                    | Command::Register(_)
-                    | Command::Deregister(_)
-            );
-            let mut store = self.latest().clone();
-            store.apply(*index, command);
-            self.0.push(Version { store, is_restored, has_reaped, reaped, is_journaled });
-        }
-    }
-
-    pub(crate) fn latest(&self) -> &Store {
-        &self.0[self.0.len() - 1].store
-    }
-
-    /// Returns the version that was current at `index`, followed by all later versions.
-    fn starting_at(&self, index: u64) -> &[Version] {
-        let next = self.0.partition_point(|version| version.store.visible_index() <= Index(index));
-        &self.0[next.saturating_sub(1)..]
-    }
-}
-
 /// The checker for one reader.
 #[derive(Debug)]
 pub(crate) struct Judge {
     number: usize,
     selectors: Selectors,
-    /// The secret of the reader's token, if the run has access control.
+    /// The secret of the reader's token, or `None` if the reader may read everything.
     token: Option<String>,
-    held: State,
+    held: Rows,
+    /// The permissions that explain `held`.
+    rights: Rights,
     /// The index and the time of the last update.
-    last: Option<(u64, Instant)>,
+    last: Option<(Index, Instant)>,
     /// The end of the reader's last stall or backoff.
     delayed_until: Instant,
 }
 
 impl Judge {
     pub(crate) fn new(number: usize, selectors: Selectors, token: Option<String>) -> Self {
-        Self { number, selectors, token, held: State::default(), last: None, delayed_until: Instant::ZERO }
+        Self {
+            number,
+            selectors,
+            token,
+            held: Rows::default(),
+            rights: everything(),
+            last: None,
+            delayed_until: Instant::ZERO,
+        }
     }
 
     /// Records that the reader will receive no updates before `until`, because the reader is slow or must reconnect.
@@ -204,96 +166,156 @@ impl Judge {
         self.delayed_until = self.delayed_until.max(until);
     }
 
-    /// Looks up the change stream reader's token in `store`, and returns the token's permissions. Returns `None` if the
-    /// token does not exist.
-    pub(crate) fn permissions(&self, store: &Store) -> Option<&'static Permissions> {
-        let Some(secret) = &self.token else { return PERMISSIONS.first() };
-        PERMISSIONS.get(store.contents().tokens.iter().find(|token| token.id == *secret)?.name.parse::<usize>().ok()?)
+    /// Returns the successive permissions of the reader's token. An item is `None` while the token does not exist.
+    fn rights_in<'a>(&self, states: impl Iterator<Item = &'a Arc<State>>) -> Vec<Option<Rights>> {
+        let Some(secret) = &self.token else { return vec![Some(everything())] };
+        let mut states: Vec<_> = states.collect();
+        states.dedup_by(|one, other| one.acl.token(secret) == other.acl.token(secret));
+        states.iter().map(|state| state.acl.rights(secret, "", Access::Deny)).collect()
+    }
+
+    /// Returns the permissions that the reader's token has had in the primary datacenter, newest first.
+    fn rights_since(&self, world: &World, since: Instant) -> Vec<Option<Rights>> {
+        self.rights_in(Window { datacenter: &datacenter_name(0), ..Window::local(world, since) }.states().iter())
+    }
+
+    /// Returns the reader's permissions, or `None` if its token does not exist.
+    pub(crate) fn current_rights(&self, world: &World) -> Option<Rights> {
+        self.rights_since(world, world.now()).swap_remove(0)
+    }
+
+    /// Returns permissions under which the reader sees `held` after the log entry `at`.
+    fn explain(&self, world: &World, at: Index, held: &Rows, is_change: bool) -> Option<Rights> {
+        let model = &world.record.model;
+        let explains = |rights: &Rights| Rows::of_model(model.at(at), &self.selectors, rights) == *held;
+        if !world.plan.is_secondary() {
+            // A server filters a past change by the token's permissions at the time of sending.
+            return self.rights_in(model.states(at, model.applied())).into_iter().flatten().find(explains);
+        }
+        if is_change && explains(&self.rights) {
+            return Some(self.rights.clone());
+        }
+        // While the primary is unreachable, the down policy keeps old permissions, or grants none or all.
+        self.rights_since(world, Instant::ZERO).into_iter().flatten().find(explains).or_else(|| {
+            let allows = world.hosts[0].config.acl.when_down == lictor_core::config::DownPolicy::Allow;
+            let rights = if allows { everything() } else { Rights::new(Vec::new(), Access::Deny) };
+            let is_cut_off = world.may_miss_primary_since(self.last.map_or(Instant::ZERO, |(_, received)| received));
+            exempts("changes/state-existed", is_cut_off && explains(&rights)).then_some(rights)
+        })
     }
 
     /// Checks an update from the stream, and checks the reader's local mirror after the update has been applied.
-    pub(crate) fn check_update(
-        &mut self,
-        world: &World,
-        versions: &Versions,
-        update: &Update,
-        mirror: &Mirror,
-    ) -> CheckOutcome {
-        let (number, index, held) = (self.number, update.index, State::of_mirror(mirror));
-        let later = versions.starting_at(index);
-        let expected = |permissions| State::of_store(&later[0].store, &self.selectors, permissions);
-        // A server filters a past change by the token's permissions at the time of sending.
-        let mut candidates = later.iter().filter_map(|version| self.permissions(&version.store));
-        let Some(permissions) = candidates.find(|permissions| expected(*permissions) == held) else {
-            let why = self.permissions(&later[0].store).map(|permissions| held.difference(&expected(permissions)));
+    pub(crate) fn check_update(&mut self, world: &World, update: &Update, mirror: &Mirror) -> CheckOutcome {
+        let model = &world.record.model;
+        let index = Index(update.index);
+        let at = model.log_index(index);
+        let held = Rows::of_mirror(mirror);
+        let is_change = update.kind == UpdateKind::Change;
+        let number = self.number;
+        checked("changes/state-existed");
+        let Some(rights) = self.explain(world, at, &held, is_change) else {
+            let why = self
+                .current_rights(world)
+                .map(|it| held.difference(&Rows::of_model(model.at(at), &self.selectors, &it)));
             return Err(violation!(
                 "changes/state-existed",
-                [Entry(Index(index))],
+                [Entry(at)],
                 "change stream reader {number} holds a state that the store did not have at index {index}: {}",
-                why.as_deref().unwrap_or("the reader's token did not exist")
+                why.as_deref().unwrap_or("the reader's token does not exist")
             ));
         };
-        if let Some((previous, at)) = self.last {
+        if let Some((previous, received)) = self.last {
             require!(
-                index > previous || index == previous && update.kind != UpdateKind::Change,
+                index > previous || index == previous && !is_change,
                 "changes/index-order",
-                [Entry(Index(index))],
-                "change stream reader {number} received an update with index {index} after an update with index \
-                 {previous}"
+                [Entry(at)],
+                "change stream reader {number} received an update with index {index} after an update with index {previous}"
             );
-            if update.kind != UpdateKind::Change {
-                require!(
-                    !world.is_calm_since(at) || self.has_cause_for_reset(world, versions.starting_at(previous)),
-                    "changes/no-needless-reset",
-                    [Entry(Index(index))],
-                    "change stream reader {number} received a needless {:?} update between the indexes {previous} and \
-                     {index}, in a fault-free period",
-                    update.kind
-                );
-            } else if !update.merged {
-                let before = &versions.starting_at(index - 1)[0].store;
-                let is_held = |permissions| State::of_store(before, &self.selectors, permissions) == self.held;
-                require!(
-                    is_held(permissions) || self.token.is_some() && PERMISSIONS.iter().any(is_held),
-                    "changes/no-silent-gap",
-                    [Entry(Index(index))],
-                    "change stream reader {number} missed a write between the indexes {previous} and {index}, but the \
-                     update was not marked as `Merged`: {}",
-                    self.held.difference(&State::of_store(before, &self.selectors, permissions))
-                );
+            let from = model.log_index(previous);
+            match is_change {
+                true => self.check_change(world, update, (from, at), received, &rights)?,
+                false => self.check_reset(world, &update.kind, from, received)?,
             }
         }
-        (self.held, self.last) = (held, Some((index, world.now())));
+        self.held = held;
+        self.rights = rights;
+        self.last = Some((index, world.now()));
         Ok(())
     }
 
-    /// Returns whether the server had a valid reason, other than a fault, to reset the reader's stream. Valid reasons
-    /// are a snapshot restore, reaped tombstones and a permission change. `versions[0]` is the store version that the
-    /// reader had before the reset.
-    fn has_cause_for_reset(&self, world: &World, versions: &[Version]) -> bool {
-        let permissions = self.permissions(&versions[0].store);
+    /// Checks a change between two log entries. The previous update arrived at the time `received`.
+    fn check_change(
+        &self,
+        world: &World,
+        update: &Update,
+        (from, at): (Index, Index),
+        received: Instant,
+        rights: &Rights,
+    ) -> CheckOutcome {
+        let model = &world.record.model;
+        let number = self.number;
+        require!(
+            !model.restored_in(from, at),
+            "changes/reset-after-restore",
+            [Entry(at)],
+            "change stream reader {number} received no reset for a restore between the entries {from} and {at}"
+        );
+        let before = |rights| Rows::of_model(model.at(Index(at.0 - 1)), &self.selectors, rights);
+        require!(
+            update.merged
+                || before(rights) == self.held
+                || self.explain(world, Index(at.0 - 1), &self.held, true).is_some(),
+            "changes/no-silent-gap",
+            [Entry(at)],
+            "change stream reader {number} missed a write between the entries {from} and {at}, but the update was not \
+             marked as `Merged`: {}",
+            self.held.difference(&before(rights))
+        );
+        let due = Instant::ZERO + world.now().since(Instant::ZERO).saturating_sub(DELIVERY);
+        let is_late = received < due && Window::local(world, due).states().iter().all(|state| state.applied >= at);
+        let is_delayed = || {
+            received <= self.delayed_until || !world.is_calm_since(received) || world.may_miss_primary_since(received)
+        };
+        require!(
+            !is_late || exempts("changes/in-time", is_delayed()),
+            "changes/in-time",
+            [Entry(at)],
+            "change stream reader {number} received entry {at} more than {DELIVERY:?} after all servers had applied it"
+        );
+        Ok(())
+    }
+
+    /// Checks that a reset has a cause: a restore, reaped tombstones, a permission change or a fault.
+    fn check_reset(&self, world: &World, kind: &UpdateKind, from: Index, received: Instant) -> CheckOutcome {
+        let model = &world.record.model;
         // A tombstone that lives for less than a round trip can be reaped between two calls of a connected reader.
         let reaps_quickly = world.plan.limits.as_ref().is_some_and(|limits| limits.tombstone_ttl_ms <= 1_000);
-        let may_miss_tombstones = reaps_quickly || self.last.is_some_and(|(_, at)| at <= self.delayed_until);
-        let is_cause = |version: &Version| {
-            version.is_restored
-                || version.has_reaped && may_miss_tombstones
-                || self.permissions(&version.store) != permissions
-        };
-        versions[1..].iter().any(is_cause)
+        let is_slow = reaps_quickly || received <= self.delayed_until || world.may_miss_primary_since(received);
+        let has_cause = model.restored_in(from, model.applied())
+            || is_slow && model.latest().floor > model.visible(from)
+            || self.rights_in(model.states(from, model.applied())).len() > 1
+            || world.plan.is_secondary() && matches!(kind, UpdateKind::Reset { reason } if reason == "permissions");
+        require!(
+            has_cause || exempts("changes/no-needless-reset", !world.is_calm_since(received)),
+            "changes/no-needless-reset",
+            [],
+            "change stream reader {} received a needless {kind:?} update after entry {from}, in a fault-free period",
+            self.number
+        );
+        Ok(())
     }
 
     /// Checks that the reader holds the latest state.
-    pub(crate) fn check_convergence(&self, versions: &Versions) -> CheckOutcome {
-        let (number, store) = (self.number, versions.latest());
-        let expected = self.permissions(store).map(|permissions| State::of_store(store, &self.selectors, permissions));
-        let Some(expected) = expected.filter(|_| self.last.is_some()) else {
+    pub(crate) fn check_convergence(&self, world: &World) -> CheckOutcome {
+        let number = self.number;
+        let Some(rights) = self.current_rights(world).filter(|_| self.last.is_some()) else {
             return Err(violation!(
                 "changes/converges",
                 [],
                 "change stream reader {number} has no token or has received no state"
             ));
         };
+        let expected = Rows::of_model(world.record.model.latest(), &self.selectors, &rights);
         require!(
             self.held == expected,
             "changes/converges",

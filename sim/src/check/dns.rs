@@ -21,6 +21,7 @@ use super::names::dns::{Asked, Judge, Subject};
 use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::kernel::World;
+use crate::kernel::rng::RngExt as _;
 use crate::{require, violation};
 
 /// Number of steps between two DNS queries.
@@ -49,7 +50,7 @@ impl Checker for Dns {
             return Ok(());
         }
         let is_rare = self.steps.is_multiple_of(RARELY * INTERVAL);
-let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
+        let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
         // A view cannot resolve a token that is missing from its store.
         let acl = &agent.view().config().acl;
         let lacks_token = acl.master_token.as_ref().map_or(acl.is_on(), |token| agent.store().token(token).is_none());
@@ -69,7 +70,7 @@ let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) 
         let Some(name) = chosen.filter(|_| is_rare || services.len() > 1) else { return Ok(()) };
         let options = Options {
             datacenter: world.hosts[host].config.datacenter.clone(),
-only_passing: rng.one_in(2),
+            only_passing: rng.one_in(2),
             max_stale: MAX_STALE,
             service_ttl: TTLS.map(|(name, ttl)| (name.to_owned(), Duration::from_secs(ttl))).into(),
             ..Options::default()
@@ -77,10 +78,16 @@ only_passing: rng.one_in(2),
         let now = world.hosts[host].clock.local(world.now());
         let ask = |question: &Question| ask(agent, &options, question, (now, self.steps));
         let kind = *rng.pick(&[Kind::A, Kind::A, Kind::Srv]);
-let question = Question { kind, ..question(&format!("{name}.service.consul")) };
+        let question = Question { kind, ..question(&format!("{name}.service.consul")) };
         let Some(answer) = ask(&question)? else { return Ok(()) };
         let subject = Subject::Service(name.to_lowercase(), None);
-        let asked = Asked { question, subject, datacenter: options.datacenter.clone(), domain: options.domain.clone(), most: usize::MAX };
+        let asked = Asked {
+            question,
+            subject,
+            datacenter: options.datacenter.clone(),
+            domain: options.domain.clone(),
+            most: usize::MAX,
+        };
         let judge = Judge { options: &options, asked: &asked, answer: &answer, is_elsewhere: false };
         judge.check(std::slice::from_ref(state), false, None)?;
         // Only the workload that registered an alias knows its target.

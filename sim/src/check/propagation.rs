@@ -2,12 +2,11 @@
 //!
 //! Once one agent observes a membership change, that change must soon reach all other agents. An agent's registrations
 //! must soon reach the catalog. This checker measures the time taken, because periodic full syncs eventually deliver
-//! both kinds of update even if the fast path is broken. The checker does not trust an agent's own sync status.
+//! both kinds of update even if the fast path is broken.
 
 use std::collections::BTreeMap;
 
 use lictor_core::agent::Agent;
-use lictor_core::api::Request;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::gossip::Status;
@@ -16,13 +15,14 @@ use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
-use super::catalog::checks_agree;
+use super::catalog::{checks_agree, written_nodes};
 use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::fault::Severity;
 use crate::kernel::{OpenCall, World};
 use crate::plan::Plan;
-use crate::{require, violation};
+use crate::require;
+use crate::tally::exempts;
 
 /// The deadline for an update to reach all members, in gossip intervals.
 const GOSSIP_ROUNDS: u32 = 20;
@@ -34,23 +34,35 @@ const LATE_THRESHOLD: usize = 4;
 /// Maximum time for a change of an agent's registrations to reach the catalog.
 const REGISTRATION: Duration = Duration::from_secs(2);
 
+/// The time after which agents have heard of a restore and have compared their registrations with the catalog.
+const AFTER_RESTORE: Duration = Duration::from_secs(6);
+
+/// The time within which an agent repeats a request that failed or was refused.
+const AFTER_FAILURE: Duration = Duration::from_secs(45);
+
+/// The time that agents get to form a cluster.
+const STARTUP: Duration = Duration::from_secs(10);
+
+/// The interval at which registrations are compared with the catalog.
+const SAMPLING: Duration = Duration::from_millis(500);
+
 /// A checker for how quickly updates propagate when there are few faults.
 #[derive(Debug)]
 pub(crate) struct Propagation {
     /// Whether the gossip pool is calm. In a calm pool, the only faults are agents that leave and return, one at a
     /// time.
     has_calm_pool: bool,
-    /// Whether registrations are checked. This requires that the plan has no faults and that agents sync their
-    /// registrations to the catalog.
-    registers: bool,
     /// The membership changes that hosts have yet to learn about, keyed by host and member name. Each change has a
     /// deadline.
     expected: BTreeMap<(usize, String), (MemberChange, Instant)>,
     /// Number of expected updates that have been checked. `late` counts those that missed their deadline.
     checked: usize,
     late: usize,
-    /// Each agent's current registrations and the time at which they last changed.
-    registered: BTreeMap<usize, (String, Instant)>,
+    /// How each agent's registrations differ from the catalog, and since when.
+    differences: BTreeMap<usize, (String, Instant)>,
+    /// For each agent, the time until which a fault, a restore or a client's direct write may explain a difference.
+    excused_until: Vec<Instant>,
+    next_sample: Instant,
 }
 
 /// A change in a member's status.
@@ -65,25 +77,54 @@ impl Propagation {
         let is_lossless = plan.network.loss_ppm + plan.network.damage_ppm == 0;
         Self {
             has_calm_pool: is_lossless && plan.pool.is_some() && Severity::has_departures_only(&plan.faults),
-            // If an agent's token does not exist yet, the agent retries only at its next full sync.
-            registers: plan.is_flawless()
-                && !plan.has_access_control()
-                && plan.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0),
             expected: BTreeMap::new(),
             checked: 0,
             late: 0,
-            registered: BTreeMap::new(),
+            differences: BTreeMap::new(),
+            excused_until: vec![Instant::ZERO + STARTUP; plan.hosts.len()],
+            next_sample: Instant::ZERO,
         }
     }
 
-    /// Returns how long an agent's registrations have been unchanged.
-    fn unchanged_for(&mut self, host: usize, agent: &Agent, now: Instant) -> Duration {
-        let is = registered(agent);
-        let (known, since) = self.registered.entry(host).or_insert_with(|| (is.clone(), now));
-        if *known != is {
-            (*known, *since) = (is, now);
+    fn excuse(&mut self, hosts: impl IntoIterator<Item = usize>, until: Instant) {
+        for host in hosts {
+            self.excused_until[host] = self.excused_until[host].max(until);
         }
-        now.since(*since)
+    }
+
+    /// Checks that no difference between an agent's registrations and the catalog lasts.
+    fn check_registrations(&mut self, world: &World) -> CheckOutcome {
+        let now = world.now();
+        let all = 0..self.excused_until.len();
+        if let Some(restore) = world.record.model.restores().last() {
+            self.excuse(all.clone(), world.record.committed_at(*restore) + AFTER_RESTORE);
+        }
+        let Some(leader) = world.leader().and_then(|leader| world.agent(leader)).filter(|_| world.is_calm_since(now))
+        else {
+            self.excuse(
+                all,
+                if now < Instant::ZERO + STARTUP && world.plan.is_flawless() { now } else { now + AFTER_FAILURE },
+            );
+            return Ok(());
+        };
+        for (host, agent) in world.agents() {
+            // The servers refuse an agent whose token is missing, or whose service needs a newer protocol.
+            self.excuse(agent.local().sync_failure().map(|_| host), now + AFTER_FAILURE);
+            let earlier = self.differences.remove(&host);
+            let Err(why) = in_catalog(leader.store(), &world.hosts[host].config.name, agent) else { continue };
+            let mut since = earlier.filter(|(known, _)| *known == why).map_or(now, |(_, since)| since);
+            if exempts("gossip/catalog-in-time", since + REGISTRATION <= now && since <= self.excused_until[host]) {
+                since = now;
+            }
+            require!(
+                now < since + REGISTRATION,
+                "gossip/catalog-in-time",
+                [Host(host)],
+                "a change has not reached the catalog within {REGISTRATION:?}, although there are no faults: {why}"
+            );
+            self.differences.insert(host, (why, since));
+        }
+        Ok(())
     }
 
     /// Checks that most updates arrive in time. A few may be late, because gossip occasionally misses an agent.
@@ -117,7 +158,10 @@ impl Propagation {
 impl Checker for Propagation {
     /// Discards the expected updates for a restarted agent, because the agent's previous process had a different member
     /// list.
-    fn handle_start(&mut self, _: &mut World, host: usize) -> CheckOutcome {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        if world.now() > Instant::ZERO {
+            self.excuse(0..self.excused_until.len(), world.now() + AFTER_FAILURE);
+        }
         self.expected.retain(|(about, _), _| *about != host);
         Ok(())
     }
@@ -151,42 +195,27 @@ impl Checker for Propagation {
         Ok(())
     }
 
-    /// Records the agent's registrations just before a call that may change them. Without this, the checker would miss
-    /// an earlier change if the call reverted it.
+    /// Gives anti-entropy the time to undo a client's direct write to an agent's node.
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
-        let may_change = matches!(&open.call.request, Request::Agent(request) if !request.is_read());
-        if let Some(agent) = world.agent(open.host).filter(|_| may_change && self.registered.contains_key(&open.host)) {
-            self.unchanged_for(open.host, agent, world.now());
-        }
-        Ok(())
-    }
-
-    fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
-        self.check_pool(world)?;
-        let leader = world.leader().and_then(|leader| world.agent(leader));
-        let Some(store) = leader.map(Agent::store).filter(|_| self.registers) else { return Ok(()) };
-        for (host, agent) in world.agents() {
-            let unchanged = self.unchanged_for(host, agent, world.now());
-            if unchanged >= REGISTRATION {
-                in_catalog(store, &world.hosts[host].config.name, agent).map_err(|why| {
-                    violation!(
-                        "gossip/catalog-in-time",
-                        [Host(host)],
-                        "a change made {unchanged:?} ago has not reached the catalog, although there are no faults: \
-                         {why}"
-                    )
-                })?;
+        for node in written_nodes(&open.call.request) {
+            if let Some(host) = world.hosts.iter().position(|host| host.config.name.eq_ignore_ascii_case(node)) {
+                self.excuse([host], world.now() + world.hosts[host].config.local.sync_interval * 9 / 4);
             }
         }
         Ok(())
     }
-}
 
-/// Returns a summary of an agent's registrations. The summary covers only the parts that must reach the catalog
-/// promptly.
-fn registered(agent: &Agent) -> String {
-    let checks = agent.local().checks().map(|check| (&check.id, &check.status, &check.service_id));
-    format!("{:?} {:?}", services(agent.local().services()), checks.collect::<Vec<_>>())
+    fn handle_outputs(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+        if world.now() < self.next_sample || world.plan.pool.as_ref().is_none_or(|pool| pool.sync_ms == 0) {
+            return Ok(());
+        }
+        self.next_sample = world.now() + SAMPLING;
+        self.check_registrations(world)
+    }
+
+    fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
+        self.check_pool(world)
+    }
 }
 
 /// Returns the name, port and tags of each service. Tags are omitted if the catalog is allowed to override them,

@@ -38,6 +38,7 @@ fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
     // checks.
     let forget = |node: &mut Arc<Node>| Arc::make_mut(node).modify_index = Index(0);
     match &mut answer.reply {
+        Ok(Response::Nodes(Read { value: found, .. })) => found.iter_mut().for_each(forget),
         Ok(Response::NodeServices(Read { value: Some(found), .. })) => forget(&mut found.node),
         Ok(Response::Instances(Read { value: found, .. })) => {
             found.iter_mut().for_each(|instance| forget(&mut instance.node));

@@ -1,5 +1,6 @@
 //! The states of the model that a read may have observed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lictor_core::api::{Consistency, Request, Response};
@@ -7,8 +8,68 @@ use lictor_core::id::Index;
 use lictor_core::time::Instant;
 use lictor_model::State;
 
-use super::store_history::StoreHistory;
+use super::{CheckOutcome, Checker};
 use crate::kernel::{OpenCall, World};
+
+/// The history of each datacenter, which the checkers of all datacenters share.
+type Histories = BTreeMap<String, History>;
+
+#[derive(Default)]
+struct History {
+    /// The state after each committed entry.
+    states: Vec<Arc<State>>,
+    /// Each change of the datacenter's progress, with its time.
+    progress: Vec<(Instant, Progress)>,
+}
+
+/// How far a datacenter has advanced. As a checker, this records the history from which windows are taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    committed: Index,
+    /// The oldest index from which a running server could serve a stale read.
+    slowest: Index,
+    /// The highest index that a client has observed.
+    observed: Index,
+    may_miss_primary: bool,
+}
+
+impl Checker for Progress {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.handle_outputs(world, host)
+    }
+
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let model = &world.record.model;
+        let published = world.servers().filter_map(|(_, host)| {
+            let applied = host.agent.as_ref()?.store().index();
+            Some(host.view.as_ref().map_or(applied, |view| view.index().min(applied)))
+        });
+        let progress = Self {
+            committed: model.applied(),
+            slowest: published.min().unwrap_or(self.slowest),
+            observed: world.record.reads.highest(),
+            may_miss_primary: world.may_miss_primary_since(world.now()),
+        };
+        if progress != *self {
+            let mut histories = world.record.shared.lock::<Histories>();
+            let history = histories.entry(world.hosts[host].config.datacenter.clone()).or_default();
+            history.states.pop();
+            history.states.extend(model.states(self.committed, progress.committed).cloned());
+            history.progress.push((world.now(), progress));
+            *self = progress;
+        }
+        Ok(())
+    }
+}
+
+impl History {
+    /// Returns the progress just before `since`, followed by all later changes.
+    fn progress_since(&self, since: Instant) -> impl Iterator<Item = Progress> {
+        let (before, after) = self.progress.split_at(self.progress.partition_point(|(at, _)| *at < since));
+        let first = before.last().map(|(_, progress)| *progress).unwrap_or_default();
+        std::iter::once(first).chain(after.iter().map(|(_, progress)| *progress))
+    }
+}
 
 /// The datacenter and the time span of a read.
 #[derive(Clone, Copy, Debug)]
@@ -41,32 +102,32 @@ impl<'a> Window<'a> {
         self.datacenter == self.world.hosts[0].config.datacenter
     }
 
-    /// Returns whether the read's token must be resolved in another datacenter. If that fails, `acl.down_policy`
-    /// applies, and may hide all rows.
+    /// Returns whether `acl.down_policy` may have hidden all rows, because a fault kept a secondary datacenter from
+    /// resolving the read's token.
     pub(crate) fn may_hide(&self) -> bool {
-        let primary = self.world.hosts[0].config.acl.datacenter.as_deref();
-        primary.is_some_and(|primary| primary != self.datacenter || !self.is_local())
+        let is_cut_off = |history: &History| history.progress_since(self.since).any(|it| it.may_miss_primary);
+        self.world.may_miss_primary_since(self.since)
+            || self.world.record.shared.lock::<Histories>().get(self.datacenter).is_some_and(is_cut_off)
     }
 
-    /// Returns the states in the window, newest first.
+    /// Returns the states in the window, newest first. There is at least one.
     pub(crate) fn states(&self) -> Vec<Arc<State>> {
-        StoreHistory::states(self.world, self.datacenter, self.since, self.is_stale)
+        let histories = self.world.record.shared.lock::<Histories>();
+        let Some(history) = histories.get(self.datacenter) else { return vec![Arc::default()] };
+        let floor = |it: Progress| if self.is_stale { it.slowest } else { it.slowest.max(it.observed) };
+        let low = history.progress_since(self.since).map(floor).min().unwrap_or_default();
+        let first = history.states.partition_point(|state| state.applied <= low).saturating_sub(1);
+        history.states[first..].iter().rev().cloned().collect()
     }
 
     /// Returns the datacenter's state at an index that a client has seen.
     pub(crate) fn state_at(&self, index: Index) -> Arc<State> {
         if self.is_local() {
-            return Arc::clone(self.world.record.model.at(log_index(self.world, index)));
+            return Arc::clone(self.world.record.model.at(self.world.record.model.log_index(index)));
         }
         let all = Self { since: Instant::ZERO, is_stale: true, ..*self }.states();
         all.into_iter().find(|state| state.visible_index() <= index).unwrap_or_default()
     }
-}
-
-/// Returns the last committed entry that an index from a response covers.
-pub(crate) fn log_index(world: &World, index: Index) -> Index {
-    let model = &world.record.model;
-    model.log_index(index).min(model.applied())
 }
 
 /// Returns whether a call's token may read everything. The access control checker judges the other calls.

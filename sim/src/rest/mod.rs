@@ -21,7 +21,6 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, CheckOutcome, OpenCall, World};
 use crate::{require, violation};
 pub(crate) use request::Draft;
-pub(crate) use response::{body_of, header};
 
 /// Translates an HTTP request into a call. `config` is the configuration of the receiving agent.
 pub(crate) fn translate(config: &Config, request: http::Request<Bytes>) -> Translation {

@@ -220,7 +220,7 @@ fn catalog(request: &catalog::Request) -> Option<Draft> {
         catalog::Request::Deregister(what) => Draft::new("PUT", "catalog/deregister", "")
             .json(&json!({ "Node": what.node, "ServiceID": what.service_id, "CheckID": what.check_id })),
         catalog::Request::Nodes { filter, .. } => Draft::new("GET", "catalog/nodes", "").filter(filter),
-catalog::Request::Node { name, .. } => Draft::new("GET", "catalog/node/", name),
+        catalog::Request::Node { name, .. } => Draft::new("GET", "catalog/node/", name),
         catalog::Request::Service { name, tag, filter, .. } => {
             Draft::new("GET", "catalog/service/", name).params("tag", tag).filter(filter)
         }

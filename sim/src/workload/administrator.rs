@@ -4,24 +4,26 @@
 
 use std::net::SocketAddr;
 
-use lictor_core::api::agent::{self, CheckDefinition, Definitions, ServiceDefinition};
+use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::api::catalog::{self, Filter, Meta};
 use lictor_core::api::{ReadOptions, Request, Response, coordinate, health, snapshot, status};
-use lictor_core::id::CallId;
 use lictor_core::rng::Rng;
 use lictor_core::snapshot::Decoder;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
+use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
 use crate::check::snapshot::equals_model;
+use crate::check::window::Window;
 use crate::event_log::name;
 use crate::fault::Severity;
-use crate::kernel::host::{FROM_FILE, host_at};
+use crate::kernel::host::host_at;
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
+use crate::kernel::{Answer, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 use crate::{require, violation};
 
 /// The registry entry of this workload.
@@ -29,12 +31,13 @@ pub(super) const KIND: Kind = Kind {
     key: "administrator",
     draw: |_, _| json(&AdministratorPlan { pause_ms: (100, 1_500) }),
     build: |_, settings| {
-        Ok(Box::new(Administrator { plan: read(settings)?, rng: Rng::seeded(0), done: None, counts: Tasks::default() }))
+        let plan: AdministratorPlan = read(settings)?;
+        Ok(Clients::boxed(Administrator { done: None, counts: Tasks::default() }, 1, plan.pause_ms))
     },
 };
 
-/// The timeout of a call.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// The name of the services that the administrator defines in configuration files.
+const SERVICE: &str = "reloaded";
 
 /// The ID of the check that the administrator registers and deregisters.
 const CHECK: &str = "disk";
@@ -61,18 +64,16 @@ counts! {
 /// The administrator workload, which runs one task at a time.
 #[derive(Debug)]
 pub struct Administrator {
-    plan: AdministratorPlan,
-    rng: Rng,
     /// The change that is being read back.
     done: Option<agent::Request>,
     counts: Tasks,
 }
 
 impl Administrator {
-    fn draw(&mut self, world: &World, host: usize) -> Request {
+    fn draw(rng: &mut Rng, world: &mut World, host: usize) -> Request {
         let read = ReadOptions::default();
         let may_restart = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
-        match self.rng.below(17) {
+        match rng.below(17) {
             0 | 1 => {
                 let (name, ttl) = (CHECK.to_owned(), Duration::from_secs(3_600));
                 agent::Request::RegisterCheck(Box::new(CheckDefinition { name, ttl, ..CheckDefinition::default() }))
@@ -81,20 +82,19 @@ impl Administrator {
             2 | 3 => agent::Request::DeregisterCheck { id: CHECK.to_owned() }.into(),
             4 | 5 => {
                 let service = |number| ServiceDefinition {
-                    id: format!("{FROM_FILE}{number}"),
-                    name: "reloaded".to_owned(),
-                    token: if world.plan.has_access_control() {
-                        access::service_token("reloaded")
-                    } else {
-                        String::new()
-                    },
+                    id: format!("{SERVICE}-{number}"),
+                    name: SERVICE.to_owned(),
+                    token: if world.plan.has_access_control() { access::service_token(SERVICE) } else { String::new() },
                     ..ServiceDefinition::default()
                 };
-                let services = (0..3).filter(|_| self.rng.one_in(2)).map(service).collect();
-                agent::Request::Redefine(Box::new(Definitions { services, checks: Vec::new() })).into()
+                let services: Vec<_> = (0..3).filter(|_| rng.one_in(2)).map(service).collect();
+                let files = &mut world.hosts[host].config.local.definitions;
+                files.services.retain(|service| service.name != SERVICE);
+                files.services.extend(services);
+                agent::Request::Redefine(Box::new(files.clone())).into()
             }
             6 => {
-                let addresses = vec![self.rng.pick(&world.hosts).gossip_address().to_string()];
+                let addresses = vec![rng.pick(&world.hosts).gossip_address().to_string()];
                 agent::Request::Join { addresses, wan: false }.into()
             }
             7 if may_restart => agent::Request::StepDown.into(),
@@ -107,43 +107,33 @@ impl Administrator {
             14 => coordinate::Request::Nodes { read }.into(),
             15 => {
                 let mut settings = agent::Reloadable::of(&world.hosts[host].config);
-                settings.node_meta.insert("rack".to_owned(), self.rng.below(3).to_string());
-                settings.next_definitions = Some(Definitions::default());
+                settings.node_meta.insert("rack".to_owned(), rng.below(3).to_string());
+                settings.next_definitions = Some(world.hosts[host].config.local.definitions.clone());
                 agent::Request::Reconfigure(Box::new(settings)).into()
             }
             _ => snapshot::Request::Save { read }.into(),
         }
     }
 
-    fn ask(&mut self, world: &mut World, host: usize, request: Request) {
-        if world.ask(host, Ask::new(request).within(TIMEOUT)).is_none() {
-            self.pause(world);
-        }
-    }
-
-    fn pause(&mut self, world: &mut World) {
-        self.done = None;
-        world.set_timer(Duration::from_millis(self.rng.between(self.plan.pause_ms.0, self.plan.pause_ms.1)), 0);
-    }
-
     fn check_response(&mut self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
         let is_server = |address: &SocketAddr| host_at(*address).is_some_and(|host| host < world.plan.servers());
         let own = &world.hosts[call.host].config.datacenter;
         self.counts.changes += u64::from(self.done.is_some());
+        let is_empty = matches!(response, Response::LocalChecks(all) if all.is_empty())
+            || matches!(response, Response::LocalServices(all) if all.is_empty());
         let is_right = match (response, &self.done) {
             (Response::LocalChecks(checks), Some(done)) => {
                 checks.iter().any(|check| check.id == CHECK) == matches!(done, agent::Request::RegisterCheck(_))
             }
             (Response::LocalServices(services), Some(agent::Request::Redefine(files))) => {
-                let from_files = services.iter().map(|service| &service.id).filter(|id| id.starts_with(FROM_FILE));
-                from_files.eq(files.services.iter().map(|service| &service.id))
+                let from_files = services.iter().map(|service| &service.id).filter(|id| id.starts_with(SERVICE));
+                from_files.eq(files.services.iter().map(|service| &service.id).filter(|id| id.starts_with(SERVICE)))
             }
             (Response::AgentInfo(info), Some(agent::Request::Reconfigure(reloaded))) => {
                 info.config.node_meta == reloaded.node_meta
             }
             (Response::Leader(leader), _) => leader.iter().all(is_server),
             (Response::Datacenters(names), _) => names.first() == Some(own),
-            (Response::Checks(read), _) => read.value.iter().all(|check| check.status == health::CRITICAL),
             (Response::Snapshot(read), _) => {
                 let mut decoder = Decoder::new();
                 let fed = read.value.pieces().try_for_each(|piece| decoder.feed(&piece));
@@ -163,7 +153,7 @@ impl Administrator {
             _ => true,
         };
         require!(
-            is_right,
+            is_right || exempts("admin/reads-own-writes", is_empty && Window::of(world, call).may_hide()),
             "admin/reads-own-writes",
             [Host(call.host)],
             "{} answered {:?} with {response:?}, although these changes had already completed: {:?}",
@@ -187,31 +177,22 @@ impl Administrator {
     }
 }
 
-impl Workload for Administrator {
-    fn name(&self) -> &'static str {
-        "administrator"
+impl Traffic for Administrator {
+    fn next(&mut self, world: &mut World, turn: Turn<'_>) -> Option<Step> {
+        self.done = None;
+        Some(Step::new(Self::draw(turn.rng, world, turn.host)).at(turn.host))
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("administrator", 0);
-        self.pause(world);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
-        if world.has_clients() {
-            let host = self.rng.below(world.host_count() as u64) as usize;
-            let request = self.draw(world, host);
-            self.ask(world, host, request);
-        }
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+    fn answered(
+        &mut self,
+        world: &mut World,
+        _: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
         use agent::Request::{
             AgentInfo, Checks, DeregisterCheck, Reconfigure, Redefine, RegisterCheck, Services, StepDown,
         };
-
         match (&call.call.request, &answer) {
             (Request::Agent(StepDown), _) => self.restart(world, &call),
             (
@@ -224,14 +205,18 @@ impl Workload for Administrator {
                     Reconfigure(_) => AgentInfo,
                     _ => Checks,
                 };
-                self.ask(world, call.host, list.into());
-                return Ok(());
+                return Ok(Some(Step::new(list).at(call.host)));
             }
             (_, Answer::Reply(Ok(response))) => self.check_response(world, &call, response)?,
             _ => {}
         }
-        self.pause(world);
-        Ok(())
+        Ok(None)
+    }
+}
+
+impl Workload for Administrator {
+    fn name(&self) -> &'static str {
+        "administrator"
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -24,11 +24,9 @@ pub(super) const KIND: Kind = Kind {
         let script = [Script::Eviction, Script::Idle].get(rng.below(4) as usize).filter(|_| cluster.agents == 1);
         json(&script)
     },
-    build: |plan, settings| {
-        let script: Script = read(settings)?;
-        // Skip the script if access control is enabled, because the access control clients also use the cache.
-        let steps = if plan.has_access_control() { VecDeque::new() } else { script.steps().into() };
-        Ok(Box::new(CacheLimits { steps, has_started: false }))
+    build: |_, settings| {
+        let script = if settings == serde_json::json!({}) { Script::Idle } else { read(settings)? };
+        Ok(Box::new(CacheLimits { steps: script.steps().into(), has_started: false }))
     },
 };
 
@@ -58,7 +56,8 @@ impl Script {
         use Step::{Hit, Miss, Wait};
         match self {
             Self::Eviction => {
-                let overflow = [Wait(1), Hit(0), Miss(CAPACITY), Wait(1), Hit(0), Hit(2), Hit(CAPACITY), Miss(1)];
+                // Other workloads may still be using a few entries, which evicts more than entry 1.
+                let overflow = [Wait(1), Hit(0), Miss(CAPACITY), Wait(1), Hit(0), Hit(32), Hit(CAPACITY), Miss(1)];
                 (0..CAPACITY).map(Miss).chain(overflow).collect()
             }
             Self::Idle => vec![Miss(0), Miss(1), Wait(480), Hit(0), Wait(300), Hit(0), Miss(1), Hit(1)],
@@ -90,10 +89,6 @@ impl CacheLimits {
 impl Workload for CacheLimits {
     fn name(&self) -> &'static str {
         "cache limits"
-    }
-
-    fn begin(&mut self, _: &mut World) -> CheckOutcome {
-        Ok(())
     }
 
     fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {

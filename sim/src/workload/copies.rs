@@ -4,16 +4,15 @@
 
 use lictor_core::api::snapshot::{Piece, Request};
 use lictor_core::api::{Read, ReadOptions, Response};
-use lictor_core::id::{CallId, Index};
-use lictor_core::rng::Rng;
+use lictor_core::id::Index;
 use lictor_core::snapshot::Decoder;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, json, read};
-use crate::check::{CheckOutcome, snapshot};
-use crate::kernel::rng::RngExt as _;
+use crate::check::snapshot;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
@@ -22,7 +21,13 @@ use crate::{require, violation};
 pub(super) const KIND: Kind = Kind {
     key: "copies",
     draw: |_, _| json(&CopiesPlan::default()),
-    build: |_, settings| Ok(Box::new(Copies::new(read(settings)?))),
+    build: |_, settings| {
+        Ok(Clients::boxed(
+            Copies { current: None, counts: Saved::default() },
+            1,
+            read::<CopiesPlan>(settings)?.pause_ms,
+        ))
+    },
 };
 
 /// The timeout of a request for one chunk.
@@ -57,7 +62,7 @@ counts! {
 #[derive(Debug)]
 struct Copy {
     id: Uuid,
-    host: usize,
+
     number: u32,
     decoder: Decoder,
     /// The lowest index that the snapshot may have.
@@ -67,33 +72,20 @@ struct Copy {
 /// The snapshot download workload, which runs one download at a time.
 #[derive(Debug)]
 pub struct Copies {
-    plan: CopiesPlan,
-    rng: Rng,
-    current: Option<(Copy, CallId)>,
+    current: Option<Copy>,
     counts: Saved,
 }
 
 impl Copies {
-    fn new(plan: CopiesPlan) -> Self {
-        Self { plan, rng: Rng::seeded(0), current: None, counts: Saved::default() }
-    }
-
-    fn pause(&mut self, world: &mut World) {
-        let pause = self.rng.between(self.plan.pause_ms.0, self.plan.pause_ms.1);
-        world.set_timer(Duration::from_millis(pause), 0);
-    }
-
-    /// Requests the next chunk of a download, or abandons the download if the agent is down.
-    fn request(&mut self, world: &mut World, copy: Copy) {
+    /// Requests the next chunk of a download.
+    fn request(&mut self, copy: Copy) -> Step {
         let request = Request::Read { id: copy.id, number: copy.number, read: ReadOptions::default() };
-        match world.ask(copy.host, Ask::new(request).within(TIMEOUT)) {
-            Some(call) => self.current = Some((copy, call)),
-            None => self.pause(world),
-        }
+        self.current = Some(copy);
+        Ask::new(request).within(TIMEOUT).into()
     }
 
     /// Handles a received chunk. After the last chunk, checks the complete snapshot.
-    fn take(&mut self, world: &mut World, mut copy: Copy, piece: &Piece) -> CheckOutcome {
+    fn take(&mut self, world: &World, mut copy: Copy, piece: &Piece) -> Result<Option<Step>, String> {
         let name = format!("snapshot download {} (index {})", copy.id, piece.index);
         let low = copy.low.unwrap_or_default();
         require!(piece.index >= low, "copy/is-current", [], "{name} is stale: clients had already seen index {low}");
@@ -102,8 +94,7 @@ impl Copies {
             .map_err(|why| violation!("copy/chunk-valid", [], "chunk {} of {name} is invalid: {why}", copy.number))?;
         if !piece.is_last {
             copy.number += 1;
-            self.request(world, copy);
-            return Ok(());
+            return Ok(Some(self.request(copy)));
         }
         let saved = copy.decoder.finish().map_err(|why| violation!("copy/readable", [], "{name}: {why}"))?;
         require!(
@@ -116,53 +107,40 @@ impl Copies {
         snapshot::equals_model(&saved.store, &world.record.model)
             .map_err(|why| violation!("copy/matches-log", [], "{name}: {why}"))?;
         self.counts.complete += 1;
-        self.pause(world);
-        Ok(())
+        Ok(None)
+    }
+}
+
+impl Traffic for Copies {
+    fn next(&mut self, _: &mut World, turn: Turn<'_>) -> Option<Step> {
+        self.counts.begun += 1;
+        Some(self.request(Copy { id: turn.rng.uuid(), number: 0, decoder: Decoder::new(), low: None }))
+    }
+
+    fn answered(
+        &mut self,
+        world: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        let Some(mut copy) = self.current.take() else { return Ok(None) };
+        copy.low.get_or_insert(call.low());
+        match answer {
+            Answer::Reply(Ok(Response::SnapshotPiece(Read { value, .. }))) => self.take(world, copy, &value),
+            // A chunk can always be requested again, even through a different agent.
+            Answer::TimedOut | Answer::Disconnected if turn.rng.one_in(2) => {
+                self.counts.repeated += 1;
+                Ok(Some(self.request(copy).at(turn.rng.below(world.host_count() as u64) as usize)))
+            }
+            _ => Ok(None),
+        }
     }
 }
 
 impl Workload for Copies {
     fn name(&self) -> &'static str {
         "copies"
-    }
-
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("copies", 0);
-        self.pause(world);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
-        if world.has_clients() {
-            self.counts.begun += 1;
-            let host = self.rng.below(world.host_count() as u64) as usize;
-            let copy = Copy { id: self.rng.uuid(), host, number: 0, decoder: Decoder::new(), low: None };
-            self.request(world, copy);
-        }
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let Some((mut copy, _)) = self.current.take() else { return Ok(()) };
-        copy.low.get_or_insert(call.low());
-        match answer {
-            Answer::Reply(Ok(Response::SnapshotPiece(Read { value, .. }))) => self.take(world, copy, &value)?,
-            // A chunk can always be requested again, even through a different agent.
-            Answer::TimedOut | Answer::Disconnected if self.rng.one_in(2) => {
-                self.counts.repeated += 1;
-                copy.host = self.rng.below(world.host_count() as u64) as usize;
-                self.request(world, copy);
-            }
-            _ => self.pause(world),
-        }
-        Ok(())
-    }
-
-    fn stop(&mut self, world: &mut World) -> CheckOutcome {
-        if let Some((_, call)) = self.current.take() {
-            world.cancel(call);
-        }
-        Ok(())
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

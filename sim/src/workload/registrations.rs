@@ -6,22 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
-use lictor_core::api::catalog::{Node, Registration, Service};
+use lictor_core::api::catalog::Service;
 use lictor_core::api::event::{self, Event as UserEvent, EventList};
-use lictor_core::api::{Error, Request, Response, catalog, health};
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
+use lictor_core::api::{ReadOptions, Request, Response, health};
 use lictor_core::id::CallId;
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
-use super::{HostChange, Kind as WorkloadKind, Workload, access, json, read};
+use super::client::{Clients, Step, Traffic, Turn};
+use super::{HostChange, Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
-use crate::check::access::is_refusal;
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
 use crate::event_log::name;
-use crate::kernel::host::FROM_FILE;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
@@ -47,15 +47,16 @@ pub(super) const SERVICE_NAMES: [&str; 2] = ["service-0", "service-1"];
 /// A service tag. At the end of a run, the workload sets this tag directly in the catalog, bypassing the agent.
 const OUTSIDE: &str = "outside";
 
-/// The start of a range of timer IDs, with one ID per host. Each timer retries the request that lists its host's user
-/// events.
-const LIST_AGAIN: u64 = 1;
-
 /// The registry entry of this workload.
-pub(super) const KIND: WorkloadKind = WorkloadKind {
+pub(super) const KIND: Kind = Kind {
     key: "registrar",
     draw: |rng, _| json(&RegistrationClientsPlan::draw(rng)),
-    build: |plan, settings| Ok(Box::new(RegistrationClients::new(read(settings)?, plan.hosts.len()))),
+    build: |plan, settings| {
+        let (low, high) = read::<RegistrationClientsPlan>(settings)?.pause_ms;
+        // Each agent has one client, so the order of its changes is known.
+        let hosts = plan.hosts.len();
+        Ok(Clients::boxed(RegistrationClients::new(hosts), hosts, (low, high * hosts as u64)))
+    },
 };
 
 /// The settings of the clients that register services, update checks, set maintenance mode and fire events.
@@ -91,10 +92,8 @@ counts! {
 /// The registration workload.
 #[derive(Debug)]
 pub struct RegistrationClients {
-    plan: RegistrationClientsPlan,
-    rng: Rng,
-    /// The purpose of each open call.
-    open: BTreeMap<CallId, Kind>,
+    /// The last call that listed each agent's events.
+    listings: Vec<Option<CallId>>,
     /// For each agent, the ports that each of its services could currently have. If a set contains `None`, the service
     /// could also be unregistered.
     known: Vec<BTreeMap<String, BTreeSet<Option<i64>>>>,
@@ -122,27 +121,10 @@ struct Retagged {
     done: Option<Instant>,
 }
 
-/// The purpose of a call.
-#[derive(Debug)]
-enum Kind {
-    /// Registers a service with the given port, or deregisters it if the port is `None`.
-    Service { host: usize, id: String, port: Option<i64> },
-    /// Enables or disables the node's maintenance mode.
-    Maintenance { host: usize, begins: bool },
-    /// Lists the events that the agent has received.
-    ListEvents,
-    /// Changes a service's tags in the catalog.
-    Retag,
-    /// Any other request.
-    Other,
-}
-
 impl RegistrationClients {
-    fn new(plan: RegistrationClientsPlan, hosts: usize) -> Self {
+    fn new(hosts: usize) -> Self {
         Self {
-            plan,
-            rng: Rng::seeded(0),
-            open: BTreeMap::new(),
+            listings: vec![None; hosts],
             known: vec![BTreeMap::new(); hosts],
             maintained: vec![BTreeSet::from([false]); hosts],
             received: vec![ReceivedEvents::default(); hosts],
@@ -153,64 +135,83 @@ impl RegistrationClients {
             calls: Calls::default(),
         }
     }
+}
 
-    /// Generates a random request for an agent. At most one change to the agent's services is in flight at a time.
-    fn draw(&mut self, host: usize) -> Option<(Request, Kind)> {
-        let busy = self.open.values().any(|kind| matches!(kind, Kind::Service { host: at, .. } if *at == host));
-        let number = self.rng.below(SERVICES);
+impl Traffic for RegistrationClients {
+    fn next(&mut self, world: &mut World, Turn { rng, client: host, .. }: Turn<'_>) -> Option<Step> {
+        let number = rng.below(SERVICES);
         let id = format!("s{number}");
-        let other = |request: agent::Request| Some((request.into(), Kind::Other));
-        match self.rng.below(16) {
-            0..5 if !busy => {
-                let port = self.rng.between(1, 60_000) as i64;
-                let request = agent::Request::RegisterService(Box::new(self.definition(&id, number, port)));
-                Some((request.into(), Kind::Service { host, id, port: Some(port) }))
+        self.calls.asked += 1;
+        let ask = match rng.below(16) {
+            0..5 => {
+                let service = Box::new(definition(rng, &id, number));
+                let own = world.plan.has_access_control().then(|| access::service_token(&service.name));
+                let token = own.or_else(|| world.hosts[host].config.acl.master_token.clone());
+                Ask::new(agent::Request::RegisterService(service)).with_token(token)
             }
-            5..7 if !busy => {
-                let request = agent::Request::DeregisterService { id: id.clone() };
-                Some((request.into(), Kind::Service { host, id, port: None }))
-            }
+            5..7 => Ask::new(agent::Request::DeregisterService { id }),
             7..11 => {
                 let status =
-                    (*self.rng.pick(&[health::PASSING, health::PASSING, health::WARNING, health::CRITICAL])).to_owned();
+                    (*rng.pick(&[health::PASSING, health::PASSING, health::WARNING, health::CRITICAL])).to_owned();
                 let output = format!("told {}", self.calls.asked);
-                other(agent::Request::UpdateCheck { id: format!("service:{id}"), status, output })
+                Ask::new(agent::Request::UpdateCheck { id: format!("service:{id}"), status, output })
             }
-            11 => {
-                let enable = self.rng.one_in(2);
-                other(agent::Request::ServiceMaintenance { id, enable, reason: String::new() })
+            11 => Ask::new(agent::Request::ServiceMaintenance { id, enable: rng.one_in(2), reason: String::new() }),
+            12 => Ask::new(agent::Request::NodeMaintenance { enable: rng.one_in(3), reason: "work".to_owned() }),
+            _ => {
+                Ask::new(event::Request::Fire(UserEvent { name: format!("e{}", rng.below(3)), ..UserEvent::default() }))
             }
-            12 if !self.is_maintaining(host) => {
-                let begins = self.rng.one_in(3);
-                let request = agent::Request::NodeMaintenance { enable: begins, reason: "work".to_owned() };
-                Some((request.into(), Kind::Maintenance { host, begins }))
-            }
-            13..16 => {
-                let event = UserEvent { name: format!("e{}", self.rng.below(3)), ..UserEvent::default() };
-                Some((event::Request::Fire(event).into(), Kind::Other))
-            }
-            _ => None,
-        }
+        };
+        Some(Step::from(ask).at(host))
     }
 
-    /// Returns whether a change to the node's maintenance mode is still in flight.
-    fn is_maintaining(&self, host: usize) -> bool {
-        self.open.values().any(|kind| matches!(kind, Kind::Maintenance { host: at, .. } if *at == host))
-    }
-
-    fn definition(&mut self, id: &str, number: u64, port: i64) -> ServiceDefinition {
-        // The short TTL expires during the run, and the long one never does.
-        let ttl = *self.rng.pick(&[Duration::from_secs(2), Duration::from_secs(3_600), Duration::from_secs(3_600)]);
-        let check = CheckDefinition { ttl, ..CheckDefinition::default() };
-        ServiceDefinition {
-            id: id.to_owned(),
-            name: SERVICE_NAMES[number as usize / 2].to_owned(),
-            tags: self.rng.one_in(2).then(|| vec![format!("t{}", self.rng.below(3))]),
-            port,
-            enable_tag_override: self.rng.one_in(3),
-            checks: if self.rng.one_in(3) { Vec::new() } else { vec![check] },
-            ..ServiceDefinition::default()
+    fn answered(
+        &mut self,
+        world: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        let is_done = matches!(answer, Answer::Reply(Ok(_)));
+        let known = &mut self.known[call.host];
+        let mut note_port = |id, port| note(known.entry(id).or_insert_with(|| [None].into()), port, is_done);
+        match call.call.request {
+            Request::Agent(agent::Request::RegisterService(service)) => note_port(service.id, Some(service.port)),
+            Request::Agent(agent::Request::DeregisterService { id }) => note_port(id, None),
+            Request::Agent(agent::Request::NodeMaintenance { enable, .. }) => {
+                note(&mut self.maintained[call.host], enable, is_done)
+            }
+            Request::Event(_) => self.calls.events_fired += u64::from(is_done),
+            _ => {}
         }
+        *(if is_done { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
+        if let Some(agent) = world.agent(call.host).filter(|_| turn.rng.one_in(4)) {
+            self.indexes.never_go_back(agent.store(), &world.hosts[0].config.name, &SERVICE_NAMES)?;
+        }
+        Ok(None)
+    }
+}
+
+/// Records the value of a write. A write that was not acknowledged may or may not have taken effect.
+fn note<T: Ord>(possible: &mut BTreeSet<T>, value: T, is_acknowledged: bool) {
+    if is_acknowledged {
+        possible.clear();
+    }
+    possible.insert(value);
+}
+
+fn definition(rng: &mut Rng, id: &str, number: u64) -> ServiceDefinition {
+    // The short TTL expires during the run, and the long one never does.
+    let ttl = *rng.pick(&[Duration::from_secs(2), Duration::from_secs(3_600), Duration::from_secs(3_600)]);
+    let check = CheckDefinition { ttl, ..CheckDefinition::default() };
+    ServiceDefinition {
+        id: id.to_owned(),
+        name: SERVICE_NAMES[number as usize / 2].to_owned(),
+        tags: rng.one_in(2).then(|| vec![format!("t{}", rng.below(3))]),
+        port: rng.between(1, 60_000) as i64,
+        enable_tag_override: rng.one_in(3),
+        checks: if rng.one_in(3) { Vec::new() } else { vec![check] },
+        ..ServiceDefinition::default()
     }
 }
 
@@ -219,70 +220,27 @@ impl Workload for RegistrationClients {
         "registration"
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("registrations", 0);
-        self.pause(world);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        if let Some(host) = timer.checked_sub(LIST_AGAIN) {
-            self.list_events_again(world, host as usize);
-            return Ok(());
-        }
-        if !world.has_clients() {
-            return Ok(());
-        }
-        self.pause(world);
-        let host = self.rng.below(world.host_count() as u64) as usize;
-        let drawn = self.draw(host);
-        if self.rng.one_in(4)
-            && let Some(agent) = world.agent(host)
-        {
-            self.indexes.never_go_back(agent.store(), &world.hosts[0].config.name, &SERVICE_NAMES)?;
-        }
-        if let Some((request, kind)) = drawn {
-            self.send(world, host, request, kind);
+    /// Lists an agent's events again after a failure, unless a restart has already triggered a new call.
+    fn handle_timer(&mut self, world: &mut World, host: u64) -> CheckOutcome {
+        if self.listings[host as usize].and_then(|id| world.open_call(id)).is_none() {
+            self.list_events(world, host as usize, 0);
         }
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let Some(kind) = self.open.remove(&id) else { return Ok(()) };
-        let is_done = matches!(answer, Answer::Reply(Ok(_)));
-        match kind {
-            Kind::Service { host, id, port } if is_done => {
-                self.known[host].insert(id, BTreeSet::from([port]));
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        match (&call.call.request, answer) {
+            (_, Answer::Reply(Ok(Response::Events(listed)))) => return self.receive_events(world, &call, &listed),
+            (Request::Event(event::Request::List { .. }), _) => {
+                world.set_timer(Duration::from_secs(1), call.host as u64)
             }
-            // The request may or may not have taken effect.
-            Kind::Service { host, id, port } => {
-                self.known[host].entry(id).or_insert_with(|| BTreeSet::from([None])).insert(port);
+            (Request::Txn(_), answer) => {
+                let is_done = matches!(answer, Answer::Reply(Ok(Response::Txn(outcome))) if outcome.faults.is_empty());
+                self.retagged =
+                    self.retagged.take().filter(|_| is_done).map(|it| Retagged { done: Some(world.now()), ..it });
             }
-            Kind::Maintenance { host, begins } if is_done => self.maintained[host] = BTreeSet::from([begins]),
-            Kind::Maintenance { host, begins } => drop(self.maintained[host].insert(begins)),
-            Kind::ListEvents => {
-                // Any other failure means that too many calls are open or that the agent is stopping. The call is
-                // repeated when the agent restarts.
-                match &answer {
-                    Answer::Reply(Ok(Response::Events(listed))) => self.receive_events(world, &call, listed)?,
-                    Answer::Reply(reply) if is_refusal(reply) || matches!(reply, Err(Error::NoLeader)) => {
-                        world.set_timer(Duration::from_secs(1), LIST_AGAIN + call.host as u64);
-                    }
-                    _ => {}
-                }
-                return Ok(());
-            }
-            Kind::Retag => {
-                if let Some(retagged) = self.retagged.take_if(|_| is_done) {
-                    self.retagged = Some(Retagged { done: Some(world.now()), ..retagged });
-                }
-                return Ok(());
-            }
-            Kind::Other => {
-                self.calls.events_fired += u64::from(matches!(answer, Answer::Reply(Ok(Response::Fired(_)))));
-            }
+            _ => {}
         }
-        *(if is_done { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
         Ok(())
     }
 
@@ -316,26 +274,6 @@ impl Workload for RegistrationClients {
 }
 
 impl RegistrationClients {
-    fn pause(&mut self, world: &mut World) {
-        let (low, high) = self.plan.pause_ms;
-        let pause = self.rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1));
-        world.set_timer(pause, 0);
-    }
-
-    fn send(&mut self, world: &mut World, host: usize, request: Request, kind: Kind) {
-        let ask = match &request {
-            Request::Agent(agent::Request::RegisterService(service)) if world.plan.has_access_control() => {
-                let token = access::service_token(&service.name);
-                Ask::new(request).with_token(Some(token))
-            }
-            _ => Ask::new(request),
-        };
-        if let Some(id) = world.ask(host, ask) {
-            self.calls.asked += 1;
-            self.open.insert(id, kind);
-        }
-    }
-
     /// Checks `EnableTagOverride` after the last fault. Changes a service's tags directly in the catalog. The new tags
     /// must persist, and the service's agent must adopt them.
     fn changed_tags_persist(&mut self, world: &mut World) -> CheckOutcome {
@@ -371,18 +309,11 @@ impl RegistrationClients {
         let Some((host, service)) = world.agents().find_map(|(host, agent)| Some((host, open(agent.local())?))) else {
             return;
         };
-        let config = &world.hosts[host].config;
-        let node = Node {
-            name: config.name.clone(),
-            address: config.gossip.address.ip().to_string(),
-            id: config.id.0.to_string(),
-            ..Node::default()
-        };
-        let id = service.id.clone();
-        let service = Service { tags: Some(vec![OUTSIDE.to_owned()]), ..service };
-        let registration = Registration { node, service: Some(service), ..Registration::default() };
-        self.retagged = Some(Retagged { host, id, done: None });
-        self.send(world, host, catalog::Request::Register(Box::new(registration)).into(), Kind::Retag);
+        let node = world.hosts[host].config.name.clone();
+        self.retagged = Some(Retagged { host, id: service.id.clone(), done: None });
+        let record = Record::Service(Service { node, tags: Some(vec![OUTSIDE.to_owned()]), ..service }.into());
+        let ops = vec![CatalogOp { verb: CatalogVerb::Set, record }.into()];
+        world.ask(host, Ask::new(txn::Request { ops, read: ReadOptions::default() }));
     }
 
     /// Lists the events that an agent has received. A nonzero `index` makes the call block until the list changes.
@@ -391,17 +322,7 @@ impl RegistrationClients {
         let (name, node_filter, service_filter, tag_filter) = (none.clone(), none.clone(), none.clone(), none);
         let wait = Some(Duration::from_secs(600));
         let list = event::Request::List { name, node_filter, service_filter, tag_filter, index, wait };
-        self.send(world, host, list.into(), Kind::ListEvents);
-    }
-
-    /// Lists an agent's events again after the agent failed to resolve the token. Does nothing if a restart has already
-    /// triggered a new call.
-    fn list_events_again(&mut self, world: &mut World, host: usize) {
-        let is_listing =
-            |(id, call): (CallId, &OpenCall)| call.host == host && matches!(self.open.get(&id), Some(Kind::ListEvents));
-        if !world.open_calls().any(is_listing) {
-            self.list_events(world, host, 0);
-        }
+        self.listings[host] = world.ask(host, Ask::new(list));
     }
 
     fn receive_events(&mut self, world: &mut World, call: &OpenCall, listed: &EventList) -> CheckOutcome {
@@ -455,10 +376,10 @@ impl RegistrationClients {
             let fires = |host: &usize| world.hosts[*host].config.server || !world.plan.has_access_control();
             let living: Vec<usize> = world.agents().map(|(host, _)| host).filter(fires).collect();
             for number in 0..LAST_EVENTS {
-                let host = *self.rng.pick(&living);
+                let host = *world.rng("last events", number).pick(&living);
                 let payload = Bytes::from(vec![number as u8]);
                 let event = UserEvent { name: LAST.to_owned(), payload, ..UserEvent::default() };
-                self.send(world, host, event::Request::Fire(event).into(), Kind::Other);
+                world.ask(host, Ask::new(event::Request::Fire(event)));
             }
         }
         for (host, _) in world.agents() {
@@ -480,7 +401,7 @@ impl RegistrationClients {
 fn check_acknowledged(local: &Registrations, known: &BTreeMap<String, BTreeSet<Option<i64>>>) -> CheckOutcome {
     let actual_ports: BTreeMap<&str, i64> = local
         .services()
-        .filter(|service| !access::is_tenants(&service.name))
+        .filter(|service| SERVICE_NAMES.contains(&service.name.as_str()))
         .map(|service| (service.id.as_str(), service.port))
         .collect();
     for (id, possible_ports) in known {
@@ -492,7 +413,7 @@ fn check_acknowledged(local: &Registrations, known: &BTreeMap<String, BTreeSet<O
             "has the port {is:?} for its service {id}, but its acknowledged registrations allow only {possible_ports:?}"
         );
     }
-    let unexpected = actual_ports.keys().find(|id| !known.contains_key(**id) && !id.starts_with(FROM_FILE));
+    let unexpected = actual_ports.keys().find(|id| !known.contains_key(**id));
     require!(
         unexpected.is_none(),
         "registration/no-unknown-service",

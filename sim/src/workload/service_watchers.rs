@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::{Service, ServiceAddress, ServiceDetails, Weights};
 use lictor_core::api::{Error, Reply, Request as AnyRequest, Response};
-use lictor_core::id::CallId;
-use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
+use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload};
 use crate::check::CheckOutcome;
 use crate::check::session::DRIFT_PERCENT;
@@ -18,18 +17,16 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 
 pub(super) const KIND: Kind = Kind {
     key: "service_watchers",
     draw: |_, _| serde_json::json!({}),
     build: |plan, _| {
-        let hosts = plan.hosts.iter().map(|_| Host::default()).collect();
-        Ok(Box::new(ServiceWatchers {
-            rng: Rng::seeded(0),
-            hosts,
-            hashed: BTreeMap::new(),
-            counts: Watches::default(),
-        }))
+        let hosts = plan.hosts.len();
+        let watchers =
+            ServiceWatchers { variants: vec![0; hosts], hashed: BTreeMap::new(), counts: Watches::default() };
+        Ok(Clients::boxed(watchers, 3 * hosts, (1, 1_000 * hosts as u64)))
     },
 };
 
@@ -49,21 +46,11 @@ counts! {
     }
 }
 
-#[derive(Debug, Default)]
-struct Host {
-    /// The latest service definition as a bit mask. Each bit selects one of two possible values for a field.
-    variant: u64,
-    /// The write that is waiting for a reply. Writes are sent one at a time, so that each write's effect can be checked
-    /// as soon as the reply arrives.
-    write: Option<CallId>,
-    /// The pending blocking queries. Each value is the content hash that was sent with the query.
-    watches: BTreeMap<CallId, String>,
-}
-
+/// One writer and two watchers for each agent.
 #[derive(Debug)]
 struct ServiceWatchers {
-    rng: Rng,
-    hosts: Vec<Host>,
+    /// Each agent's latest service definition as a bit mask. Each bit selects one of two possible values for a field.
+    variants: Vec<u64>,
     /// All service definitions seen so far, keyed by content hash.
     hashed: BTreeMap<String, Service>,
     counts: Watches,
@@ -91,7 +78,7 @@ fn service_at(world: &World, host: usize) -> Option<&Service> {
 }
 
 impl ServiceWatchers {
-    fn check_write(&mut self, world: &World, id: CallId, call: &OpenCall) -> CheckOutcome {
+    fn check_write(&mut self, world: &World, call: &OpenCall) -> CheckOutcome {
         let (host, current) = (call.host, service_at(world, call.host));
         if world.agent(host).is_none() || world.hosts[host].generation != call.generation {
             return Ok(());
@@ -106,12 +93,15 @@ impl ServiceWatchers {
                 "the different services {first:?} and {service:?} have the same content hash"
             );
         }
-        // With access control, a woken query may have to wait for its token.
-        for (watch, known) in self.hosts[host].watches.range(..id).filter(|_| !world.plan.has_access_control()) {
+        // A woken query may have to wait until another agent has resolved its token.
+        let may_wait =
+            world.hosts[host].config.acl.is_on() && (world.plan.is_secondary() || world.leader() != Some(host));
+        for (watch, open) in world.open_calls().filter(|(_, open)| open.host == host && open.invoked < call.invoked) {
+            let AnyRequest::Agent(Request::Service { id, known, .. }) = &open.call.request else { continue };
             require!(
-                world.open_call(*watch).is_none() || hash.as_ref() == Some(known),
+                id != ID || hash.as_ref() == Some(known) || exempts("service/no-missed-wake-up", may_wait),
                 "service/no-missed-wake-up",
-                [Host(host), Call(*watch)],
+                [Host(host), Call(watch)],
                 "missed wake-up: a query with the hash {known:?} is still blocked on {}, whose service has the hash {hash:?}",
                 name(host)
             );
@@ -137,68 +127,58 @@ impl ServiceWatchers {
     }
 }
 
+impl Traffic for ServiceWatchers {
+    fn next(&mut self, world: &mut World, Turn { rng, client, .. }: Turn<'_>) -> Option<Step> {
+        let host = client % self.variants.len();
+        let request = match rng.below(7) {
+            _ if client != host => {
+                let known = service_at(world, host).map(Service::content_hash).unwrap_or_default();
+                Request::Service { id: ID.to_owned(), known, wait: Some(WAIT) }
+            }
+            0 => Request::DeregisterService { id: ID.to_owned() },
+            1 if world.hosts[host].config.server => {
+                Request::DeregisterService { id: (*rng.pick(&["consul", "Consul"])).to_owned() }
+            }
+            _ => {
+                // One registration in five changes nothing.
+                self.variants[host] ^= u64::from(!rng.one_in(5)) << rng.below(FIELDS);
+                Request::RegisterService(Box::new(definition(self.variants[host])))
+            }
+        };
+        Some(Step::from(Ask::new(request).within(WAIT * 3)).at(host))
+    }
+
+    fn answered(
+        &mut self,
+        world: &mut World,
+        _: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        let (Answer::Reply(reply), AnyRequest::Agent(request)) = (answer, &call.call.request) else { return Ok(None) };
+        match request {
+            Request::Service { known, .. } => self.check_watch(world, &call, known, &reply)?,
+            Request::DeregisterService { id } if id != ID => {
+                let may_fail = world.hosts[call.host].config.acl.is_on() || !world.is_calm_since(call.invoked);
+                require!(
+                    reply == Err(Error::ProtectedService)
+                        || exempts("service/server-service-stays", reply.is_err() && may_fail),
+                    "service/server-service-stays",
+                    [Host(call.host)],
+                    "the server {} answered the deregistration of the protected service `{id}` with {reply:?}",
+                    name(call.host)
+                );
+            }
+            _ if reply.is_ok() => self.check_write(world, &call)?,
+            _ => {}
+        }
+        Ok(None)
+    }
+}
+
 impl Workload for ServiceWatchers {
     fn name(&self) -> &'static str {
         "service watchers"
-    }
-
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("service_watchers", 0);
-        world.set_timer(Duration::ZERO, 0);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
-        if !world.has_clients() {
-            return Ok(());
-        }
-        world.set_timer(Duration::from_millis(self.rng.between(1, 400)), 0);
-        let host = self.rng.below(world.host_count() as u64) as usize;
-        let state = &mut self.hosts[host];
-        let request = match self.rng.below(16) {
-            0..6 if state.write.is_some() => return Ok(()),
-            0 => Request::DeregisterService { id: ID.to_owned() },
-            1..6 => {
-                // One registration in five changes nothing.
-                state.variant ^= u64::from(!self.rng.one_in(5)) << self.rng.below(FIELDS);
-                Request::RegisterService(Box::new(definition(state.variant)))
-            }
-            6 if world.hosts[host].config.server => {
-                let id = (*self.rng.pick(&["consul", "Consul"])).to_owned();
-                world.ask(host, Ask::new(Request::DeregisterService { id }).within(WAIT));
-                return Ok(());
-            }
-            _ => {
-                let known = service_at(world, host).map(Service::content_hash).unwrap_or_default();
-                let request = Request::Service { id: ID.to_owned(), known: known.clone(), wait: Some(WAIT) };
-                state.watches.extend(world.ask(host, Ask::new(request).within(WAIT * 3)).map(|id| (id, known)));
-                return Ok(());
-            }
-        };
-        state.write = world.ask(host, Ask::new(request));
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let state = &mut self.hosts[call.host];
-        let (write, known) = (state.write.take_if(|write| *write == id), state.watches.remove(&id));
-        let Answer::Reply(reply) = answer else { return Ok(()) };
-        match (write, known, &call.call.request) {
-            (Some(_), ..) if reply.is_ok() => self.check_write(world, id, &call),
-            (_, Some(known), _) => self.check_watch(world, &call, &known, &reply),
-            (None, None, AnyRequest::Agent(Request::DeregisterService { id })) => {
-                require!(
-                    reply == Err(Error::ProtectedService) || reply.is_err() && world.plan.has_access_control(),
-                    "service/server-service-stays",
-                    [Host(call.host)],
-                    "the server {} answered the deregistration of the protected service `{id}` with {reply:?}, \
-                     expected `ProtectedService`",
-                    name(call.host)
-                );
-                Ok(())
-            }
-            _ => Ok(()),
-        }
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

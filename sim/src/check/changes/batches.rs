@@ -1,24 +1,31 @@
 //! Checks the raw batches of a change stream. The client under test uses the management token, and resumes the stream
 //! from arbitrary positions.
 
-use lictor_core::api::changes::{Batch, Event, EventKind, Position};
-use lictor_core::api::{Consistency, Read, Request};
-use lictor_core::id::Index;
-use lictor_core::time::{Duration, Instant};
+use std::collections::BTreeSet;
 
-use super::{Instance, PERMISSIONS, Selectors, State, Versions};
+use lictor_core::api::changes::{Batch, Event, EventKind, Position};
+use lictor_core::api::{Consistency, Read, Request, Response};
+use lictor_core::id::Index;
+use lictor_core::store::{Command, history, kv};
+use lictor_core::time::{Duration, Instant};
+use lictor_model::{State, Step};
+
+use super::{Rows, Selectors, everything};
 use crate::check::CheckOutcome;
+use crate::check::window::Window;
 use crate::kernel::{OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// The number of events per batch that are checked individually. The client's state is compared with the store after
 /// each of the first `COMPARED_EVENTS` events, and always at the end of the batch.
 const COMPARED_EVENTS: usize = 4;
 
 /// How a client chose the position from which it resumes the change stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Resumed {
     /// The client resumes where its last batch ended, with the same selectors.
+    #[default]
     Unchanged,
     /// The client resumes from the last batch's position, but now selects different keys or services.
     WithOtherSelectors,
@@ -30,7 +37,9 @@ pub(crate) enum Resumed {
 /// The checker for the batches of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
-    held: State,
+    held: Rows,
+    /// The digests of the permissions under which the client has received rows.
+    readable: BTreeSet<Option<u64>>,
     /// The index that the client had before the current multi-part update began. This is 0 if the update replaces the
     /// whole state, and `None` if no multi-part update is in progress.
     partial: Option<Index>,
@@ -42,15 +51,13 @@ pub(crate) struct Batches {
     journal: Option<(usize, Instant)>,
 }
 
-impl State {
+impl Rows {
     fn apply(&mut self, event: &Event) {
         let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
         if matches!(event.kind, EventKind::State | EventKind::Reset(_)) {
             *self = Self::default();
         }
-        for it in &event.entries {
-            self.keys.insert(text(&it.key), (it.value.clone(), it.flags, it.create_index.0, it.modify_index.0));
-        }
+        event.entries.iter().for_each(|entry| self.add_entry(entry));
         for key in &event.deleted {
             self.keys.remove(&text(key));
         }
@@ -58,11 +65,7 @@ impl State {
             self.instances.retain(|(name, node, id), _| {
                 *name != change.name || !change.is_complete && !change.removed.contains(&(node.clone(), id.clone()))
             });
-            for it in &change.instances {
-                let checks = it.checks.iter().map(|check| (check.id.clone(), check.status.clone())).collect();
-                let instance = Instance { node_address: it.node.address.clone(), port: it.service.port, checks };
-                self.instances.insert((change.name.clone(), it.node.name.clone(), it.service.id.clone()), instance);
-            }
+            change.instances.iter().for_each(|instance| self.add_instance(&change.name, instance));
         }
     }
 }
@@ -77,38 +80,81 @@ fn digests(position: &Position) -> Option<[u64; 3]> {
 
 /// Returns why the server should have reset a change stream, or `None` if no reset is required. `sent` is the position
 /// that the client sent, and `next` is the position that the server returned.
-fn required_reset(versions: &Versions, sent: &Position, next: &Position) -> Option<&'static str> {
+fn required_reset(state: &State, sent: &Position, next: &Position) -> Option<&'static str> {
     let pair = digests(sent).zip(digests(next));
     let differs = |part: usize| pair.is_some_and(|(old, new)| old[part] != new[part]);
     let is_foreign = differs(2) && pair.is_some_and(|(old, _)| old[2] != 0);
-    let restored_at = versions.starting_at(next.index().0)[0].store.restored_at();
     let causes = [
         (differs(0), "selectors"),
         (is_foreign || sent.index() == Index(0) || sent.index() > next.index(), "unknown-index"),
-        (sent.index() < restored_at, "restored"),
+        (sent.index() < state.restored_at, "restored"),
         (differs(1), "permissions"),
     ];
     causes.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
+/// Returns whether a stream may merge an entry, because the entry is a purge or may change many keys.
+fn may_be_merged(step: &Step) -> bool {
+    match &step.command {
+        Some(Command::Kv(kv::Command::Put { .. } | kv::Command::Delete { .. })) => false,
+        Some(Command::History(_) | Command::Txn(_)) => true,
+        _ => !step.effect.keys.is_empty(),
+    }
+}
+
+/// Checks that an event has no overwritten value that was purged in one of the `later` entries.
+fn check_purges(event: &Event, later: &[Step]) -> CheckOutcome {
+    for step in later {
+        if let Some(Command::History(command)) = &step.command
+            && let history::Command::Purge { scope, .. } = &**command
+            && step.effect.reply == Some(Ok(Response::Done(true)))
+        {
+            let purged =
+                event.entries.iter().find(|it| scope.contains(&it.key) && step.state.keys.get(&it.key) != Some(*it));
+            require!(
+                purged.is_none(),
+                "changes/purged-is-gone",
+                [Entry(step.state.applied)],
+                "a stream returned {purged:?}, which had been purged"
+            );
+        }
+    }
+    Ok(())
+}
+
 impl Batches {
+    /// Returns whether the down policy may have hidden all rows of a batch. The client must then start over.
+    pub(crate) fn is_hidden(&mut self, world: &World, call: &OpenCall, batch: &Batch) -> bool {
+        let permissions = digests(&batch.position).map(|digests| digests[1]);
+        if batch.events.iter().any(|event| event.rows() > 0) {
+            self.readable.insert(permissions);
+        }
+        exempts(
+            "changes/state-existed",
+            world.may_miss_primary_since(call.invoked) && !self.readable.contains(&permissions),
+        )
+    }
+
     /// Checks the reply to a read that does not block.
     pub(crate) fn check(
         &mut self,
         world: &World,
-        versions: &Versions,
+
         call: &OpenCall,
         (selectors, resumed): (&Selectors, Resumed),
         read: &Read<Box<Batch>>,
     ) -> CheckOutcome {
         let Request::Changes(request) = &call.call.request else { return Ok(()) };
         let (batch, sent, end) = (&*read.value, request.position.as_ref(), read.value.position.index());
-        let state_at = |index: u64| State::of_store(&versions.starting_at(index)[0].store, selectors, &PERMISSIONS[0]);
+        let model = &world.record.model;
+        let state_at = |index: u64| Rows::of_model(model.at(model.log_index(Index(index))), selectors, &everything());
+        let oldest = Window::of(world, call).states().last().map_or(Index(0), |state| state.applied);
+        let reached = oldest.max(model.log_index(end));
         let mut since = sent.map_or(Index(0), Position::index);
         if resumed == Resumed::Elsewhere {
             (self.held, self.partial) = (state_at(since.0), None);
         }
-        self.check_start(world, versions, (sent, resumed), batch)?;
+        self.check_start(world, (sent, resumed), batch)?;
 
         // A server forwards a stale read if the position is ahead of its store.
         let is_local = request.read.consistency == Consistency::Stale
@@ -119,7 +165,7 @@ impl Batches {
             host == call.host && world.now() < at + Duration::from_secs(3) && world.is_calm_since(at)
         });
         let has_journal = has_journal && is_local && resumed == Resumed::Unchanged;
-        self.journal = (is_local && end >= versions.latest().visible_index()).then_some((call.host, call.invoked));
+        self.journal = (is_local && end >= model.latest().visible_index()).then_some((call.host, call.invoked));
 
         for (number, event) in batch.events.iter().enumerate() {
             let (index, is_compared) = (event.index, number < COMPARED_EVENTS);
@@ -137,17 +183,19 @@ impl Batches {
                 [Entry(index)],
                 "a stream skipped a write between the indexes {since} and {index} without marking the event as merged"
             );
-            let mut skipped =
-                versions.starting_at(since.0)[1..].iter().take_while(|it| it.store.visible_index() <= index);
+            check_purges(event, model.steps(model.log_index(index), reached))?;
+            let skipped = model.steps(model.log_index(since), model.log_index(index));
             require!(
-                event.kind != EventKind::Merged || !has_journal || skipped.any(|version| !version.is_journaled),
+                event.kind != EventKind::Merged || !has_journal || skipped.iter().any(may_be_merged),
                 "changes/no-needless-merge",
                 [Host(call.host), Entry(index)],
                 "a stream merged the changes between the indexes {since} and {index}, although its server has a \
                  journal of these changes"
             );
             // A rare choice makes a batch so small that three keys or one service can fill it.
-            let may_be_full = world.plan.rare_choices && (event.rows() >= 3 || !event.services.is_empty());
+            let bytes: usize = event.entries.iter().map(|it| it.key.len() + it.value.len()).sum();
+            let may_be_full = bytes >= 512 << 10
+                || world.plan.rare_choices && (event.rows() >= 3 || bytes >= 100 || !event.services.is_empty());
             require!(
                 !event.has_more || may_be_full,
                 "changes/no-needless-split",
@@ -175,7 +223,7 @@ impl Batches {
         if self.partial.is_none() { self.check_state(end, &state_at(end.0)) } else { Ok(()) }
     }
 
-    fn check_state(&self, index: Index, expected: &State) -> CheckOutcome {
+    fn check_state(&self, index: Index, expected: &Rows) -> CheckOutcome {
         require!(
             self.held == *expected,
             "changes/state-existed",
@@ -188,31 +236,24 @@ impl Batches {
 
     /// Checks the first event of a batch. The server may send a full state only for a documented reason, and the event
     /// must report that reason.
-    fn check_start(
-        &self,
-        world: &World,
-        versions: &Versions,
-        (sent, resumed): (Option<&Position>, Resumed),
-        batch: &Batch,
-    ) -> CheckOutcome {
+    fn check_start(&self, world: &World, (sent, resumed): (Option<&Position>, Resumed), batch: &Batch) -> CheckOutcome {
         let found = match batch.events.first().map(|event| event.kind) {
             Some(EventKind::State) => "state",
             Some(EventKind::Reset(reason)) => reason.as_str(),
             Some(EventKind::Part) => "part",
             _ => "changes",
         };
-        let expected = sent.map_or(Some("state"), |sent| required_reset(versions, sent, &batch.position));
+        let state = Window::local(world, world.now()).state_at(batch.position.index());
+        let expected = sent.map_or(Some("state"), |sent| required_reset(&state, sent, &batch.position));
         let is_right = match (expected, found) {
             (Some("selectors"), _) if resumed == Resumed::Unchanged => false,
             (Some(expected), _) => found == expected,
             (None, "expired") => {
-                let version = &versions.starting_at(batch.position.index().0)[0];
                 let oldest = self.partial.filter(|base| *base > Index(0)).or(sent.map(Position::index));
-                // A restore brings the reaped tombstones of its archive.
-                oldest < Some(version.reaped) || version.store.restored_at() > Index(0)
+                oldest < Some(state.floor)
             }
             // Without a digest, the server assumes that any change to the token has changed its rules.
-            (None, "permissions") => world.plan.has_access_control() && sent.and_then(digests).is_none(),
+            (None, "permissions") => world.hosts[0].config.acl.is_on() && sent.and_then(digests).is_none(),
             (None, _) => found == if self.partial.is_some() { "part" } else { "changes" },
         };
         require!(

@@ -13,13 +13,13 @@ pub(crate) mod rows;
 
 use std::collections::BTreeMap;
 
-use lictor_core::api::{Consistency, ReadMeta, Request, Response};
+use lictor_core::api::{ReadMeta, Request, Response};
 use lictor_core::id::{CallId, Index};
 use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 
-use super::window::{Window, log_index, sees_everything, unwrapped};
+use super::window::{Window, sees_everything, unwrapped};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::oracle::session::DRIFT_PERCENT;
@@ -74,7 +74,8 @@ fn max_stale(request: &Request) -> Option<Duration> {
 /// Returns the state of the server that received `call`, if that server can serve the call without another server.
 fn own_state<'a>(world: &'a World, call: &OpenCall) -> Option<&'a State> {
     let host = &world.hosts[call.host];
-    let agent = host.agent.as_ref().filter(|it| host.config.server && host.leaving.is_none() && it.raft().has_state())?;
+    let agent =
+        host.agent.as_ref().filter(|it| host.config.server && host.leaving.is_none() && it.raft().has_state())?;
     let state: &State = world.record.model.at(agent.store().index());
     let has_token = call.call.token.as_ref().is_some_and(|secret| state.acl.token(secret).is_some());
     (has_token || !host.config.acl.is_on()).then_some(state)
@@ -88,7 +89,13 @@ fn is_current(world: &World, call: &OpenCall, index: Index) -> bool {
     })
 }
 
-fn check_result(window: Window<'_>, request: &Request, response: &Response, rows: &[Row], meta: ReadMeta) -> CheckOutcome {
+fn check_result(
+    window: Window<'_>,
+    request: &Request,
+    response: &Response,
+    rows: &[Row],
+    meta: ReadMeta,
+) -> CheckOutcome {
     let state = window.state_at(meta.index);
     let is_hidden = |rule| exempts(rule, rows.is_empty() && window.may_hide());
     require!(
@@ -129,7 +136,8 @@ fn check_wake(world: &World, call: &OpenCall, index: Index, was_current: bool) -
         return Ok(());
     }
     // A query returns when its agent leaves, and when the down policy changes its permissions.
-    let is_interrupted = |rule| exempts(rule, world.hosts[call.host].leaving.is_some() || Window::of(world, call).may_hide());
+    let is_interrupted =
+        |rule| exempts(rule, world.hosts[call.host].leaving.is_some() || Window::of(world, call).may_hide());
     require!(
         index > read.index || is_interrupted("api/no-spurious-wake-up"),
         "api/no-spurious-wake-up",
@@ -137,7 +145,7 @@ fn check_wake(world: &World, call: &OpenCall, index: Index, was_current: bool) -
         "spurious wake-up: the query returned after {took:?} with index {index}, which is not greater than the requested index"
     );
     let model = &world.record.model;
-    let from = log_index(world, read.index);
+    let from = model.log_index(read.index);
     if was_current && matches!(request, Request::Refined(_)) {
         let Some(known) = result(model.at(from), request) else { return Ok(()) };
         require!(
@@ -174,7 +182,8 @@ impl Checker for Filters {
         let blocked = self.blocked.remove(&id);
         let Answer::Reply(Ok(response)) = answer else { return Ok(()) };
         let request = &call.call.request;
-        let is_plain = !matches!(request, Request::Refined(_)) && request.read_options().is_some_and(|read| read.index == Index(0));
+        let is_plain = !matches!(request, Request::Refined(_))
+            && request.read_options().is_some_and(|read| read.index == Index(0));
         if is_plain || !is_judged(world, call) {
             return Ok(());
         }

@@ -29,8 +29,12 @@ pub(crate) fn rows_of(response: &Response) -> Option<(Vec<Row>, ReadMeta)> {
         Response::Nodes(read) => (read.value.iter().map(|it| row(Some(it), None, &[])).collect(), read.meta),
         Response::ServiceNames(read) => (read.value.iter().map(named).collect(), read.meta),
         Response::Checks(read) => (read.value.chunks(1).map(|it| row(None, None, it)).collect(), read.meta),
-        Response::Instances(read) => (read.value.iter().map(|it| row(Some(&it.node), Some(&it.service), &[])).collect(), read.meta),
-        Response::HealthOf(read) => (read.value.iter().map(|it| row(Some(&it.node), Some(&it.service), &it.checks)).collect(), read.meta),
+        Response::Instances(read) => {
+            (read.value.iter().map(|it| row(Some(&it.node), Some(&it.service), &[])).collect(), read.meta)
+        }
+        Response::HealthOf(read) => {
+            (read.value.iter().map(|it| row(Some(&it.node), Some(&it.service), &it.checks)).collect(), read.meta)
+        }
         _ => return None,
     })
 }
@@ -108,10 +112,14 @@ impl Row {
     fn compares(&self, field: &str, value: &str, wants_equal: bool) -> Option<bool> {
         let is_equal = match field {
             "Node" | "Node.Node" => self.node_name() == value,
-            "Meta.rack" | "NodeMeta.rack" | "Node.Meta.rack" => self.node.as_ref()?.meta.get("rack").is_some_and(|rack| rack == value),
+            "Meta.rack" | "NodeMeta.rack" | "Node.Meta.rack" => {
+                self.node.as_ref()?.meta.get("rack").is_some_and(|rack| rack == value)
+            }
             "ServicePort" | "Service.Port" => value.parse() == Ok(self.service.as_ref()?.port),
             // A condition on the checks holds if it holds for any one check.
-            "Status" | "Checks.Status" => return Some(self.checks.iter().any(|it| (it.status == value) == wants_equal)),
+            "Status" | "Checks.Status" => {
+                return Some(self.checks.iter().any(|it| (it.status == value) == wants_equal));
+            }
             _ => return None,
         };
         Some(is_equal == wants_equal)

@@ -246,7 +246,7 @@ impl Checker for HealthChecks {
     fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
         if let Request::Agent(agent::Request::UpdateCheck { id, status, .. }) = &open.call.request
             && !status.is_empty()
-            && !world.plan.has_access_control()
+            && !world.hosts[open.host].config.acl.is_on()
         {
             self.hosts.entry(open.host).or_default().step.renewed.insert(id.clone());
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use lictor_core::api::catalog::{self, Node, Service};
 use lictor_core::api::{Request, Response, health};
 
-use super::distance;
 use crate::check::CheckOutcome;
 use crate::check::filters::rows::{Row, rows_of};
 use crate::check::window::Window;
@@ -81,7 +80,9 @@ pub(super) fn check_translation(response: &Response, asked: Option<&str>, own: &
 pub(super) fn check_list(window: Window<'_>, call: &OpenCall, response: &Response) -> CheckOutcome {
     let (Request::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
     | Request::Health(
-        health::Request::Service { filter, .. } | health::Request::Checks { filter, .. } | health::Request::State { filter, .. },
+        health::Request::Service { filter, .. }
+        | health::Request::Checks { filter, .. }
+        | health::Request::State { filter, .. },
     )) = call.call.request.unwrapped()
     else {
         return Ok(());
@@ -102,7 +103,10 @@ pub(super) fn check_list(window: Window<'_>, call: &OpenCall, response: &Respons
     };
     let nodes: Vec<_> = rows.iter().map(Row::node_name).collect();
     require!(
-        window.states().iter().any(|state| nodes.is_sorted_by_key(|it| (distance(state, origin, it), it.to_lowercase()))),
+        window
+            .states()
+            .iter()
+            .any(|state| nodes.is_sorted_by_key(|it| (state.distance(origin, it), it.to_lowercase()))),
         "catalog/nearest-first",
         [],
         "the nodes {nodes:?} are not sorted by their distance from {origin}"

@@ -108,7 +108,10 @@ impl Judge<'_> {
     pub(crate) fn check(&self, states: &[Arc<State>], may_hide: bool, last: Option<&Reply>) -> CheckOutcome {
         require!(
             self.is_explained(states, last)
-                || exempts("dns/exact-answer", may_hide && self.is_explained(&[states, &[Arc::default()]].concat(), last)),
+                || exempts(
+                    "dns/exact-answer",
+                    may_hide && self.is_explained(&[states, &[Arc::default()]].concat(), last)
+                ),
             "dns/exact-answer",
             [],
             "the answer to {:?} matches no state that existed during the lookup\n    answer: {:?}\n    expected now: \
@@ -124,7 +127,9 @@ impl Judge<'_> {
         let code = self.asked.subject.code_without_records();
         match last {
             Some(Err(Error::NoSuchQuery)) => code == Code::Found && self.accepts(&Expected::empty(code)),
-            Some(Err(Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })) => self.accepts(&Expected::empty(code)),
+            Some(Err(Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })) => {
+                self.accepts(&Expected::empty(code))
+            }
             Some(Err(_)) => self.accepts(&Expected::empty(Code::Failed)),
             // A name without records requires a second read, which may observe a different state.
             _ => states.iter().any(|state| match self.first_read(state, last) {
@@ -134,7 +139,7 @@ impl Judge<'_> {
         }
     }
 
-fn accepts(&self, expected: &Expected) -> bool {
+    fn accepts(&self, expected: &Expected) -> bool {
         let Answer { code, answers, authority, additionals } = self.answer;
         let is_selection = match expected.is_ordered {
             true => distinct(&expected.pool).starts_with(answers),

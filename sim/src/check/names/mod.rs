@@ -5,13 +5,9 @@ mod catalog;
 pub(crate) mod dns;
 pub(crate) mod queries;
 
-use std::sync::Arc;
-
 use lictor_core::api::health::Instance;
 use lictor_core::api::{Request, Response};
-use lictor_core::coordinate;
 use lictor_core::id::CallId;
-use lictor_core::time::Duration;
 use lictor_model::State;
 
 use super::window::{Window, sees_everything, unwrapped};
@@ -47,7 +43,12 @@ impl Checker for Discovery {
             && let Some(pair) = read.value.instances.windows(2).find(|pair| pair[0].node == pair[1].node)
         {
             self.unshuffled = if pair[0].service.id < pair[1].service.id { self.unshuffled + 1 } else { 0 };
-            require!(self.unshuffled < MAX_UNSHUFFLED, "query/random-order", [], "prepared queries do not shuffle their results");
+            require!(
+                self.unshuffled < MAX_UNSHUFFLED,
+                "query/random-order",
+                [],
+                "prepared queries do not shuffle their results"
+            );
         }
         catalog::check_list(window, call, unwrapped(response))?;
         catalog::check_translation(unwrapped(response), call.call.datacenter.as_deref(), &config.datacenter)
@@ -55,25 +56,9 @@ impl Checker for Discovery {
 }
 
 /// Returns the instances of the named service, or of all services if `name` is `None`, ordered by node and ID.
-pub(super) fn instances_of(state: &State, name: Option<&str>) -> Vec<Instance> {
-    let mut instances = Vec::new();
-    for node in state.nodes() {
-        let services = state.services_of(&node.name);
-        for service in services.filter(|service| name.is_none_or(|name| service.name.eq_ignore_ascii_case(name))) {
-            let applies = |id: &str| id.is_empty() || id.eq_ignore_ascii_case(&service.id);
-            let mut checks: Vec<_> = state.checks_of(&node.name).filter(|it| applies(&it.service_id)).cloned().collect();
-            checks.sort_by(|a, b| a.id.cmp(&b.id));
-            instances.push(Instance { node: Arc::clone(node), service: Arc::clone(service), checks });
-        }
-    }
-    instances
-}
-
-/// Returns a node's distance from `origin`, which is the sort key for `?near`. If `origin` has no coordinate, all nodes
-/// are equally distant.
-fn distance(state: &State, origin: &str, node: &str) -> Duration {
-    let both = state.coordinate(origin).zip(state.coordinate(node));
-    both.map_or(Duration::MAX, |(origin, node)| coordinate::distance(origin, node))
+fn instances_of(state: &State, name: Option<&str>) -> Vec<Instance> {
+    let named = state.catalog.services().filter(|(_, it)| name.is_none_or(|name| it.name.eq_ignore_ascii_case(name)));
+    named.map(|(node, service)| node.health_of(service)).collect()
 }
 
 fn has_tag(instance: &Instance, tag: &str) -> bool {

@@ -8,7 +8,7 @@ use lictor_core::api::prepared::{ExecutedQuery, Query, Request, Service};
 use lictor_core::api::{self, Error, Reply, Response};
 use lictor_model::State;
 
-use super::{distance, has_tag, instances_of, is_healthy};
+use super::{has_tag, instances_of, is_healthy};
 use crate::check::CheckOutcome;
 use crate::check::window::{Window, unwrapped};
 use crate::require;
@@ -38,7 +38,8 @@ fn resolve(state: &State, name: &str) -> Resolved {
         true => query.name.eq_ignore_ascii_case(name),
         false => name.to_lowercase().starts_with(&query.name.to_lowercase()),
     };
-    let longest = state.queries.values().filter(|query| !name.is_empty() && applies(query)).max_by_key(|it| it.name.len());
+    let longest =
+        state.queries.values().filter(|query| !name.is_empty() && applies(query)).max_by_key(|it| it.name.len());
     longest.map_or(Resolved::Missing, |query| Resolved::Found(Box::new(render(query, name))))
 }
 
@@ -107,10 +108,13 @@ pub(crate) fn check(window: Window<'_>, agent: &str, request: &api::Request, rep
         api::Request::Prepared(Request::Explain { name, .. }) => (name, Execution::default()),
         _ => return Ok(()),
     };
-    let explains = |state: &State, execution: Execution<'_>| match (resolve(state, name), reply.as_ref().map(unwrapped)) {
+    let explains = |state: &State, execution: Execution<'_>| match (resolve(state, name), reply.as_ref().map(unwrapped))
+    {
         (Resolved::Found(query), Ok(_)) if !is_modeled(window, &query) => true,
         (Resolved::Found(query), Ok(Response::Explained(read))) => *read.value == *query,
-        (Resolved::Found(query), Ok(Response::Executed(read))) => execution.explains(window, state, &query, &read.value),
+        (Resolved::Found(query), Ok(Response::Executed(read))) => {
+            execution.explains(window, state, &query, &read.value)
+        }
         (Resolved::Missing, Err(Error::NoSuchQuery)) | (Resolved::TemplateById, Err(Error::BadQuery(_))) => true,
         _ => false,
     };
@@ -135,7 +139,7 @@ fn is_modeled(window: Window<'_>, query: &Query) -> bool {
 
 impl Execution<'_> {
     fn explains(&self, window: Window<'_>, state: &State, query: &Query, result: &ExecutedQuery) -> bool {
-let lookup = &query.service;
+        let lookup = &query.service;
         if result.service != lookup.service || result.dns_ttl != query.dns_ttl {
             return false;
         }
@@ -156,12 +160,15 @@ let lookup = &query.service;
         if result.instances.is_empty() {
             return result.datacenter == window.datacenter;
         }
-        let is_candidate = result.datacenter != window.datacenter && (nearest > 0 || named.contains(&&result.datacenter));
+        let is_candidate =
+            result.datacenter != window.datacenter && (nearest > 0 || named.contains(&&result.datacenter));
         // The caller's network position is irrelevant in another datacenter.
         let remote = Self { near: None, agent: "", client: None, ..*self };
         let matches =
             |state: &State| remote.is_sorted_selection(state, lookup, &selected(state, lookup), &result.instances);
-        is_candidate && result.failovers > 0 && Window { datacenter: &result.datacenter, ..window }.states().iter().any(|state| matches(state))
+        is_candidate
+            && result.failovers > 0
+            && Window { datacenter: &result.datacenter, ..window }.states().iter().any(|state| matches(state))
     }
 
     /// Returns whether `actual` holds the nearest of the `expected` instances. The instances must be sorted by distance
@@ -178,7 +185,7 @@ let lookup = &query.service;
             node => node,
         };
         let distances = |instances: &[Instance]| -> Vec<_> {
-            instances.iter().map(|instance| distance(state, origin, &instance.node.name)).collect()
+            instances.iter().map(|instance| state.distance(origin, &instance.node.name)).collect()
         };
         let (mut sorted, shown) = (distances(expected), distances(actual));
         sorted.sort();
@@ -188,7 +195,7 @@ let lookup = &query.service;
         }
         // Ties are in random order. Before the origin's instance moved to the front, it could have had any position
         // among the equally distant instances.
-        let own = distance(state, origin, origin);
+        let own = state.distance(origin, origin);
         (0..sorted.len()).filter(|position| sorted[*position] == own).any(|position| {
             let mut order = sorted.clone();
             if position < SEARCH_DEPTH {

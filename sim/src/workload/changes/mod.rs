@@ -1,6 +1,6 @@
-//! Simulates readers that mirror keys and services through change streams, while one writer changes that data. With
+//! Simulates readers that mirror keys and services through change streams, while writers change that data. With
 //! access control, each reader has a narrowly scoped token whose rules change. The readers keep running after the
-//! writer stops, and must then converge.
+//! writers stop, and must then converge.
 
 mod reader;
 mod resumer;
@@ -9,28 +9,46 @@ mod writes;
 
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::id::CallId;
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use reader::Reader;
 use resumer::Resumer;
 use serde::{Deserialize, Serialize};
 
+use super::client::{Client, Clients, Habits, Step, Traffic, Turn};
 use super::{Kind, Workload, json, read};
 use crate::check::CheckOutcome;
-use crate::check::changes::{PERMISSIONS, Selectors, Versions};
+use crate::check::changes::Selectors;
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::kernel::{Answer, OpenCall, World};
 use crate::stats::{Counts, counts};
 
 /// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "changes",
     draw: |rng, _| json(&ChangesPlan::draw(rng)),
-    build: |_, settings| Ok(Box::new(Changes::new(read(settings)?))),
+    build: |_, settings| {
+        let plan: ChangesPlan = read(settings)?;
+        let writer = Habits {
+            pause_us: (plan.change_ms.0 * 2_000, plan.change_ms.1 * 2_000 + 1),
+            host: 0,
+            switches_percent: 80,
+        };
+        let resumer = plan.resumes.then_some(Habits { pause_us: (30_000, 250_000), host: 0, switches_percent: 15 });
+        let changes = Changes {
+            plan,
+            issuer: Client::new("change tokens"),
+            readers: Vec::new(),
+            resumer: Resumer::default(),
+            serial: 0,
+        };
+        Ok(Clients::with_habits(changes, [writer; WRITERS].into_iter().chain(resumer)))
+    },
 };
 
-/// The timeout of a write.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of clients that write. The next client is the resumer.
+const WRITERS: usize = 2;
 
 /// The maximum delay before a write with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
@@ -42,10 +60,8 @@ const RESUME_WITHIN: Duration = Duration::from_secs(120);
 /// The interval at which tokens are created and changed.
 const TOKENS_EVERY: Duration = Duration::from_millis(500);
 
-/// The ID of the writer's timer. The readers use their numbers as timer IDs.
-const WRITE: u64 = u64::MAX;
-const TOKENS: u64 = u64::MAX - 1;
-const RESUME: u64 = u64::MAX - 2;
+/// The ID of the tokens' timer. The readers use their numbers as timer IDs.
+const TOKENS: u64 = 1 << 32;
 
 /// The settings of the change stream workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -116,41 +132,56 @@ counts! {
 #[derive(Debug)]
 struct Changes {
     plan: ChangesPlan,
-    rng: Rng,
+    /// The client that manages the readers' tokens.
+    issuer: Client,
     readers: Vec<Reader>,
     resumer: Resumer,
-    versions: Versions,
+
     /// The number of writes so far.
     serial: u64,
 }
 
-fn secret(reader: usize) -> String {
-    format!("secret-of-change-reader-{reader}")
+fn secret(world: &World, reader: usize) -> String {
+    format!("secret-of-change-reader-{reader}-in-{}", world.hosts[0].config.datacenter)
 }
 
 impl Changes {
-    fn new(plan: ChangesPlan) -> Self {
-        let resumer = Resumer::new(Rng::seeded(0), 0);
-        Self { plan, rng: Rng::seeded(0), readers: Vec::new(), resumer, versions: Versions::new(), serial: 0 }
-    }
-
-    fn send(&mut self, world: &mut World, ask: Ask) {
-        let host = self.rng.below(world.host_count() as u64) as usize;
-        world.ask(host, ask.by(self.readers.len()).within(TIMEOUT));
-    }
-
     /// Creates any missing reader tokens, for example after a restore, and occasionally changes a token's rules.
-    fn set_tokens(&mut self, world: &mut World) {
-        for number in 0..self.readers.len() {
-            let exists = self.readers[number].judge.permissions(self.versions.latest()).is_some();
-            if !exists || world.has_clients() && self.rng.one_in(10) {
-                // The checker derives the token's permissions from the token's name.
-                let choice = self.rng.below(PERMISSIONS.len() as u64) as usize;
-                let (name, rules) = (choice.to_string(), PERMISSIONS[choice].rules());
-                let token = NewToken { id: secret(number), name, kind: "client".to_owned(), rules };
-                self.send(world, Ask::new(acl::Request::Set(token)));
+    fn set_tokens(&mut self, world: &mut World) -> CheckOutcome {
+        for (number, reader) in self.readers.iter().enumerate() {
+            let rng = self.issuer.rng(world);
+            if reader.judge.current_rights(world).is_none() || world.has_clients() && rng.one_in(10) {
+                let token = NewToken {
+                    id: secret(world, number),
+                    name: "reader".to_owned(),
+                    kind: "client".to_owned(),
+                    rules: writes::draw_rules(rng),
+                };
+                self.issuer.send(world, Step::new(acl::Request::Set(token)))?;
             }
         }
+        world.set_timer(TOKENS_EVERY, TOKENS);
+        Ok(())
+    }
+}
+
+impl Traffic for Changes {
+    fn next(&mut self, world: &mut World, turn: Turn<'_>) -> Option<Step> {
+        if turn.client == WRITERS {
+            return Some(self.resumer.next(turn.rng, world));
+        }
+        self.serial += 1;
+        Some(Step::new(writes::draw(turn.rng, self.serial, self.plan.prefers_services)))
+    }
+
+    fn answered(
+        &mut self,
+        world: &mut World,
+        _: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        self.resumer.handle_answer(world, &call, &answer).map(|()| None)
     }
 }
 
@@ -160,17 +191,11 @@ impl Workload for Changes {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        world.record.keep_commands();
-        self.rng = world.rng("changes", 0);
         let has_tokens = world.plan.has_access_control();
         for (number, plan) in self.plan.readers.iter().enumerate() {
-            self.readers.push(Reader::new(world, number, plan.clone(), has_tokens.then(|| secret(number))));
-            world.set_timer(Duration::from_millis(self.rng.between(1, 3_000)), number as u64);
-        }
-        world.set_timer(Duration::from_millis(1), WRITE);
-        self.resumer = Resumer::new(world.rng("change resumer", 0), self.readers.len() + 1);
-        if self.plan.resumes {
-            world.set_timer(Duration::from_secs(1), RESUME);
+            self.readers.push(Reader::new(world, number, plan.clone(), has_tokens.then(|| secret(world, number))));
+            let start = self.issuer.rng(world).micros((1, 3_000_000));
+            world.set_timer(start, number as u64);
         }
         if has_tokens {
             world.set_timer(TOKENS_EVERY, TOKENS);
@@ -179,37 +204,14 @@ impl Workload for Changes {
     }
 
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        self.versions.follow(world);
-        match timer {
-            WRITE | RESUME if !world.has_clients() => {}
-            RESUME => {
-                let pause = self.resumer.advance(world, &self.versions)?;
-                world.set_timer(pause, RESUME);
-            }
-            WRITE => {
-                self.serial += 1;
-                let request = writes::draw(&mut self.rng, self.serial, self.plan.prefers_services);
-                self.send(world, Ask::new(request));
-                let (low, high) = self.plan.change_ms;
-                world.set_timer(self.rng.micros((low * 1_000 + 1, high * 1_000 + 1)), WRITE);
-            }
-            TOKENS => {
-                self.set_tokens(world);
-                world.set_timer(TOKENS_EVERY, TOKENS);
-            }
-            reader => return self.readers[reader as usize].advance(world, &self.versions),
-        }
-        Ok(())
+        if timer == TOKENS { self.set_tokens(world) } else { self.readers[timer as usize].advance(world) }
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        self.versions.follow(world);
-        if call.client > self.readers.len() {
-            return self.resumer.handle_answer(world, &self.versions, &call, &answer);
-        }
+        self.issuer.receive(id, &call, &answer)?;
         let Some(reader) = self.readers.get_mut(call.client) else { return Ok(()) };
         reader.handle_answer(world, id, answer);
-        reader.advance(world, &self.versions)
+        reader.advance(world)
     }
 
     fn time_to_finish(&self, _: &World) -> Duration {
@@ -217,8 +219,11 @@ impl Workload for Changes {
     }
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        self.versions.follow(world);
-        self.readers.iter().try_for_each(|reader| reader.judge.check_convergence(&self.versions))
+        // Older protocols have no change streams.
+        if world.record.model.latest().protocol < Protocol::V10 {
+            return Ok(());
+        }
+        self.readers.iter().try_for_each(|reader| reader.judge.check_convergence(world))
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {

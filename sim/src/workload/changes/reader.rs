@@ -16,7 +16,7 @@ use lictor_core::time::{Duration, Instant};
 use super::transport::{Dial, Head, Shared, Transport};
 use super::{Followed, ReaderPlan};
 use crate::check::CheckOutcome;
-use crate::check::changes::{Judge, Versions};
+use crate::check::changes::Judge;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, World};
 use crate::rest::translate;
@@ -79,9 +79,10 @@ impl Reader {
     pub(super) fn new(world: &World, number: usize, plan: ReaderPlan, token: Option<String>) -> Self {
         let (mut rng, turn, hosts) = (world.rng("change reader", number), Shared::default(), world.host_count());
         let first = rng.below(hosts as u64) as usize;
+        let secret = token.as_ref().or(world.hosts[0].config.acl.master_token.as_ref()).cloned().unwrap_or_default();
         let client = |offset: usize| {
             let transport = Transport { host: (first + offset) % hosts, turn: turn.clone() };
-            Client::with_transport(transport).with_token(token.clone().unwrap_or_default())
+            Client::with_transport(transport).with_token(secret.clone())
         };
         let all = (1..hosts).fold(client(0).changes(), |all, offset| all.or_agent(client(offset)));
         let all = plan.selectors.keys.iter().fold(all, |all, key| all.key(key));
@@ -94,9 +95,9 @@ impl Reader {
     }
 
     /// Runs the client library and the connection until neither can make progress.
-    pub(super) fn advance(&mut self, world: &mut World, versions: &Versions) -> CheckOutcome {
+    pub(super) fn advance(&mut self, world: &mut World) -> CheckOutcome {
         loop {
-            self.poll_library(world, versions)?;
+            self.poll_library(world)?;
             if self.connection.as_ref().is_some_and(Connection::is_closed_by_client) {
                 self.close(world);
             }
@@ -116,7 +117,7 @@ impl Reader {
         }
     }
 
-    fn poll_library(&mut self, world: &mut World, versions: &Versions) -> CheckOutcome {
+    fn poll_library(&mut self, world: &mut World) -> CheckOutcome {
         self.turn.lock().now = world.now().since(Instant::ZERO);
         loop {
             self.turn.lock().wake_at = None;
@@ -130,7 +131,7 @@ impl Reader {
                         "reader {} applies {:?} at index {}",
                         self.number, update.kind, update.index
                     ));
-                    self.judge.check_update(world, versions, &update, &mirror)?;
+                    self.judge.check_update(world, &update, &mirror)?;
                     self.count(world, &update);
                 }
                 Err(error) => {

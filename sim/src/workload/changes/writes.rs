@@ -9,6 +9,7 @@ use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Op, Record, Verb
 use lictor_core::api::{ReadOptions, Request};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
 
 use crate::check::changes::Selectors;
 use crate::kernel::rng::RngExt as _;
@@ -23,6 +24,23 @@ const NODES: [&str; 3] = ["ext-fed-a1", "ext-fed-a2", "ext-fed-b"];
 const IDS: [&str; 2] = ["i1", "i2"];
 const NODE_CHECK: &str = "fed-node";
 
+/// The prefixes and services of other workloads, whose keys expire, are locked and are rolled back.
+const OTHER_PREFIXES: [&str; 8] = ["", "a", "archived-", "hist/", "lock/", "txn/", "u/", "x/"];
+const OTHER_SERVICES: [&str; 6] = ["consul", "service-0", "web", "checked", "f-web", "u-web"];
+
+/// Generates the rules of a reader's token.
+pub(super) fn draw_rules(rng: &mut Rng) -> String {
+    let rules: [(&str, &[&str], &str); 4] = [
+        ("key_prefix", &["", "", "", "fed/", "fed/a/"], "read"),
+        ("key", &["unused", "fed/a/1", "fed/b/0", "hist/a", "x/a"], "deny"),
+        ("service_prefix", &["", "", "fed-web"], "read"),
+        ("node_prefix", &["", "", "ext-fed-a"], "read"),
+    ];
+    rules
+        .map(|(resource, names, policy)| format!("{resource} {:?} {{ policy = {policy:?} }}\n", rng.pick(names)))
+        .concat()
+}
+
 /// Generates a non-empty set of selectors, which may overlap.
 pub(super) fn draw_selectors(rng: &mut Rng) -> Selectors {
     let mut some = |names: &[&str], percent| -> Vec<String> {
@@ -30,6 +48,9 @@ pub(super) fn draw_selectors(rng: &mut Rng) -> Selectors {
     };
     let mut selectors =
         Selectors { keys: some(&KEYS, 20), prefixes: some(&PREFIXES, 30), services: some(&SERVICES, 60) };
+    selectors.prefixes.extend(some(&OTHER_PREFIXES[..1], 15));
+    selectors.prefixes.extend(some(&OTHER_PREFIXES[1..], 50));
+    selectors.services.extend(some(&OTHER_SERVICES, 40));
     if selectors == Selectors::default() {
         selectors.prefixes.push(PREFIXES[0].to_owned());
     }
@@ -43,7 +64,11 @@ pub(super) fn draw(rng: &mut Rng, serial: u64, prefers_services: bool) -> Reques
     }
     let (key, value) = (Bytes::from(*rng.pick(&KEYS)), Bytes::from(format!("value number {serial}")));
     match rng.below(20) {
-        0..5 => kv::Request::Put { key, value, flags: rng.below(2), mode: PutMode::Set }.into(),
+        0 => {
+            let put = kv::ExpiringPut::new(key, value, 0, PutMode::Set, Duration::from_secs(1));
+            kv::Request::PutWithTtl(Box::new(put)).into()
+        }
+        1..5 => kv::Request::Put { key, value, flags: rng.below(2), mode: PutMode::Set }.into(),
         5..7 => kv::Request::Delete { key, cas: None }.into(),
         7 => kv::Request::DeleteTree { prefix: Bytes::from(*rng.pick(&PREFIXES)) }.into(),
         8..13 => {

@@ -11,15 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Error, Reply};
+use lictor_core::check_run::CheckKind;
 use lictor_core::config::{ApiScripts, Config};
 use lictor_core::error::Busy;
-use lictor_core::id::{CallId, CheckRunId};
+use lictor_core::id::CheckRunId;
 use lictor_core::io::{CheckResult, Input, Notice};
 use lictor_core::registrations::RegistrationEvent;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
+use super::client::{Client, Clients, Step, Traffic, Turn};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::health_checks::HealthChecks;
 use crate::check::health_checks::spec::Spec;
@@ -27,7 +29,7 @@ use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::workload::CheckRunEvent;
-use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::stats::{Counts, counts};
 use requests::{Drawn, Requests};
@@ -41,20 +43,18 @@ pub(super) const KIND: Kind = Kind {
         if settings.parallel_runs == 0 || settings.reap_ms == 0 {
             return Err("`parallel_runs` and `reap_ms` must be at least 1".to_owned());
         }
-        Ok(Box::new(Checks {
+        let pause_ms = (1, settings.pause_ms * plan.hosts.len() as u64);
+        let checks = Checks {
             settings,
-            rng: Rng::seeded(0),
+            targets: Client::new("check targets"),
             hosts: plan.hosts.iter().map(|_| Host::default()).collect(),
             reports: BTreeMap::new(),
-            last_timer: NEXT_CALL,
+            last_timer: 0,
             calls: Calls::default(),
-        }))
+        };
+        Ok(Clients::boxed(checks, plan.hosts.len(), pause_ms))
     },
 };
-
-/// The ID of the timer that triggers the workload's next call. A timer with any other ID delivers a health check
-/// result.
-const NEXT_CALL: u64 = 0;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Settings {
@@ -120,7 +120,7 @@ counts! {
 #[derive(Debug, Default)]
 struct Host {
     /// The open call. Only one call is open at a time, so that the order of calls is known.
-    open: Option<(CallId, Drawn)>,
+    open: Option<Drawn>,
     /// For each check, the definitions that might currently be registered. A `None` in the set means that the check
     /// might be absent.
     possible: BTreeMap<String, BTreeSet<Option<u64>>>,
@@ -139,7 +139,8 @@ struct Report {
 #[derive(Debug)]
 struct Checks {
     settings: Settings,
-    rng: Rng,
+    /// The source of the results of check runs.
+    targets: Client,
     hosts: Vec<Host>,
     /// The pending results, keyed by timer ID.
     reports: BTreeMap<u64, Report>,
@@ -147,11 +148,10 @@ struct Checks {
     calls: Calls,
 }
 
-impl Checks {
-    fn send(&mut self, world: &mut World, host: usize) {
-        let Some(agent) = world.agent(host).filter(|_| self.hosts[host].open.is_none()) else { return };
-        let (config, may_repeat) = (&world.hosts[host].config, !world.plan.has_access_control());
-        let drawn = Requests { rng: &mut self.rng, config, local: agent.local(), may_repeat }.draw();
+impl Traffic for Checks {
+    fn next(&mut self, world: &mut World, Turn { rng, client: host, .. }: Turn<'_>) -> Option<Step> {
+        let config = &world.hosts[host].config;
+        let drawn = Requests { rng, config, local: world.agent(host)?.local(), may_repeat: !config.acl.is_on() }.draw();
         if let (Request::Redefine(definitions), false) = (&drawn.request, drawn.is_invalid) {
             // The operator edits the files before the reload, so a restart also reads the new definitions.
             world.hosts[host].config.local.definitions.clone_from(definitions);
@@ -160,9 +160,24 @@ impl Checks {
         for (id, definition) in &drawn.changes {
             self.hosts[host].possible.entry(id.clone()).or_insert_with(|| BTreeSet::from([None])).insert(*definition);
         }
-        self.hosts[host].open = world.ask(host, Ask::new(drawn.request.clone())).map(|id| (id, drawn));
+        Some(Step::new(self.hosts[host].open.insert(drawn).request.clone()).at(host))
     }
 
+    fn answered(
+        &mut self,
+        world: &mut World,
+        _: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        if let (Some(drawn), Answer::Reply(reply)) = (self.hosts[call.host].open.take(), answer) {
+            self.check_reply(world, call.host, drawn, &reply)?;
+        }
+        Ok(None)
+    }
+}
+
+impl Checks {
     fn check_reply(&mut self, world: &World, host: usize, drawn: Drawn, reply: &Reply) -> CheckOutcome {
         require!(
             reply.is_err() || !drawn.is_invalid,
@@ -252,28 +267,11 @@ impl Workload for Checks {
         vec![Box::new(HealthChecks::default())]
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("checks", 0);
-        world.set_timer(Duration::ZERO, NEXT_CALL);
-        Ok(())
-    }
-
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
         if let Some(Report { host, run, result }) = self.reports.remove(&timer) {
             world.feed(host, Input::CheckDone { id: run, finding: result });
-        } else if timer == NEXT_CALL && world.has_clients() {
-            world.set_timer(Duration::from_millis(self.rng.between(1, self.settings.pause_ms)), NEXT_CALL);
-            let host = self.rng.below(world.host_count() as u64) as usize;
-            self.send(world, host);
         }
         Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        match (self.hosts[call.host].open.take_if(|(open, _)| *open == id), answer) {
-            (Some((_, drawn)), Answer::Reply(reply)) => self.check_reply(world, call.host, drawn, &reply),
-            _ => Ok(()),
-        }
     }
 
     /// Schedules the result of a check run. The result is delivered even if the run is cancelled, as can happen in
@@ -281,9 +279,13 @@ impl Workload for Checks {
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
         self.calls.cancelled += u64::from(matches!(event, CheckRunEvent::Cancelled(_)));
         let CheckRunEvent::Started(run) = event else { return Ok(()) };
+        // The `exec` workload answers the checks of its health gate.
+        if matches!(run.question.plain(), CheckKind::Tcp { address } if address.starts_with("exec.")) {
+            return Ok(());
+        }
         self.calls.runs += 1;
         let report = match world.has_clients() {
-            true => results::draw(&mut self.rng, run, self.settings.failure_percent),
+            true => results::draw(self.targets.rng(world), run, self.settings.failure_percent),
             false => Some(results::steady(run)),
         };
         if let Some((took, result)) = report {
@@ -300,7 +302,7 @@ impl Workload for Checks {
             HostChange::Stopped => self.reports.retain(|_, report| report.host != host),
             HostChange::Wiped => {
                 self.hosts[host] = Host::default();
-                world.hosts[host].config.local.definitions = Default::default();
+                requests::remove_own(&mut world.hosts[host].config.local.definitions);
             }
         }
         Ok(())

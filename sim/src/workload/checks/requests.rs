@@ -43,6 +43,12 @@ fn valid(request: Request, changes: Vec<(String, Option<u64>)>) -> Drawn {
     Drawn { request, changes, is_invalid: false }
 }
 
+/// Removes this workload's definitions from an agent's configuration files.
+pub(super) fn remove_own(files: &mut Definitions) {
+    files.services.retain(|service| service.id != FILE_SERVICE);
+    files.checks.retain(|check| check.id != FILE_CHECKS[2]);
+}
+
 fn change(check: &CheckDefinition) -> (String, Option<u64>) {
     (check.id.clone(), Spec::number_in(&check.notes))
 }
@@ -99,7 +105,7 @@ impl Requests<'_> {
     /// periodically.
     fn check(&mut self, id: &str, service: &str) -> CheckDefinition {
         let current = self.local.check(id).and_then(|check| Spec::number_in(&check.notes)).map(Spec::of);
-        let own: u64 = self.config.name[1..].parse().expect("nodes are numbered");
+        let own: u64 = self.config.name[1..].parse().unwrap_or_default();
         // Aliases that form a cycle through several nodes could oscillate forever.
         let is_acyclic = |spec: &Spec| !matches!(spec.source, Source::Alias { node: Some(node), .. } if node > own);
         let spec = current.filter(|spec| spec.is_idempotent() && self.rng.one_in(2)).unwrap_or_else(|| {
@@ -144,7 +150,11 @@ impl Requests<'_> {
         let defined =
             |id: &str| services.iter().flat_map(|service| &service.checks).chain(&checks).find(|check| check.id == id);
         let changes = FILE_CHECKS.map(|id| defined(id).map_or_else(|| (id.to_owned(), None), change)).into();
-        valid(Request::Redefine(Box::new(Definitions { services, checks })), changes)
+        let mut files = self.config.local.definitions.clone();
+        remove_own(&mut files);
+        files.services.extend(services);
+        files.checks.extend(checks);
+        valid(Request::Redefine(Box::new(files)), changes)
     }
 
     /// Generates an update to one of the TTL checks, or a read if there is no TTL check.

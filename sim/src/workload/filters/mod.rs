@@ -156,7 +156,13 @@ impl Traffic for Readers {
         Some(Ask::of(Call { datacenter, token: None, request }).within(timeout).into())
     }
 
-    fn answered(&mut self, world: &mut World, turn: Turn<'_>, call: OpenCall, answer: Answer) -> Result<Option<Step>, String> {
+    fn answered(
+        &mut self,
+        world: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
         let (Answer::Reply(Ok(response)), None) = (&answer, &call.call.datacenter) else { return Ok(None) };
         let Some((rows, meta)) = rows_of(unwrapped(response)) else { return Ok(None) };
         let query = &mut self.queries[self.asked[turn.client]];
@@ -207,7 +213,12 @@ impl Workload for Readers {
     fn check_convergence(&mut self, _: &mut World) -> CheckOutcome {
         let Some(&(host, number)) = self.outdated.first() else { return Ok(()) };
         let query = &self.queries[number].request;
-        Err(violation!("filter/cache-converges", [Host(host)], "the cache on {} has an outdated result for {query:?}", name(host)))
+        Err(violation!(
+            "filter/cache-converges",
+            [Host(host)],
+            "the cache on {} has an outdated result for {query:?}",
+            name(host)
+        ))
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {

@@ -103,14 +103,16 @@ impl Draw<'_> {
         match self.rng.below(6) {
             0 => self.rng.pick(&self.world.hosts).config.name.clone(),
             1 => self.text(&["rack", "ack"]),
-2 => existing::node(self.rng, self.world).to_lowercase(),
+            2 => existing::node(self.rng, self.world).to_lowercase(),
             _ => self.text(&NODES).to_lowercase(),
         }
     }
 
     pub(super) fn service(&mut self) -> String {
-        if self.rng.one_in(4) { return existing::service(self.rng, self.world); }
-self.text(&["web", "web", "web", "db", "db", "webs"])
+        if self.rng.one_in(4) {
+            return existing::service(self.rng, self.world);
+        }
+        self.text(&["web", "web", "web", "db", "db", "webs"])
     }
 
     fn near(&mut self) -> String {
@@ -126,7 +128,8 @@ self.text(&["web", "web", "web", "db", "db", "webs"])
     /// the workload has no queries.
     fn query_id(&mut self) -> String {
         let queries = self.world.record.model.latest().queries.values();
-        let own = existing::any(self.rng, queries.filter(|it| it.service.ignored_checks.iter().any(|id| id == "names")));
+        let own =
+            existing::any(self.rng, queries.filter(|it| it.service.ignored_checks.iter().any(|id| id == "names")));
         own.filter(|_| !self.rng.one_in(12)).map_or_else(|| UNKNOWN_ID.to_owned(), |query| query.id.to_string())
     }
 
@@ -136,7 +139,7 @@ self.text(&["web", "web", "web", "db", "db", "webs"])
         found.map_or_else(|| UNKNOWN_ID.to_owned(), ToString::to_string)
     }
 
-/// Returns the name or ID of a prepared query to execute.
+    /// Returns the name or ID of a prepared query to execute.
     pub(super) fn query_name(&mut self) -> String {
         match self.rng.one_in(3) {
             true => self.query_id(),
@@ -218,7 +221,7 @@ self.text(&["web", "web", "web", "db", "db", "webs"])
         if let Some(damage) = flaw {
             damage(&mut query);
         }
-        
+
         match self.rng.below(8) {
             0 | 1 => (prepared::Request::Delete { id: self.query_id() }, false),
             2..5 => (prepared::Request::Update { id: self.query_id(), query }, flaw.is_some()),

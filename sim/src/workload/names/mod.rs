@@ -31,7 +31,13 @@ pub(super) const KIND: Kind = Kind {
     build: |_, settings| {
         let settings: Settings = read(settings)?;
         let pause_ms = (0, settings.pause_ms.max(1) * CLIENTS as u64);
-        let names = Names { settings, options: Options::default(), open: BTreeMap::new(), failure: None, counts: Lookups::default() };
+        let names = Names {
+            settings,
+            options: Options::default(),
+            open: BTreeMap::new(),
+            failure: None,
+            counts: Lookups::default(),
+        };
         Ok(Clients::boxed(names, CLIENTS, pause_ms))
     },
 };
@@ -131,12 +137,24 @@ impl Traffic for Names {
         Some(Step::from(Ask::of(call)).direct())
     }
 
-    fn answered(&mut self, world: &mut World, turn: Turn<'_>, call: OpenCall, answer: Answer) -> Result<Option<Step>, String> {
+    fn answered(
+        &mut self,
+        world: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
         let Answer::Reply(reply) = answer else { return Ok(None) };
         match (self.open.remove(&turn.client), &reply) {
             (Some(Open::Dns(open)), _) => return self.handle_dns_reply(world, turn, open.0, &open.1, &reply),
             (Some(Open::QueryWrite(is_invalid)), Ok(_)) => {
-                require!(!is_invalid, "query/invalid-refused", [], "an invalid query was stored: {:?}", call.call.request);
+                require!(
+                    !is_invalid,
+                    "query/invalid-refused",
+                    [],
+                    "an invalid query was stored: {:?}",
+                    call.call.request
+                );
                 self.counts.stored += 1;
             }
             (_, Ok(Response::Executed(read))) => {
@@ -176,7 +194,7 @@ impl Workload for Names {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-fn counts(&self) -> Vec<(&'static str, Counts)> {
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
         vec![("names", self.counts.named())]
     }
 }

@@ -49,23 +49,31 @@ impl Names {
             "the lookup of {} is classified as {class}, expected {expected}",
             asked.question.name
         );
-        let resolution = Resolution { host: turn.host, asked, since: world.now(), reads: 0, is_stale: self.options.allow_stale };
+        let resolution =
+            Resolution { host: turn.host, asked, since: world.now(), reads: 0, is_stale: self.options.allow_stale };
         self.advance(world, turn, resolution, lookup, None)
     }
 
     fn advance(
         &mut self,
-        world: &World, turn: Turn<'_>,
+        world: &World,
+        turn: Turn<'_>,
         mut resolution: Resolution,
         lookup: Lookup,
-        last: Option<&Reply>) -> Progress {
+        last: Option<&Reply>,
+    ) -> Progress {
         let is_elsewhere = matches!(lookup, Lookup::Elsewhere(_));
         let query = match lookup {
             Lookup::Ask(query) => query.up_to(resolution.asked.most),
             Lookup::Answer(answer) | Lookup::Elsewhere(answer) => {
                 let Resolution { asked, since, .. } = &resolution;
-                let window = Window { world, datacenter: &asked.datacenter, since: *since, is_stale: self.options.allow_stale };
-Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(&window.states(), window.may_hide(), last)?;
+                let window =
+                    Window { world, datacenter: &asked.datacenter, since: *since, is_stale: self.options.allow_stale };
+                Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(
+                    &window.states(),
+                    window.may_hide(),
+                    last,
+                )?;
                 self.counts.answers += u64::from(!answer.answers.is_empty());
                 self.counts.missing += u64::from(answer.code == Code::NoSuchName);
                 return check_following(&asked.question, answer).map(|()| None);
@@ -80,7 +88,7 @@ Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(&wi
             resolution.reads <= MAX_READS
                 && call.request.read_options().is_none_or(|read| read.consistency == consistency)
                 && call.token == Some(token.unwrap_or_default())
-&& executes_as_asked(&call, &resolution.asked),
+                && executes_as_asked(&call, &resolution.asked),
             "dns/expected-read",
             [],
             "read number {} of the lookup of {name} is {call:?}, expected at most {MAX_READS} reads, each with the \
@@ -91,14 +99,16 @@ Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(&wi
             return self.handle_dns_reply(world, turn, resolution, &query, &reply);
         }
         self.open.insert(turn.client, Open::Dns(Box::new((resolution, query))));
-Ok(Some(Step::from(Ask::of(call)).at(host).direct()))
-}
+        Ok(Some(Step::from(Ask::of(call)).at(host).direct()))
+    }
 
-/// Tries to execute a prepared query on the published view. Only prepared queries need this step, because the
+    /// Tries to execute a prepared query on the published view. Only prepared queries need this step, because the
     /// simulator's kernel already tries all other reads on the view.
     fn execute_on_view(
         &mut self,
-        world: &World, rng: &mut Rng, host: usize,
+        world: &World,
+        rng: &mut Rng,
+        host: usize,
         asked: &Asked,
         call: &Call,
     ) -> Result<Option<Reply>, String> {
@@ -109,7 +119,9 @@ Ok(Some(Step::from(Ask::of(call)).at(host).direct()))
         let services = || store.nodes().flat_map(|node| store.services_of(&node.name));
         let is_crowded = |name: &str| services().filter(|service| service.name == name).count() >= LARGE_ROW_COUNT;
         let reply = view.execute(target.clock.local(world.now()), call, rng);
-if let Some(reply) = &reply { queries::check(Window::local(world, world.now()), &target.config.name, &call.request, reply)?; }
+        if let Some(reply) = &reply {
+            queries::check(Window::local(world, world.now()), &target.config.name, &call.request, reply)?;
+        }
         let must_be_slow = match (&asked.subject, &reply) {
             (Subject::Service(name, _), _) => is_crowded(name),
             (_, Some(Ok(Response::Executed(read)))) => is_crowded(&read.value.service),
@@ -136,10 +148,12 @@ if let Some(reply) = &reply { queries::check(Window::local(world, world.now()), 
 
     pub(super) fn handle_dns_reply(
         &mut self,
-        world: &World, turn: Turn<'_>,
+        world: &World,
+        turn: Turn<'_>,
         mut resolution: Resolution,
         query: &Query,
-        reply: &Reply) -> Progress {
+        reply: &Reply,
+    ) -> Progress {
         let Resolution { host, asked, is_stale, .. } = &resolution;
         let name = &asked.question.name;
         let (rows, meta) = match reply {
@@ -180,7 +194,8 @@ if let Some(reply) = &reply { queries::check(Window::local(world, world.now()), 
 /// Returns whether a call that executes a prepared query has the name, the datacenter and the client of its question.
 fn executes_as_asked(call: &Call, asked: &Asked) -> bool {
     let Request::Prepared(prepared::Request::Execute { name, client, .. }) = &call.request else { return true };
-    asked.subject == Subject::Query(name.clone()) && *client == asked.question.client
+    asked.subject == Subject::Query(name.clone())
+        && *client == asked.question.client
         && call.datacenter.as_ref().is_none_or(|name| *name == asked.datacenter)
 }
 

@@ -12,13 +12,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lictor_core::api::{Error, Request};
 use lictor_core::dns::{self, Code, Data, Following, Lookup, Options, Query, Question};
-use lictor_core::id::CallId;
+use lictor_core::id::{CallId, Index};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
+use super::client::Client;
 use super::{Kind, Workload, json, read};
 use crate::check::CheckOutcome;
+use crate::check::window::Window;
 use crate::event_log;
 use crate::fault::machines::Pause;
 use crate::fault::{ScheduledFault, Target};
@@ -27,6 +29,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::plan::Plan;
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 use crate::{require, violation};
 use zone::{Name, Zone, addresses_in};
 
@@ -115,7 +118,9 @@ struct Resolution {
 #[derive(Debug)]
 pub struct Resolvers {
     plan: ResolversPlan,
-    rng: Rng,
+    client: Client,
+    /// The number of restores after which the names were registered again.
+    restores: usize,
     options: Options,
     zone: Zone,
     /// The registration requests that have not succeeded yet. `registering` is the pending call for the first of these
@@ -137,7 +142,8 @@ impl Resolvers {
         let zone = Zone { here: datacenter.number, datacenters: datacenter.datacenters };
         Ok(Self {
             plan,
-            rng: Rng::seeded(0),
+            client: Client::new("resolvers"),
+            restores: 0,
             options: Options { datacenter: datacenter_name(zone.here), ..Options::default() },
             zone,
             unregistered: zone.requests().into(),
@@ -229,6 +235,14 @@ impl Resolvers {
         };
         // After a pause, a server's token lookups may have timed out, and the down policy may then hide all instances.
         let may_hide = world.plan.has_access_control();
+        let lacks_names = |number| {
+            let datacenter = &datacenter_name(number);
+            let states = Window { datacenter, ..Window::local(world, *begun) }.states();
+            states.iter().any(|state| state.restored_at > Index(0) && state.prepared_query_for("failover").is_none())
+        };
+        if exempts("dns/survives-paused-datacenter", !is_complete && (0..self.zone.datacenters).any(lacks_names)) {
+            return Ok(());
+        }
         require!(
             is_complete || *homes == [paused] && (code != Code::NoSuchName || may_hide),
             "dns/survives-paused-datacenter",
@@ -266,9 +280,8 @@ impl Workload for Resolvers {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("resolvers", 0);
-        self.options.allow_stale = !self.rng.one_in(3);
-        if self.rng.one_in(64) {
+        self.options.allow_stale = !self.client.rng(world).one_in(3);
+        if self.client.rng(world).one_in(64) {
             self.unregistered.extend(self.zone.crowd());
         }
         world.set_timer(Duration::ZERO, 0);
@@ -276,14 +289,20 @@ impl Workload for Resolvers {
     }
 
     fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        let pause = self.client.rng(world).between(self.plan.pause_ms.0, self.plan.pause_ms.1);
+        world.set_timer(Duration::from_millis(pause), 0);
+        let restores = world.record.model.restores().len();
+        if std::mem::replace(&mut self.restores, restores) < restores {
+            self.unregistered.extend(self.zone.requests());
+        }
+        let host = self.client.pick_host(world);
+        self.maybe_register(world, host);
         if self.unresolved.is_empty() {
             return Ok(());
         }
-        world.set_timer(Duration::from_millis(self.rng.between(self.plan.pause_ms.0, self.plan.pause_ms.1)), 0);
-        let host = self.rng.below(world.host_count() as u64) as usize;
-        self.maybe_register(world, host);
-        let name = self.rng.pick(if world.has_clients() { &self.names } else { &self.unresolved }).clone();
-        let kind = *self.rng.pick(&[dns::Kind::A, dns::Kind::A, dns::Kind::Srv]);
+        let name =
+            self.client.rng(world).pick(if world.has_clients() { &self.names } else { &self.unresolved }).clone();
+        let kind = *self.client.rng(world).pick(&[dns::Kind::A, dns::Kind::A, dns::Kind::Srv]);
         // The real DNS server queries A and AAAA records concurrently. This workload queries them in sequence, so two
         // failovers in a row could exceed the timeout.
         let kind = if name.homes.len() > 1 { dns::Kind::A } else { kind };
@@ -296,8 +315,8 @@ impl Workload for Resolvers {
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         if self.registering.take_if(|open| *open == id).is_some() {
-            // An earlier attempt may have created the query.
-            if matches!(answer, Answer::Reply(Ok(_) | Err(Error::BadQuery(_)))) {
+            // An earlier attempt may have created the query, or a restore may have removed it.
+            if matches!(answer, Answer::Reply(Ok(_) | Err(Error::BadQuery(_) | Error::NoSuchQuery))) {
                 self.unregistered.pop_front();
                 self.maybe_register(world, call.host);
             }
@@ -305,7 +324,7 @@ impl Workload for Resolvers {
         }
         let Some((resolution, query)) = self.open.remove(&id) else { return Ok(()) };
         let Answer::Reply(reply) = answer else { return self.judge(world, &resolution, None) };
-        let lookup = query.answer(&self.options, reply, &mut self.rng);
+        let lookup = query.answer(&self.options, reply, self.client.rng(world));
         self.advance(world, resolution, lookup)
     }
 

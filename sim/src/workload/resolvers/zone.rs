@@ -40,20 +40,20 @@ impl Zone {
     pub(super) fn requests(self) -> Vec<Request> {
         let missing_in = |datacenter| format!("not-in-{}", datacenter_name(datacenter));
         let mut requests = vec![
-            register("alias", "web.service.consul"),
+            register("alias", "site.service.consul"),
             register("chain", "ALIAS.service.consul"),
             register("ping", "pong.service.consul"),
             register("pong", "ping.service.consul"),
             register("anywhere", "failover.query.consul"),
         ];
         for other in self.others().map(datacenter_name) {
-            requests.push(register(&format!("to-{other}"), &format!("web.service.{other}.consul")));
+            requests.push(register(&format!("to-{other}"), &format!("site.service.{other}.consul")));
         }
-        for service in self.others().map(missing_in).chain(["web".to_owned()]) {
+        for service in self.others().map(missing_in).chain(["site".to_owned()]) {
             requests.extend(addresses_in(self.here).iter().map(|address| register(&service, &address.to_string())));
         }
         // An instance with a host name must not hide the instances that have IP addresses.
-        requests.push(register("web", "www.example.org"));
+        requests.push(register("site", "www.example.org"));
         let datacenters = Some(self.others().map(datacenter_name).collect());
         let failover = prepared::Failover { nearest_n: 0, datacenters };
         let service = prepared::Service { service: missing_in(self.here), failover, ..prepared::Service::default() };
@@ -64,25 +64,25 @@ impl Zone {
         requests
     }
 
-    /// Returns requests that register many more instances of `web`, reusing the existing addresses. With these
+    /// Returns requests that register many more instances of `site`, reusing the existing addresses. With these
     /// instances, the agent treats a read of the service as a large read.
     pub(super) fn crowd(self) -> impl Iterator<Item = Request> {
         let addresses = addresses_in(self.here).into_iter().flat_map(|address| std::iter::repeat_n(address, 130));
         addresses
             .enumerate()
-            .map(|(number, address)| register_as(format!("crowd-{number}"), "web", &address.to_string()))
+            .map(|(number, address)| register_as(format!("crowd-{number}"), "site", &address.to_string()))
     }
 
     /// Returns the names that the resolvers look up.
     pub(super) fn names(self) -> Vec<Name> {
         let name = |name: &str, homes| Name { name: format!("{name}.consul"), homes };
         let mut names = vec![name("ping.service", Vec::new())];
-        names.extend(["web.service", "alias.service", "chain.service"].map(|own| name(own, vec![self.here])));
+        names.extend(["site.service", "alias.service", "chain.service"].map(|own| name(own, vec![self.here])));
         names.extend(["failover.query", "anywhere.service"].map(|any| name(any, self.others().collect())));
         for other in self.others() {
             let there = datacenter_name(other);
             names.extend(
-                [format!("web.service.{there}"), format!("to-{there}.service")].map(|far| name(&far, vec![other])),
+                [format!("site.service.{there}"), format!("to-{there}.service")].map(|far| name(&far, vec![other])),
             );
         }
         names

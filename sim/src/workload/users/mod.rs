@@ -83,7 +83,13 @@ impl Traffic for Users {
     }
 
     /// Repeats a watcher's read as a blocking query.
-    fn answered(&mut self, _: &mut World, turn: Turn<'_>, call: OpenCall, answer: Answer) -> Result<Option<Step>, String> {
+    fn answered(
+        &mut self,
+        _: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
         let outcome = answer.outcome();
         self.requests.refused += u64::from(matches!(outcome, Outcome::Refused(_)));
         self.requests.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));

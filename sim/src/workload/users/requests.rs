@@ -258,7 +258,8 @@ impl<'a> Draw<'a> {
             };
             return CatalogOp { verb, record }.into();
         }
-        let verbs = [Set, Set, Cas, Lock, Unlock, Get, GetTree, CheckIndex, CheckSession, CheckNotExists, Delete, DeleteCas];
+        let verbs =
+            [Set, Set, Cas, Lock, Unlock, Get, GetTree, CheckIndex, CheckSession, CheckNotExists, Delete, DeleteCas];
         let verb = self.rng.pick(&verbs).clone();
         let key = if verb == GetTree { self.prefix() } else { self.key() };
         let flags = self.rng.below(3);
