@@ -29,6 +29,7 @@ mod raft;
 mod reads;
 mod services;
 mod storage;
+mod store;
 
 pub use harness::table::{Failure, Test};
 
@@ -49,6 +50,7 @@ pub fn tests() -> impl Iterator<Item = &'static Test> {
         reads::TESTS,
         services::TESTS,
         storage::TESTS,
+        store::TESTS,
     ]
     .into_iter()
     .flatten()

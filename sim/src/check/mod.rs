@@ -32,12 +32,12 @@ pub(crate) mod needless_failures;
 pub(crate) mod paging;
 pub(crate) mod propagation;
 pub(crate) mod relay;
+pub(crate) mod replies;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
 pub(crate) mod snapshot;
 pub(crate) mod store_history;
 pub(crate) mod stores;
-pub(crate) mod transactions;
 pub(crate) mod txn;
 pub(crate) mod wakes;
 pub(crate) mod watch;
@@ -74,5 +74,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(identity::Identity),
         Box::new(expiry::Expiry::default()),
         Box::new(paging::Paging),
+        Box::new(replies::Replies::default()),
+        Box::new(history::KeyHistory),
     ]
 }

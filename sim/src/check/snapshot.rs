@@ -3,7 +3,8 @@
 
 use lictor_core::api::catalog::Filter;
 use lictor_core::api::{ReadOptions, Request, catalog, health, kv, session};
-use lictor_core::store::{Store, StoreQuery};
+use lictor_core::id::Index;
+use lictor_core::store::{Candidate, Store, StoreQuery};
 use lictor_model::State;
 
 use super::CheckOutcome;
@@ -52,6 +53,24 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         "the store has the tokens {:?}, but the log implies {:?}",
         store.tokens().collect::<Vec<_>>(),
         model.tokens.all(at).collect::<Vec<_>>()
+    );
+    Ok(())
+}
+
+/// Checks that a saved image has the model's tables, at an index of at least `floor`.
+pub(crate) fn check_image(image: &[u8], floor: Index, model: &Model) -> CheckOutcome {
+    let mut decoder = Candidate::default();
+    let store = decoder.feed(image).map_err(|why| why.to_string()).and_then(|()| decoder.finish());
+    let store =
+        store.map_err(|why| crate::violation!("archive/restorable", [], "a saved archive cannot be decoded: {why}"))?;
+    let at = store.index();
+    require!(floor <= at, "archive/is-current", [], "an archive has index {at}, but clients had already seen {floor}");
+    let (table, difference) = model.at(at).compare(&store).err().unwrap_or_default();
+    require!(
+        table.is_empty(),
+        "archive/state-matches",
+        [],
+        "the {table} in the archive of index {at} are wrong: {difference}"
     );
     Ok(())
 }

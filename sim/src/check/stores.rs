@@ -1,8 +1,10 @@
 //! Checks the servers' stores and logs:
 //!
-//! - Each store matches a simple model applied to the committed log, even after a snapshot is loaded.
+//! - Each store matches the reference model, also after a restart, a snapshot or a restore.
 //! - A power loss at any time would preserve all data that the server relies on.
 //! - At the end of a run, all servers have the same log and store.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_core::agent::Agent;
@@ -20,6 +22,9 @@ use crate::kernel::history::{Outcome, describe_outcome, entries_of};
 use crate::kernel::host::{persisted, recover};
 use crate::{require, violation};
 
+/// The smallest number of entries between two routine comparisons of a store with the model.
+const SAMPLED_EVERY: u64 = 50;
+
 /// Number of compactions between two disk checks. Reading a whole disk is too slow to do every time.
 const DISK_CHECKED_EVERY: u64 = 4;
 
@@ -34,6 +39,10 @@ pub(crate) struct Stores {
     /// same way.
     installs: u64,
     compactions: u64,
+    /// The index of the last restore that each host had applied at its previous step.
+    restored_at: BTreeMap<usize, Index>,
+    /// The index at which the next store is compared with the model.
+    next_sample: Index,
     /// The index and time of the last comparison that found all stores equal.
     equal_at: Option<(Index, Instant)>,
 }
@@ -47,8 +56,16 @@ impl Checker for Stores {
         let (installs, compactions) = (world.record.raft.installs, world.record.raft.compactions);
         let has_installed = std::mem::replace(&mut self.installs, installs) != installs;
         let has_compacted = std::mem::replace(&mut self.compactions, compactions) != compactions;
-        if has_installed {
-            check_store(world, host)?;
+        if let Some(store) = world.agent(host).map(Agent::store) {
+            let restored_at = store.restored_at();
+            let has_restored =
+                restored_at > Index(0) && self.restored_at.insert(host, restored_at) != Some(restored_at);
+            if has_installed || has_restored || store.index() >= self.next_sample {
+                // A comparison reads every row, so larger stores are sampled less often.
+                let rows = store.kv_len() + 4 * store.nodes().count();
+                self.next_sample = Index(world.record.model.applied().0 + SAMPLED_EVERY + rows as u64);
+                check_store(world, host)?;
+            }
         }
         if has_installed || has_compacted && compactions.is_multiple_of(DISK_CHECKED_EVERY) {
             check_disk(world, host)?;

@@ -43,6 +43,7 @@ mod text;
 mod timers;
 pub mod tokens;
 mod transactions;
+mod transfer;
 pub mod upgrade;
 pub mod users;
 pub(crate) mod wan_keys;

@@ -1,5 +1,7 @@
 //! Generates random requests for the `history` workload.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use lictor_core::api::history::{self, Cursor, Page, Scope, Settings};
 use lictor_core::api::kv::{self, ExpiringPut, PutMode};
@@ -8,8 +10,9 @@ use lictor_core::api::{Consistency, ReadOptions, Request};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
+use lictor_model::State;
 
-use crate::check::history::{HIDDEN_KEY, NARROW_MARK, PREFIX};
+use crate::check::history::{HIDDEN_KEY, PREFIX};
 use crate::kernel::rng::RngExt as _;
 
 const KEYS: [&str; 5] = ["hist/a", "hist/b/", "hist/b/x", "hist/c", HIDDEN_KEY];
@@ -23,20 +26,20 @@ const OTHER_PREFIXES: [&str; 5] = ["ha", "ha/", "ha/x", "hist0", "hz/"];
 /// The generator of a single random request.
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
-    /// The newest index that clients can see.
-    pub(super) current: Index,
+    /// The newest committed state.
+    pub(super) state: &'a State,
     /// Whether the request uses the restricted token, `NARROW_TOKEN`.
     pub(super) is_narrow: bool,
 }
 
 impl Draw<'_> {
     /// Returns a request that enables history with small limits.
-    pub(super) fn enable(&mut self) -> Request {
+    pub(super) fn enable(&mut self, prefix: Bytes) -> Request {
         let mut settings = Settings::default();
         settings.max_versions = *self.rng.pick(&[2, 3, 5, 20]);
         settings.max_age = Duration::from_secs(*self.rng.pick(&[1, 3, 3_600, 3_600]));
         settings.max_bytes = *self.rng.pick(&[1_024, 3_000, 6_000, 20_000]);
-        history::Request::Enable { prefix: PREFIX.into(), settings }.into()
+        history::Request::Enable { prefix, settings }.into()
     }
 
     pub(super) fn request(&mut self) -> Request {
@@ -56,7 +59,7 @@ impl Draw<'_> {
                 let ops = (0..self.rng.between(2, 4)).map(|_| self.operation().into()).collect();
                 return txn::Request { ops, read: ReadOptions::default() }.into();
             }
-            75..78 => return self.enable(),
+            75..78 => return self.enable(PREFIX.into()),
             78 => history::Request::Disable { prefix: PREFIX.into() },
             79..85 => {
                 let scope = self.scope();
@@ -67,7 +70,7 @@ impl Draw<'_> {
                 let cas = match self.rng.below(8) {
                     0 => Some(Index(0)),
                     1..3 => None,
-                    3..6 => Some(self.current),
+                    3..6 => Some(self.state.index()),
                     _ => Some(self.index()),
                 };
                 history::Request::Rollback { scope: self.scope(), to: self.index(), cas }
@@ -84,6 +87,34 @@ impl Draw<'_> {
             }
         };
         request.into()
+    }
+
+    /// Generates a request about a key that another workload has written. Enables history for the key first. Changes
+    /// keys only if `may_disturb` is true. Returns `None` if there is no such key.
+    pub(super) fn about_shared_keys(&mut self, may_disturb: bool) -> Option<Request> {
+        // Grouping by the first byte gives a workload with few keys the same chance as one with many.
+        let all = || self.state.keys.keys().chain(self.state.tombstones.keys());
+        let groups: BTreeSet<u8> =
+            all().filter_map(|key| key.first().copied()).filter(|it| *it != b'h' && it.is_ascii()).collect();
+        let group = *groups.iter().nth(self.rng.below(groups.len().max(1) as u64) as usize)?;
+        let keys: Vec<&Bytes> = all().filter(|key| key.first() == Some(&group)).collect();
+        let key = Bytes::clone(self.rng.pick::<&Bytes>(&keys));
+        let Some(prefix) = self.state.history.prefix_of(&key).cloned() else {
+            return Some(self.enable(key.slice(..1)));
+        };
+        let scope = if self.rng.one_in(2) { Scope::Key(key) } else { Scope::Prefix(prefix.clone()) };
+        let page = Page::new(None, *self.rng.pick(&[0, 2, 5]));
+        let request = match self.rng.below(40) {
+            0 => history::Request::Disable { prefix },
+            1 => history::Request::Purge { scope, delete: may_disturb && self.rng.one_in(2), cas: None },
+            2..10 if may_disturb => {
+                history::Request::Rollback { scope, to: self.index(), cas: self.rng.one_in(4).then(|| self.index()) }
+            }
+            2..22 => history::Request::Versions { scope, page, read: self.read() },
+            22..32 => history::Request::At { scope, index: self.index(), page, read: self.read() },
+            _ => history::Request::Diff { scope, from: self.index(), to: None, page, read: self.read() },
+        };
+        Some(request.into())
     }
 
     /// Generates a history request for a prefix that has no keys. A request to enable history often has a setting at or
@@ -121,14 +152,13 @@ impl Draw<'_> {
 
     /// Picks a value from a small set, so that some writes do not change the stored value.
     fn value(&mut self) -> Bytes {
-        let mark = if self.is_narrow { NARROW_MARK } else { b'm' };
-        vec![mark; *self.rng.pick(&[1, 2, 3, 40, 300])].into()
+        vec![b'v'; *self.rng.pick(&[1, 2, 3, 40, 300])].into()
     }
 
     /// Returns a recent index, or sometimes an old or a future one.
     fn index(&mut self) -> Index {
         let range = *self.rng.pick(&[4, 8, 8, 30, 300]);
-        Index((self.current.0 + 1).saturating_sub(self.rng.below(range)))
+        Index((self.state.index().0 + 1).saturating_sub(self.rng.below(range)))
     }
 
     fn operation(&mut self) -> KvOp {

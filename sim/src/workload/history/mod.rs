@@ -1,51 +1,37 @@
 //! A workload for key history. Clients write keys, read earlier states, roll back and purge, while an operator changes
-//! the history limits and restores archives. The model in `check::history` checks every reply and its effect on the
-//! store.
+//! the history limits and restores archives. The clients also enable history for the keys of other workloads, and
+//! roll those keys back.
 
-mod backups;
 mod draw;
-
-use std::collections::BTreeMap;
 
 use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::history::{self, Problem};
 use lictor_core::api::{Error, Reply, Request, Response};
-use lictor_core::id::{CallId, Index};
-use lictor_core::rng::Rng;
+use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
+use super::archives::Archives;
+use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, json, read};
-use crate::check::history::{HIDDEN_KEY, KeyHistory, NARROW_TOKEN, PREFIX};
-use crate::check::store_history::StoreHistory;
-use crate::check::{CheckOutcome, Checker};
+use crate::check::history::{HIDDEN_KEY, NARROW_TOKEN, PREFIX};
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
-use backups::Backups;
 use draw::Draw;
 
 pub(super) const KIND: Kind = Kind {
     key: "history",
     draw: |rng, _| json(&Settings { pause_ms: *rng.pick(&[30, 80]), restores: !rng.one_in(3) }),
     build: |_, settings| {
-        Ok(Box::new(History {
-            settings: read(settings)?,
-            rng: Rng::seeded(0),
-            open: BTreeMap::new(),
-            backups: Backups::default(),
-            backup_call: None,
-            checker: KeyHistory::default(),
-            counts: Outcomes::default(),
-        }))
+        let Settings { pause_ms, restores } = read(settings)?;
+        let history = History { operator: restores.then(|| Archives::new(8 << 10)), counts: Outcomes::default() };
+        Ok(Clients::boxed(history, CLIENTS, (0, pause_ms.max(1).saturating_mul(CLIENTS as u64))))
     },
 };
 
-/// The maximum number of pending calls, which keeps calls from piling up during an outage.
-const MAX_OPEN_CALLS: usize = 8;
-
-const TIMEOUT: Duration = Duration::from_secs(3);
-
+/// The number of clients. The first client is also the operator.
+const CLIENTS: usize = 5;
 /// The time to wait for the store to settle. After this time, neither an abandoned write nor the history's age limit
 /// can change the store.
 const LATE_EFFECT: Duration = Duration::from_secs(20);
@@ -97,50 +83,59 @@ impl Outcomes {
 
 #[derive(Debug)]
 struct History {
-    settings: Settings,
-    rng: Rng,
-    /// The clients' pending calls. Each value is the commit index when the call was sent.
-    open: BTreeMap<CallId, Index>,
-    backups: Backups,
-    backup_call: Option<CallId>,
-    checker: KeyHistory,
+    operator: Option<Archives>,
     counts: Outcomes,
 }
 
-impl History {
-    /// Generates the next client call. This may be a setup call that enables key history or creates the restricted
-    /// token, if that has not been done yet.
-    fn draw(&mut self, world: &World) -> Ask {
-        let store = world.leader().and_then(|host| world.agent(host)).map(|agent| agent.store());
-        let current = store.map_or(world.record.model.applied(), |store| store.visible_index());
-        let is_narrow = world.plan.has_access_control() && self.rng.one_in(3);
-        let lacks_history = store.is_some() && !self.checker.is_enabled() && self.rng.one_in(6);
-        let mut draw = Draw { rng: &mut self.rng, current, is_narrow };
-        if lacks_history {
-            Ask::new(draw.enable())
+fn create_narrow_token() -> Step {
+    let keys = [("", "deny"), (PREFIX, "write"), (HIDDEN_KEY, "deny")];
+    let rules = keys.map(|(prefix, policy)| format!("key {prefix:?} {{ policy = {policy:?} }}\n")).concat();
+    Step::new(acl::Request::Set(NewToken {
+        id: NARROW_TOKEN.to_owned(),
+        name: "history".to_owned(),
+        kind: "client".to_owned(),
+        rules: rules + "operator = \"deny\"\n",
+    }))
+}
+
+impl Traffic for History {
+    fn next(&mut self, world: &mut World, Turn { rng, client, .. }: Turn<'_>) -> Option<Step> {
+        if let Some(step) = self.operator.as_mut().filter(|_| client == 0).and_then(|it| it.transfer(world, rng, 6)) {
+            return Some(step);
+        }
+        let state = world.record.model.latest();
+        // Older protocols refuse history requests, so a few are enough.
+        if state.protocol < Protocol::V10 && !rng.one_in(10) {
+            return None;
+        }
+        let is_narrow = world.plan.has_access_control() && rng.one_in(3);
+        let mut draw = Draw { rng, state, is_narrow };
+        Some(if state.history.prefix_of(PREFIX.as_bytes()).is_none() && draw.rng.one_in(6) {
+            Step::new(draw.enable(PREFIX.into()))
         } else if !is_narrow {
-            Ask::new(draw.request())
-        } else if store.is_some_and(|store| store.tokens().all(|token| token.id != NARROW_TOKEN)) {
-            let rules = format!(r#"key "{PREFIX}" {{ policy = "write" }} key "{HIDDEN_KEY}" {{ policy = "deny" }}"#);
-            let (id, name, kind) = (NARROW_TOKEN.to_owned(), "history".to_owned(), "client".to_owned());
-            Ask::new(acl::Request::Set(NewToken { id, name, kind, rules }))
+            let shared = draw.rng.one_in(4).then(|| draw.about_shared_keys(world.phase() == Phase::Faults));
+            Step::new(shared.flatten().unwrap_or_else(|| draw.request()))
+        } else if state.acl.token(NARROW_TOKEN).is_none() && draw.rng.one_in(if world.is_primary() { 2 } else { 50 }) {
+            create_narrow_token()
         } else {
-            Ask::new(draw.request()).with_token(Some(NARROW_TOKEN.to_owned()))
-        }
+            Ask::new(draw.request()).with_token(Some(NARROW_TOKEN.to_owned())).into()
+        })
     }
 
-    fn any_host(&mut self, world: &World) -> usize {
-        self.rng.below(world.host_count() as u64) as usize
-    }
-
-    fn operate(&mut self, world: &mut World) {
-        if self.settings.restores && !self.backups.is_busy() && self.rng.one_in(30) {
-            self.backups.start(&mut self.rng, &mut self.checker);
+    fn answered(
+        &mut self,
+        world: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        if let (Request::History(request), Answer::Reply(reply)) = (&call.call.request, &answer) {
+            self.counts.count(request, reply);
         }
-        if let Some(request) = self.backups.request().filter(|_| self.backup_call.is_none()) {
-            let host = self.any_host(world);
-            self.backup_call = world.ask(host, Ask::new(request).within(TIMEOUT));
-        }
+        let Some(operator) = &mut self.operator else { return Ok(None) };
+        let next = operator.answered(world, turn, call, answer);
+        self.counts.restored = operator.restored();
+        next
     }
 }
 
@@ -149,58 +144,8 @@ impl Workload for History {
         "history"
     }
 
-    fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(StoreHistory)]
-    }
-
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        world.record.keep_commands();
-        self.rng = world.rng("history", 0);
-        world.set_timer(Duration::ZERO, 0);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
-        if !world.has_clients() {
-            return Ok(());
-        }
-        // Zero-length pauses produce bursts of calls.
-        let pause = if self.rng.one_in(4) { 0 } else { self.rng.between(1, self.settings.pause_ms.max(1)) };
-        world.set_timer(Duration::from_millis(pause), 0);
-        self.operate(world);
-        if self.open.len() < MAX_OPEN_CALLS {
-            let (host, ask, committed) = (self.any_host(world), self.draw(world), world.record.model.applied());
-            self.open.extend(world.ask(host, ask.within(TIMEOUT)).map(|id| (id, committed)));
-        }
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let reply = match &answer {
-            Answer::Reply(reply) => Some(reply),
-            _ => None,
-        };
-        if self.backup_call.take_if(|open| *open == id).is_some() {
-            self.counts.restored += u64::from(self.backups.advance(reply.and_then(|reply| reply.as_ref().ok())));
-        }
-        let (Some(committed), Some(reply)) = (self.open.remove(&id), reply) else { return Ok(()) };
-        match &call.call.request {
-            Request::History(request) => {
-                self.counts.count(request, reply);
-                self.checker.judge(world, &call, request, reply)?;
-            }
-            Request::Kv(_) if matches!(reply, Ok(Response::Done(true))) => StoreHistory::acknowledge(world, committed),
-            _ => {}
-        }
-        Ok(())
-    }
-
     fn time_to_finish(&self, _: &World) -> Duration {
         LATE_EFFECT
-    }
-
-    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.checker.check_pruned(world)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -7,9 +7,23 @@ use lictor_core::api::catalog::{Check, Node, Service};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, Record, Verb};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
+use lictor_model::State;
+use lictor_model::catalog::modify_index;
 
-use crate::check::transactions::{KEYS, Rows, with_indexes};
 use crate::kernel::rng::RngExt as _;
+
+/// The workload's own keys. Some need escaping in error texts.
+const KEYS: [&[u8]; 7] = [
+    b"txn/a",
+    b"txn/a::b",
+    b"txn/a::c",
+    b"txn/b",
+    b"txn/b:\"\\\x07\x08\x0b\x0c",
+    b"txn/c\n\r\t\x01\xc2\x85\xc3\xa9\xff",
+    b"txn/",
+];
+/// The prefixes of the other workloads' keys that transactions also write.
+const SHARED: [&str; 6] = ["a/", "c/", "x/", "hist/", "archived-", "money/"];
 
 /// The names of the nodes, each with its ID.
 const NODES: [(&str, &str); 3] = [
@@ -28,13 +42,14 @@ pub(super) fn kv_op(verb: Verb, key: impl Into<Bytes>) -> KvOp {
     KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
 }
 
-/// A generator of random transaction operations. It bases them on the rows in the leader's store, so that conditional
+/// A generator of random transaction operations. It bases them on the newest committed state, so that conditional
 /// operations often succeed.
 #[derive(Debug)]
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
-    pub(super) rows: Rows,
-    pub(super) sessions: Vec<String>,
+    pub(super) state: &'a State,
+    /// Whether the keys of other workloads may be changed.
+    pub(super) may_disturb: bool,
 }
 
 impl Draw<'_> {
@@ -49,8 +64,10 @@ impl Draw<'_> {
                     let verb = *self.rng.pick(&verbs);
                     self.catalog_op(verb).into()
                 }
-                // The kernel's KV model does not track catalog indexes, so a KV write must not depend on them.
-                _ if self.rng.one_in(10) => CatalogOp { verb: CatalogVerb::Set, record: self.node() }.into(),
+                _ if self.rng.one_in(8) => {
+                    let verb = *self.rng.pick(&["set", "set", "cas", "delete"]);
+                    self.catalog_op(verb).into()
+                }
                 _ => {
                     let only_reads = self.rng.one_in(4);
                     self.kv_op(only_reads).into()
@@ -82,6 +99,17 @@ impl Draw<'_> {
         ])
     }
 
+    fn key(&mut self, only_reads: bool) -> Bytes {
+        if self.rng.one_in(5) && (only_reads || self.may_disturb) {
+            let prefix = if only_reads { "" } else { *self.rng.pick(&SHARED) };
+            let shared: Vec<_> = self.state.under(prefix.as_bytes()).filter(|it| it.value.len() < 10_000).collect();
+            if !shared.is_empty() {
+                return self.rng.pick(&shared).key.clone();
+            }
+        }
+        Bytes::from(*self.rng.pick(&KEYS))
+    }
+
     fn kv_op(&mut self, only_reads: bool) -> KvOp {
         let name = match only_reads {
             true => *self.rng.pick(&READING_VERBS),
@@ -90,11 +118,12 @@ impl Draw<'_> {
         };
         let verb = Verb::named(name);
         let is_keyless = verb != Verb::DeleteTree && self.rng.one_in(40);
-        let key = Bytes::from_static(if is_keyless { &[] } else { self.rng.pick(&KEYS).0 });
-        let (current, holder) = self.rows.keys.get(&key).map_or((Index(0), None), |it| (it.modify_index, it.session));
+        let key = if is_keyless { Bytes::new() } else { self.key(only_reads) };
+        let sessions: Vec<_> = self.state.sessions.keys().collect();
+        let (current, holder) = self.state.keys.get(&key).map_or((Index(0), None), |it| (it.modify_index, it.session));
         let session = match (self.rng.below(8), holder) {
             (0..4, Some(holder)) => holder.to_string(),
-            (0..7, _) if !self.sessions.is_empty() => self.rng.pick(&self.sessions).clone(),
+            (0..7, _) if !sessions.is_empty() => self.rng.pick(&sessions).to_string(),
             _ => self.text(&["", "malformed", NODES[0].1]),
         };
         KvOp {
@@ -118,7 +147,7 @@ impl Draw<'_> {
     fn catalog_op(&mut self, verb: &str) -> CatalogOp {
         let node = self.rng.pick(&NODES).0;
         let node = self.mostly(node);
-        let record = match self.rng.below(5) {
+        let mut record = match self.rng.below(5) {
             0 => self.node(),
             1 | 2 => Record::Service(Arc::new(Service {
                 node,
@@ -137,7 +166,12 @@ impl Draw<'_> {
                 ..Check::default()
             })),
         };
-        let demanded = self.index(self.rows.modify_index(&record));
-        CatalogOp { verb: CatalogVerb::named(verb), record: with_indexes(&record, (Index(0), demanded)) }
+        let demanded = self.index(self.state.catalog.find(&record).as_ref().map_or(Index(0), modify_index));
+        match &mut record {
+            Record::Node(node) => Arc::make_mut(node).modify_index = demanded,
+            Record::Service(service) => Arc::make_mut(service).modify_index = demanded,
+            Record::Check(check) => Arc::make_mut(check).modify_index = demanded,
+        }
+        CatalogOp { verb: CatalogVerb::named(verb), record }
     }
 }

@@ -13,14 +13,15 @@ use lictor_core::store::kv::{self, Mode};
 use lictor_core::store::txn::{Op, prepare};
 use lictor_core::store::{Command, Store, StoreQuery};
 
-use super::super::{ENTRY_BYTES, MAX_RESULT_BYTES};
 use super::draw::{plain_node, plain_session};
 use super::{Tables, apply, same};
-use crate::check::CheckOutcome;
-use crate::kernel::rng::RngExt as _;
+use crate::harness::{CheckOutcome, RngExt as _};
 
 /// The number of scanned rows at which a read counts as expensive.
 const LONG_READ: usize = 256;
+/// The size limit of a transaction's results. Each entry counts as `ENTRY_BYTES` plus the size of its key and value.
+const MAX_RESULT_BYTES: usize = 32 << 20;
+const ENTRY_BYTES: usize = 128;
 
 fn request(verb: &Verb, keys: &[&'static str]) -> txn::Request {
     let op = |key: &&'static str| {
@@ -102,13 +103,10 @@ pub(super) fn check_validation(rng: &mut Rng) -> CheckOutcome {
 /// releases would diverge if an older version had the newer effect.
 pub(super) fn check_deletion_by_id(rng: &mut Rng) -> CheckOutcome {
     let (protocol, session) = (*rng.pick(&[Protocol::V9, Protocol::V10]), SessionId(rng.uuid()));
-    let Tables { mut store, .. } = Tables::new(protocol)?;
-    apply(&mut store, plain_node());
-    apply(&mut store, Command::CreateSession(Box::new(plain_session(rng, session))));
-    let node = Arc::new(Node { id: "ID".to_owned(), ..Node::default() });
-    let exist = |store: &Store| (store.find_node(&node).is_some(), store.session_exists(session));
-    same("tables/deletion-by-id", &"before the deletion", &exist(&store), &(true, true))?;
-    let delete = CatalogOp { verb: CatalogVerb::Delete, record: Record::Node(Arc::clone(&node)) };
-    apply(&mut store, Command::Txn(vec![Op::Catalog(delete)]));
-    same("tables/deletion-by-id", &protocol, &exist(&store), &(false, protocol == Protocol::V9))
+    let mut tables = Tables::new(protocol)?;
+    tables.apply(&plain_node())?;
+    tables.apply(&Command::CreateSession(Box::new(plain_session(rng, session))))?;
+    let record = Record::Node(Arc::new(Node { id: "ID".to_owned(), ..Node::default() }));
+    tables.apply(&Command::Txn(vec![Op::Catalog(CatalogOp { verb: CatalogVerb::Delete, record })]))?;
+    same("tables/deletion-by-id", &protocol, &tables.store.session_exists(session), &(protocol == Protocol::V9))
 }

@@ -10,15 +10,14 @@ use lictor_core::store::kv::{self, Mode, Sweeping};
 
 use super::draw::{Draw, plain_node};
 use super::{Tables, reads, same};
-use crate::check::CheckOutcome;
-use crate::kernel::rng::RngExt as _;
+use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Applies writes, TTLs, prefix deletions and session ends to a store that is rarely swept.
-pub(super) fn check_overlapping_changes(rng: &mut Rng, steps: u32) -> CheckOutcome {
+pub(super) fn check_overlapping_changes(rng: &mut Rng) -> CheckOutcome {
     let (mut tables, large_change) = (Tables::new(Protocol::V10)?, rng.between(1, 3) as usize);
     tables.apply(&plain_node())?;
     let mut saved = None;
-    for _ in 0..steps {
+    for _ in 0..super::STEPS {
         match (rng.below(60), &saved) {
             (0 | 1, _) => saved = Some((tables.reload()?, tables.model.clone())),
             (2, Some((image, model))) => tables.restore(rng, image, model)?,

@@ -10,7 +10,7 @@ use lictor_core::api::{Error, Response};
 use lictor_core::store::{Answer, Body, QueryResult, Store, StoreQuery};
 
 use super::same;
-use crate::check::CheckOutcome;
+use crate::harness::CheckOutcome;
 
 /// Checks that a query's result converts correctly to WAN addresses and to the deprecated result types. `expected` is
 /// the result before conversion.

@@ -11,8 +11,7 @@ use lictor_core::store::{Command, Store, StoreChange};
 
 use super::draw::{plain_node, plain_session};
 use super::{Tables, apply, reads, same};
-use crate::check::CheckOutcome;
-use crate::kernel::rng::RngExt as _;
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const KEYS: [&str; 6] = ["a/1", "a/2", "a/3", "b/1", "b/2", "c/1"];
 const PREFIXES: [&str; 7] = ["", "a/", "a/2", "b/", "b/1", "c/", "d/"];

@@ -11,8 +11,7 @@ use lictor_core::store::{Command, Contents, acl};
 
 use super::draw::plain_session;
 use super::{apply, same};
-use crate::check::CheckOutcome;
-use crate::kernel::rng::RngExt as _;
+use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Adds one random record with the index `at`. Returns the oldest protocol version that can store the record.
 fn add_record(rng: &mut Rng, contents: &mut Contents, at: Index) -> Protocol {

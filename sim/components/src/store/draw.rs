@@ -22,12 +22,16 @@ use lictor_core::store::kv::{self, Mode};
 use lictor_core::store::txn::Op;
 use lictor_core::store::{self, Command, expiry};
 use lictor_core::time::Duration;
+use lictor_model::State;
+use lictor_model::catalog::modify_index;
 use serde_json::{from_value, json};
 use uuid::Uuid;
 
-use super::catalog::{NODES, SERVICES, STATES, modify_index};
-use super::model::Model;
-use crate::kernel::rng::RngExt as _;
+use crate::harness::RngExt as _;
+
+pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
+const SERVICES: [&str; 2] = ["web", "db"];
+const STATES: [&str; 3] = ["passing", "warning", "critical"];
 
 const KEYS: [&str; 12] = ["a", "a/", "a/1", "a/2", "a/b/1", "a/b/2", "a/b//3", "ab", "b/1", "b/2", "b/c/1", "c"];
 const PREFIXES: [&str; 8] = ["", "a", "a/", "a/b", "a/b/", "b/", "b/c/1", "d"];
@@ -63,7 +67,7 @@ pub(super) fn plain_session(rng: &mut Rng, id: SessionId) -> Session {
 /// A generator of random inputs for the store. It consults `model` for the store's current contents.
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
-    pub(super) model: &'a Model,
+    pub(super) model: &'a State,
 }
 
 impl Draw<'_> {
@@ -134,7 +138,7 @@ impl Draw<'_> {
             meta: self.meta(),
             ..Node::default()
         };
-        match (self.model.catalog.rows.nodes.get(&name.to_lowercase()), self.rng.below(8)) {
+        match (self.model.node(&name), self.rng.below(8)) {
             (None, _) | (_, 0) => new,
             (Some(stored), 1) => Node { meta: new.meta, ..Node::clone(stored) },
             (Some(stored), 2) => Node { address: new.address, ..Node::clone(stored) },
@@ -157,7 +161,7 @@ impl Draw<'_> {
             details: details.filter(|_| self.rng.one_in(2)),
             ..Service::default()
         };
-        match (self.existing(self.model.catalog.rows.services.values(), 2), self.rng.below(3)) {
+        match (self.existing(self.model.catalog.services().map(|(_, service)| service), 2), self.rng.below(3)) {
             (None, _) => new,
             (Some(stored), 0) => Service { tags: new.tags, ..Service::clone(stored) },
             (Some(stored), _) => Service { port: new.port, ..Service::clone(stored) },
@@ -175,7 +179,10 @@ impl Draw<'_> {
             definition: self.rng.one_in(4).then(|| Box::new(definition)),
             ..Check::default()
         };
-        match (self.existing(self.model.catalog.rows.checks.values(), 2), self.rng.one_in(2)) {
+        match (
+            self.existing(self.model.catalog.nodes.values().flat_map(|rows| rows.checks.values()), 2),
+            self.rng.one_in(2),
+        ) {
             (None, _) => new,
             (Some(stored), true) => Check { status: new.status, ..Check::clone(stored) },
             (Some(stored), false) => Check::clone(stored),
@@ -211,7 +218,7 @@ impl Draw<'_> {
         if matches!(record, Record::Node(_)) && may_use_id && self.rng.one_in(2) {
             record = Record::Node(Arc::new(Node { id: self.text(&NODE_IDS[1..]), ..Node::default() }));
         }
-        let index = self.index_near(self.model.catalog.rows.find(&record).as_ref().map_or(Index(0), modify_index));
+        let index = self.index_near(self.model.catalog.find(&record).as_ref().map_or(Index(0), modify_index));
         match &mut record {
             Record::Node(node) => Arc::make_mut(node).modify_index = index,
             Record::Service(service) => Arc::make_mut(service).modify_index = index,
@@ -261,7 +268,7 @@ impl Draw<'_> {
     }
 
     fn session(&mut self) -> Session {
-        let check = self.existing(self.model.catalog.rows.checks.values(), 3);
+        let check = self.existing(self.model.catalog.nodes.values().flat_map(|rows| rows.checks.values()), 3);
         let mut checks: Vec<String> = check.iter().map(|check| self.name(&[check.id.as_str()])).collect();
         checks.extend(self.rng.one_in(5).then(|| self.name(&CHECKS)));
         Session {
@@ -376,7 +383,7 @@ impl Draw<'_> {
     /// Returns a command that affects keys or their locks. Session IDs are reused.
     pub(super) fn key_command(&mut self) -> Command {
         let id = SessionId(Uuid::from_u128(self.rng.between(1, 2).into()));
-        if self.model.catalog.rows.nodes.is_empty() {
+        if self.model.catalog.nodes.is_empty() {
             return plain_node();
         }
         if !self.model.sessions.contains_key(&id) {
@@ -413,17 +420,16 @@ impl Draw<'_> {
         Op::Write(kv::Command::Put { key, value: Bytes::new(), flags: 0, mode })
     }
 
-    /// Returns a read-only transaction with one operation, both as a client sends it and as the model runs it.
-    pub(super) fn read_only_txn(&mut self) -> (txn::Request, Op) {
-        let (sent, op) = if self.rng.one_in(2) {
-            let op = self.catalog_op(CatalogVerb::Get);
-            (op.clone().into(), Op::Catalog(op))
+    /// Returns a read-only transaction with one operation.
+    pub(super) fn read_only_txn(&mut self) -> txn::Request {
+        let op = if self.rng.one_in(2) {
+            self.catalog_op(CatalogVerb::Get).into()
         } else {
             let key = Key::from(self.text(&PREFIXES[1..]));
             let (verb, value, session) = (Verb::GetTree, Bytes::new(), String::new());
-            (KvOp { verb, key: key.clone(), value, flags: 0, index: Index(0), session }.into(), Op::GetTree(key))
+            KvOp { verb, key, value, flags: 0, index: Index(0), session }.into()
         };
-        (txn::Request { ops: vec![sent], read: ReadOptions::default() }, op)
+        txn::Request { ops: vec![op], read: ReadOptions::default() }
     }
 
     pub(super) fn page(&mut self) -> PageRequest {

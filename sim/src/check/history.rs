@@ -1,0 +1,136 @@
+//! Checks key history against the reference model: reads, the permissions of a restricted token, timestamps and the age
+//! limit. [`super::replies`] checks the replies to rollbacks, purges and other writes.
+
+use lictor_core::api::history::{self, Scope};
+use lictor_core::api::{Error, Reply, Request, Response};
+use lictor_core::id::{CallId, Index};
+use lictor_core::store::Command;
+use lictor_core::time::Duration;
+use lictor_model::history::Content;
+use lictor_model::{State, Step};
+
+use super::replies::{is_manager, is_modeled, learn};
+use super::{CheckOutcome, Checker};
+use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
+use crate::tally::exempts;
+
+/// The prefix that [`NARROW_TOKEN`] may write.
+pub(crate) const PREFIX: &str = "hist/";
+/// The secret of a token that may write the keys under [`PREFIX`] except [`HIDDEN_KEY`], and read nothing else.
+pub(crate) const NARROW_TOKEN: &str = "history-writer";
+/// The key that [`NARROW_TOKEN`] is not allowed to read.
+pub(crate) const HIDDEN_KEY: &str = "hist/b/hidden";
+/// The time within which a fault-free cluster discards a version that exceeds the age limit.
+const TIME_TO_PRUNE: Duration = Duration::from_secs(4);
+
+/// The checker for key history.
+#[derive(Debug)]
+pub(crate) struct KeyHistory;
+
+/// Checks that a request with [`NARROW_TOKEN`] is denied exactly if it needs a permission that the token lacks.
+fn check_permission(request: &history::Request, reply: &Reply) -> CheckOutcome {
+    use history::Request::{Disable, Enable, Purge, Rollback};
+    let is_forbidden = match request {
+        Enable { .. } | Disable { .. } => true,
+        Rollback { scope, .. } | Purge { scope, .. } => scope.contains(HIDDEN_KEY.as_bytes()),
+        _ => request.scope() == Some(&Scope::Key(HIDDEN_KEY.into())),
+    };
+    let is_denied = match reply {
+        Ok(_) | Err(Error::History { .. }) => false,
+        // The down policy decides about a token that no server could resolve.
+        Err(Error::Lacks { token, .. }) if !token.contains("no server could resolve") => true,
+        Err(_) => return Ok(()),
+    };
+    require!(is_denied == is_forbidden, "history/authorized", [], "a restricted token wrongly got the reply {reply:?}");
+    Ok(())
+}
+
+fn check_read(world: &mut World, call: &OpenCall, request: &history::Request, reply: &Reply) -> CheckOutcome {
+    let Some(content) = Content::of(reply) else { return Ok(()) };
+    let sees_all = is_manager(world, call);
+    let may_read = |key: &[u8]| sees_all || key.starts_with(PREFIX.as_bytes()) && key != HIDDEN_KEY.as_bytes();
+    let expected = |state: &State| state.history_reader(&may_read).reply(request, sees_all);
+    let model = &world.record.model;
+    // A successful read names the index of its state.
+    let index = if let Ok(Response::History(read)) = reply { Some(read.meta.index) } else { None };
+    let high = index.map_or(model.applied(), |index| model.log_index(index));
+    let states = model.states(call.low(), high).rev();
+    let mut states = states.take_while(|state| index.is_none_or(|index| index == state.index().max(Index(1))));
+    let found = states.find(|state| expected(state).as_ref() == Some(&content)).map(|state| state.applied);
+    drop(states);
+    require!(
+        found.is_some(),
+        "history/matches-model",
+        [],
+        "a history read matches no state that existed during the call\n    found: {content:?}\n    expected at index \
+         {high}: {:?}",
+        expected(model.at(high))
+    );
+    learn(world, call, index.and(found).unwrap_or_default());
+    Ok(())
+}
+
+fn records_versions(step: &Step) -> bool {
+    !step.effect.is_restore && step.effect.keys.iter().any(|key| step.state.history.prefix_of(key).is_some())
+}
+
+/// Checks that every change to a key with history has a timestamp.
+fn check_stamps(world: &World) -> CheckOutcome {
+    let model = &world.record.model;
+    for step in model.steps(Index(0), model.applied()).iter().filter(|step| records_versions(step)) {
+        let index = step.state.applied;
+        // A restore can enable history for writes that are already in the log.
+        let is_recent = |restore: &Index| {
+            *restore < index && world.record.committed_at(index) < world.record.committed_at(*restore) + TIME_TO_PRUNE
+        };
+        require!(
+            step.stamp.time.is_some() || exempts("history/stamped", model.restores().iter().any(is_recent)),
+            "history/stamped",
+            [Entry(index)],
+            "log entry {index} changed a key with history, but has no timestamp"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a fault-free cluster has discarded the versions that exceed the age limit.
+fn check_pruned(world: &World) -> CheckOutcome {
+    let model = &world.record.model;
+    let (Some(leader), Some(expiry)) = (world.leader(), model.latest().history.next_expiry()) else { return Ok(()) };
+    let now = world.now();
+    let time = world.agent(leader).and_then(|agent| agent.time_of_day(world.hosts[leader].clock.local(now)));
+    // A restore or a new age limit can make versions overdue, and a stepped clock can stamp a change with an old time.
+    let steps = model.steps(Index(0), model.applied()).iter().rev();
+    let mut recent = steps.take_while(|step| now < world.record.committed_at(step.state.applied) + TIME_TO_PRUNE);
+    let has_changed = recent
+        .any(|it| records_versions(it) || matches!(it.command, Some(Command::History(_) | Command::Restore { .. })));
+    require!(
+        time.is_none_or(|time| time < expiry + TIME_TO_PRUNE)
+            || exempts("history/pruned", has_changed || !world.is_calm_since(now - TIME_TO_PRUNE)),
+        "history/pruned",
+        [Host(leader)],
+        "a version exceeded its age limit at the wall-clock time {expiry:?}, but is still retained at {time:?}"
+    );
+    Ok(())
+}
+
+impl Checker for KeyHistory {
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        let (Request::History(request), Answer::Reply(reply)) = (&call.call.request, answer) else { return Ok(()) };
+        let is_narrow = call.call.token.as_deref() == Some(NARROW_TOKEN);
+        if is_narrow {
+            check_permission(request, reply)?;
+        }
+        let is_read = call.call.request.read_options().is_some();
+        if is_read && is_modeled(world, call) && (is_narrow || is_manager(world, call)) {
+            check_read(world, call, request, reply)?;
+        }
+        Ok(())
+    }
+
+    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
+        check_stamps(world)?;
+        check_pruned(world)
+    }
+}

@@ -1,0 +1,273 @@
+//! Compares the replies to all workloads' reads and writes of the store with the reference model.
+//!
+//! - A read must return the model's result and index at a single log index. Unless the read is stale, that index must
+//!   not precede any reply that a client had received before the read began.
+//! - A write must be in the log, and its reply must be the model's reply to that entry.
+//! - A refused write must never take effect.
+//!
+//! Other checkers cover filtered and cached reads, ACL records, key history, and the timing of blocking queries.
+
+mod commands;
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use lictor_core::api::catalog::{self, THIS_AGENT};
+use lictor_core::api::kv::{self, PutMode};
+use lictor_core::api::txn::{self, Verb};
+use lictor_core::api::{Consistency, Error, Reply, Request, Response, health, session};
+use lictor_core::id::{CallId, Index, SessionId};
+use lictor_core::protocol::Protocol;
+use lictor_model::history::Content;
+use lictor_model::{State, Step, agrees};
+
+use super::{CheckOutcome, Checker};
+use crate::kernel::history::{Outcome, outcome_of_error, writer_of};
+use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
+use crate::tally::exempts;
+
+/// The checker of replies.
+#[derive(Debug, Default)]
+pub(crate) struct Replies {
+    /// The writer IDs in the values of the writes that were refused and not sent again.
+    refused: BTreeSet<usize>,
+}
+
+/// Returns whether this datacenter's model determines the reply to a call.
+pub(super) fn is_modeled(world: &World, call: &OpenCall) -> bool {
+    let here = &world.hosts[call.host].config.datacenter;
+    !call.is_hostile
+        && call.call.datacenter.as_ref().is_none_or(|name| name == here)
+        && !world.record.model.latest().is_incomplete
+}
+
+/// Returns whether the caller may read and write everything.
+pub(super) fn is_manager(world: &World, call: &OpenCall) -> bool {
+    let acl = &world.hosts[call.host].config.acl;
+    acl.datacenter.is_none() || call.call.token.is_some() && call.call.token == acl.master_token
+}
+
+/// Records that a client has seen the state at `index`, unless its call was a stale read.
+pub(super) fn learn(world: &mut World, call: &OpenCall, index: Index) {
+    if call.call.request.read_options().is_none_or(|read| read.consistency != Consistency::Stale) {
+        world.record.reads.learn(index);
+    }
+}
+
+/// Returns the request with `?near=_agent` replaced by the name of the agent's node.
+fn localized<'a>(request: &'a Request, node: &str) -> Cow<'a, Request> {
+    let mut request = Cow::Borrowed(request);
+    if matches!(*request, Request::Catalog(_) | Request::Health(_))
+        && let Request::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
+        | Request::Health(
+            health::Request::Checks { filter, .. }
+            | health::Request::Service { filter, .. }
+            | health::Request::State { filter, .. },
+        ) = request.to_mut()
+        && filter.near.as_deref() == Some(THIS_AGENT)
+    {
+        filter.near = Some(node.to_owned());
+    }
+    request
+}
+
+/// Returns whether a transaction failed because of the caller's token. The access checker judges such replies.
+fn is_denied(reply: &Reply) -> bool {
+    matches!(reply, Ok(Response::Txn(outcome)) if outcome.faults.iter().any(|it| it.what.contains("Permission denied")))
+}
+
+/// Returns whether a reply may have passed through an agent whose protocol lacks some fields of checks, sessions and
+/// prepared queries.
+fn may_lack_fields(world: &World, call: &OpenCall) -> bool {
+    let oldest = world.record.model.at(call.floor).protocol.min(world.hosts[call.host].config.protocol);
+    oldest < Protocol::V10 && !matches!(call.call.request, Request::Kv(_))
+}
+
+fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
+    let index = match reply {
+        Ok(Response::Txn(outcome)) => outcome.read.map(|meta| meta.index),
+        Ok(response) => response.clone().meta_mut().map(|meta| meta.index),
+        Err(Error::NoSuchQuery) => None,
+        Err(_) => return Ok(()),
+    };
+    let model = &world.record.model;
+    let config = &world.hosts[call.host].config;
+    let request = localized(&call.call.request, &config.name);
+    let low = call.low().max(model.log_index(index.filter(|index| index.0 > 1).unwrap_or_default()));
+    let states = model.states(low, model.applied());
+    let mut results = states.map_while(|state| Some((state.applied, state.read(&request)?))).peekable();
+    if results.peek().is_none() {
+        return Ok(());
+    }
+    // With ACLs, a change to the caller's rules also raises the index.
+    let has_index =
+        |expected| index.is_none_or(|it| it == expected || it > expected && config.acl.datacenter.is_some());
+    let found = results.find(|(_, expected)| has_index(expected.index) && agrees(reply, &expected.reply));
+    drop(results);
+    require!(
+        found.is_some() || exempts("reply/read-matches-model", may_lack_fields(world, call)),
+        "reply/read-matches-model",
+        [],
+        "the result or index of a read matches no state since index {low}\n    found: {:.2000}\n    expected at that \
+         index: {:.2000}",
+        format!("{reply:?}"),
+        format!("{:?}", model.at(low).read(&request))
+    );
+    learn(world, call, found.map(|(at, _)| at).unwrap_or_default());
+    Ok(())
+}
+
+/// Returns whether a reply to a write makes a statement about the store.
+fn depends_on_store(request: &Request, reply: &Reply) -> bool {
+    match reply {
+        Ok(_)
+        | Err(
+            Error::InvalidSession(_)
+            | Error::MissingNodeRegistration
+            | Error::MissingServiceRegistration
+            | Error::MissingCheckRegistration(_)
+            | Error::CriticalCheck(_)
+            | Error::RestoreInterrupted
+            | Error::MalformedImage(_)
+            | Error::History { .. },
+        ) => true,
+        Err(Error::Invalid(_)) => matches!(request, Request::Snapshot(_)),
+        // These are Consul's texts. The other errors of this type concern only the request.
+        Err(Error::BadQuery(text)) => {
+            ["aliases an", "already exists", "non-existent"].iter().any(|it| text.contains(it))
+        }
+        Err(_) => false,
+    }
+}
+
+/// Returns whether a leader with this state may give the reply without appending the write to its log.
+fn needs_no_entry(state: &State, request: &Request, reply: &Reply) -> bool {
+    use lictor_core::api::prepared::Request::{Delete, Update};
+    let is_unknown = |id: &str| SessionId::parse(id).is_none_or(|id| state.session(id).is_none());
+    let cannot_lock = |key: &kv::Key, mode: &PutMode| match mode {
+        PutMode::Acquire(_) => state.delays.contains_key(key),
+        PutMode::Release(id) => SessionId::parse(id).is_none(),
+        _ => false,
+    };
+    match (request, reply) {
+        (Request::Kv(kv::Request::Put { key, mode, .. }), Ok(Response::Done(false))) => cannot_lock(key, mode),
+        (Request::Kv(kv::Request::PutWithTtl(put)), Ok(Response::Done(false))) => cannot_lock(&put.key, &put.mode),
+        (Request::Kv(_), Err(Error::InvalidSession(id)))
+        | (Request::Session(session::Request::Destroy { id }), Ok(_)) => is_unknown(id),
+        (Request::Prepared(Update { id, .. } | Delete { id }), Err(_)) => {
+            id.parse().ok().and_then(|id| state.prepared_query(id)).is_none()
+        }
+        (Request::Txn(request), Ok(Response::Txn(outcome))) if !outcome.faults.is_empty() => {
+            let is_delayed = |fault: &txn::OpError| {
+                let op = request.ops.get(fault.op).and_then(txn::Op::on_key).filter(|op| op.verb == Verb::Lock);
+                fault.what.contains("lock delay") && op.is_some_and(|op| state.delays.contains_key(&op.key))
+            };
+            let mut rest = outcome.clone();
+            rest.faults.retain(|fault| !is_delayed(fault));
+            let faults = lictor_model::txn::translate(&request.ops).err().unwrap_or_default();
+            agrees(&Ok(Response::Txn(rest)), &Ok(Response::Txn(txn::Outcome { faults, ..txn::Outcome::default() })))
+        }
+        (Request::History(request), _) => Content::of(reply).is_some_and(|content| {
+            let has_effect = matches!(&content, Content::Rollback(Some(keys)) if *keys != Default::default());
+            !has_effect && state.history_reader(&|_| true).reply(request, true) == Some(content)
+        }),
+        _ => false,
+    }
+}
+
+/// Returns false if an entry's stamp for key history names another token than the caller's.
+fn has_author(step: &Step, call: &OpenCall) -> bool {
+    let (Some(accessor), Some(secret)) = (step.stamp.accessor, &call.call.token) else { return true };
+    secret.is_empty() || step.state.acl.tokens.values().all(|token| token.accessor() != accessor || token.id == *secret)
+}
+
+fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
+    let request = &call.call.request;
+    let Some(expected) = commands::Expected::of(request, &world.hosts[call.host].config.name) else { return Ok(()) };
+    let model = &world.record.model;
+    let steps = model.steps(call.floor, model.applied());
+    let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];
+    let entries = || steps.iter().filter(|step| expected.matches(step) && has_author(step, call));
+    let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(|expected| agrees(reply, expected)));
+    let may_skip_log = !matches!(reply, Ok(Response::Done(true))) || matches!(request, Request::Session(_));
+    let may_be_unlogged = may_skip_log
+        && model.states(call.floor, model.applied()).rev().any(|state| needs_no_entry(state, request, reply));
+
+    require!(
+        entry.is_some()
+            || may_be_unlogged
+            || exempts(
+                "reply/write-matches-model",
+                entries().next().is_some() && may_lack_fields(world, call) && matches!(request, Request::Txn(_))
+            ),
+        "reply/write-matches-model",
+        [],
+        "no log entry explains the reply to a write\n    found: {:.2000}\n    entries of this write, with their \
+         expected replies: {:.2000}",
+        format!("{reply:?}"),
+        format!("{:?}", entries().map(|step| (step.state.applied, &step.effect.reply)).collect::<Vec<_>>())
+    );
+    // If the reply needs no entry, a matching entry may belong to another call.
+    if let Some(index) = entry.filter(|_| !may_be_unlogged).map(|step| step.state.applied) {
+        learn(world, call, index);
+    }
+    Ok(())
+}
+
+/// Returns the writer IDs in the values of a request.
+fn writers(request: &Request) -> Vec<usize> {
+    match request {
+        Request::Kv(kv::Request::Put { value, .. }) => Vec::from_iter(writer_of(value)),
+        Request::Kv(kv::Request::PutWithTtl(put)) => Vec::from_iter(writer_of(&put.value)),
+        Request::Txn(request) => request.ops.iter().filter_map(|op| writer_of(&op.on_key()?.value)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+impl Checker for Replies {
+    fn handle_call(&mut self, _: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
+        for writer in writers(&call.call.request) {
+            self.refused.remove(&writer);
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        // A retry through another datacenter is not announced when it starts.
+        self.handle_call(world, id, call)?;
+        let request = &call.call.request;
+        let Answer::Reply(reply) = answer else { return Ok(()) };
+        if !is_modeled(world, call) {
+            return Ok(());
+        }
+        let is_refused = match reply {
+            Ok(Response::Done(is_done)) => !is_done,
+            Ok(Response::Txn(outcome)) => !outcome.faults.is_empty(),
+            Ok(_) => false,
+            Err(error) => matches!(outcome_of_error(error.clone()), Outcome::Refused(_)),
+        };
+        // The key checker does the same for recorded operations.
+        if is_refused && call.op.is_none() {
+            self.refused.extend(writers(request));
+        }
+        match request.read_options() {
+            _ if is_denied(reply) => Ok(()),
+            Some(_) if is_manager(world, call) => check_read(world, call, reply),
+            None if depends_on_store(request, reply) => check_write(world, call, reply),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
+        for writer in &self.refused {
+            require!(
+                !world.record.model.has_written(*writer),
+                "reply/refused-has-no-effect",
+                [Write(*writer as u64)],
+                "write #{writer} was refused, but took effect"
+            );
+        }
+        Ok(())
+    }
+}
