@@ -336,13 +336,19 @@ fn operation(op: &Op) -> Option<Value> {
                 CatalogVerb::Delete => "delete",
                 _ => return None,
             };
+            let indexed = |mut fields: Value| {
+                fields["ModifyIndex"] = lictor_model::catalog::modify_index(record).0.into();
+                fields
+            };
             Some(match record {
                 Record::Service(it) if it.details.is_some() => return None,
                 Record::Check(it) if !is_plain(it) => return None,
                 Record::Node(it) if it.tagged_addresses.is_some() => return None,
-                Record::Node(it) => json!({ "Node": { "Verb": verb, "Node": node(it) } }),
-                Record::Service(it) => json!({ "Service": { "Verb": verb, "Node": it.node, "Service": service(it) } }),
-                Record::Check(it) => json!({ "Check": { "Verb": verb, "Check": check(it) } }),
+                Record::Node(it) => json!({ "Node": { "Verb": verb, "Node": indexed(node(it)) } }),
+                Record::Service(it) => {
+                    json!({ "Service": { "Verb": verb, "Node": it.node, "Service": indexed(service(it)) } })
+                }
+                Record::Check(it) => json!({ "Check": { "Verb": verb, "Check": indexed(check(it)) } }),
             })
         }
     }

@@ -123,7 +123,7 @@ fn is_same_op(ops: (&Op, &Op)) -> bool {
 }
 
 fn is_registration(wanted: &Registration, logged: &Registration) -> bool {
-    let service = |it: &Service| Service { id: or(&it.id, &it.name), ..it.clone() };
+    let service = |it: &Service| Service { id: or(&it.id, &it.name), node: String::new(), ..it.clone() };
     // Older protocols cannot store a check's type, or all of its definition.
     let check = |it: &Check| Check {
         id: or(&it.id, &it.name),
@@ -133,7 +133,7 @@ fn is_registration(wanted: &Registration, logged: &Registration) -> bool {
         ..it.clone()
     };
     wanted.node == logged.node
-        && wanted.service.as_ref().map(service) == logged.service
+        && wanted.service.as_ref().map(service) == logged.service.as_ref().map(service)
         && wanted.checks.iter().map(check).eq(logged.checks.iter().map(check))
 }
 

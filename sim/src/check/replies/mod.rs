@@ -182,6 +182,13 @@ fn has_author(step: &Step, call: &OpenCall) -> bool {
     secret.is_empty() || step.state.acl.tokens.values().all(|token| token.accessor() != accessor || token.id == *secret)
 }
 
+/// Returns whether a reply is a successful transaction's outcome with some results left out, as a token may require.
+fn is_filtered(reply: &Reply, expected: &Reply) -> bool {
+    let (Ok(Response::Txn(shown)), Ok(Response::Txn(all))) = (reply, expected) else { return false };
+    let mut rest = all.results.iter();
+    shown.faults.is_empty() && all.faults.is_empty() && shown.results.iter().all(|result| rest.any(|it| it == result))
+}
+
 fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
     let request = &call.call.request;
     let Some(expected) = commands::Expected::of(request, &world.hosts[call.host].config.name) else { return Ok(()) };
@@ -189,7 +196,8 @@ fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcom
     let steps = model.steps(call.floor, model.applied());
     let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];
     let entries = || steps.iter().filter(|step| expected.matches(step) && has_author(step, call));
-    let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(|expected| agrees(reply, expected)));
+    let fits = |expected: &Reply| agrees(reply, expected) || !is_manager(world, call) && is_filtered(reply, expected);
+    let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(fits));
     let may_skip_log = !matches!(reply, Ok(Response::Done(true))) || matches!(request, Request::Session(_));
     let may_be_unlogged = may_skip_log
         && model.states(call.floor, model.applied()).rev().any(|state| needs_no_entry(state, request, reply));
