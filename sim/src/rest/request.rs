@@ -334,6 +334,8 @@ fn operation(op: &Op) -> Option<Value> {
                 CatalogVerb::Get => "get",
                 CatalogVerb::Set => "set",
                 CatalogVerb::Delete => "delete",
+                CatalogVerb::Cas => "cas",
+                CatalogVerb::DeleteCas => "delete-cas",
                 _ => return None,
             };
             let indexed = |mut fields: Value| {
