@@ -10,9 +10,10 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use lictor_sim::scenario::SCENARIOS;
-
 pub(crate) use lcov::Lines;
+
+/// The scenarios that run component tests.
+const COMPONENT_SCENARIOS: [&str; 3] = ["components", "limits", "startup"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -22,6 +23,9 @@ pub(crate) struct Args {
     /// Run only these scenarios. The other scenarios reuse their last profiles
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
+    /// Measure only runs of whole clusters, without the scenarios that run component tests
+    #[arg(long)]
+    cluster_only: bool,
     /// Folder that contains `llvm-profdata` and `llvm-cov`. Both tools must match the compiler's LLVM version [default:
     /// search the PATH]
     #[arg(long, value_name = "FOLDER")]
@@ -33,7 +37,7 @@ pub(crate) struct Args {
 
 /// Returns the scenarios to measure. `bench` is left out, because it only repeats `kv`.
 fn scenarios() -> impl Iterator<Item = &'static str> {
-    SCENARIOS.iter().map(|scenario| scenario.name).filter(|name| *name != "bench")
+    lictor_sim::scenario::all().map(|scenario| scenario.name).filter(|name| *name != "bench")
 }
 
 fn folder(root: &Path) -> PathBuf {
@@ -42,16 +46,17 @@ fn folder(root: &Path) -> PathBuf {
 
 /// Measures the coverage and prints the report.
 pub(crate) fn run(args: &Args) -> Result<(), String> {
-    if let Some(unknown) = args.only.iter().find(|name| scenarios().all(|known| known != *name)) {
+    let measured = || scenarios().filter(|name| !(args.cluster_only && COMPONENT_SCENARIOS.contains(name)));
+    if let Some(unknown) = args.only.iter().find(|name| measured().all(|known| known != *name)) {
         return Err(format!("there is no scenario `{unknown}` to measure: see `lictor-sim scenarios`"));
     }
     let root = crate::workspace::root()?;
-    let selected = scenarios().filter(|name| args.only.is_empty() || args.only.iter().any(|only| only == name));
+    let selected = measured().filter(|name| args.only.is_empty() || args.only.iter().any(|only| only == name));
     let profiler = profile::Profiler::build(&root, folder(&root), args.llvm.clone())?;
     profiler.run_all(selected.collect(), args.seeds)?;
     let mut all = Lines::default();
-    for (_, lines) in by_scenario(&root)? {
-        all.add(&lines);
+    for scenario in measured() {
+        all.add(&read_profile(&root, scenario)?);
     }
     let read = |name: &str| {
         std::fs::read_to_string(root.join(name)).map_err(|why| format!("cannot read the source file {name}: {why}"))
@@ -62,11 +67,12 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
 
 /// Reads each scenario's profile from the last coverage run.
 pub(crate) fn by_scenario(root: &Path) -> Result<Vec<(&'static str, Lines)>, String> {
-    let read = |name| {
-        let path = folder(root).join(format!("{name}.lcov"));
-        let text = std::fs::read_to_string(&path)
-            .map_err(|why| format!("cannot read {}: {why}; run `lictor-sim coverage` first", path.display()))?;
-        Ok((name, Lines::parse(&text, root)))
-    };
-    scenarios().map(read).collect()
+    scenarios().map(|name| Ok((name, read_profile(root, name)?))).collect()
+}
+
+fn read_profile(root: &Path, scenario: &str) -> Result<Lines, String> {
+    let path = folder(root).join(format!("{scenario}.lcov"));
+    let text = std::fs::read_to_string(&path)
+        .map_err(|why| format!("cannot read {}: {why}; run `lictor-sim coverage` first", path.display()))?;
+    Ok(Lines::parse(&text, root))
 }
