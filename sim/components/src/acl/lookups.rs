@@ -11,9 +11,9 @@ use lictor_core::rpc::Forward;
 use lictor_core::time::Duration;
 
 use super::tokens::{ALLOWED, permit, set};
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
+use crate::harness::interceptor::MockServer;
 use crate::harness::requests::{get, stale};
-use crate::harness::server::MockServer;
 use crate::harness::{CheckOutcome, RngExt as _};
 use Version::{Missing, Reader, Writer};
 
@@ -74,17 +74,23 @@ impl Script {
     /// Starts a client agent whose tokens are stored in the datacenter `primary`.
     fn start(rng: &mut Rng, primary: &str) -> Result<Self, String> {
         let (ttl, extends_cache) = (millis(rng.between(300, 1_400)), !rng.one_in(3));
-        let lab = Lab::start(rng, Shape::of(1, 1), |config| {
+        let cluster = Cluster::start(rng, Shape::of(1, 1), |config| {
             let acl = &mut config.acl;
             (acl.datacenter, acl.ttl) = (Some(primary.to_owned()), Some(ttl));
             (acl.by_default, acl.enforced.version_8) = (DefaultPolicy::Deny, true);
             acl.when_down = if extends_cache { DownPolicy::ExtendCache } else { DownPolicy::Deny };
         })?;
-        Ok(Self { mock: MockServer::new(lab, 1, 0), ttl, extends_cache, latency: Duration::ZERO, fingerprint: None })
+        Ok(Self {
+            mock: MockServer::new(cluster, 1, 0),
+            ttl,
+            extends_cache,
+            latency: Duration::ZERO,
+            fingerprint: None,
+        })
     }
 
     fn run(&mut self, time: Duration) {
-        self.mock.lab.run(time);
+        self.mock.cluster.run(time);
     }
 
     /// Returns the only new call, which must be a lookup of `secret`.
@@ -100,14 +106,14 @@ impl Script {
 
     /// Uses a token, and leaves its lookup unanswered.
     fn begin(&mut self, secret: &str) -> Result<(CallId, Forward), String> {
-        let id = self.mock.lab.send(self.mock.host, permit(secret));
+        let id = self.mock.cluster.send(self.mock.host, permit(secret));
         Ok((id, self.lookup(secret, Consistency::Stale, secret)?))
     }
 
     /// Uses a token, and expects one lookup per answer: the first on any server, and the second on the leader.
     fn check(&mut self, secret: &str, answers: &[Reply], expected: &Reply) -> CheckOutcome {
         let what = format!("the token {secret} with the answers {answers:?}");
-        let id = self.mock.lab.send(self.mock.host, permit(secret));
+        let id = self.mock.cluster.send(self.mock.host, permit(secret));
         for (answer, consistency) in answers.iter().zip([Consistency::Stale, Consistency::Default]) {
             let lookup = self.lookup(secret, consistency, &what)?;
             self.run(self.latency);
@@ -128,7 +134,7 @@ impl Script {
 
     /// Sends a request with the token `t`, and answers the request on the server.
     fn forward(&mut self, request: Request, reply: Reply) -> CheckOutcome {
-        self.mock.lab.send(self.mock.host, Call { request, ..permit("t") });
+        self.mock.cluster.send(self.mock.host, Call { request, ..permit("t") });
         let call = self.mock.expect_call("a request with a token")?;
         self.mock.reply(&call, reply);
         self.run(TICK);
@@ -207,13 +213,13 @@ pub(crate) fn failures(rng: &mut Rng) -> CheckOutcome {
 
     script.run(script.ttl);
     let failure = if script.extends_cache { FAILURE } else { answer(Writer.token(), 1, FALLBACK) };
-    let (verdict, mut due) = (script.while_down(Writer), script.mock.lab.now + RETRY);
+    let (verdict, mut due) = (script.while_down(Writer), script.mock.cluster.now + RETRY);
     script.check("a", &[failure], &verdict)?;
     script.run(millis(rng.between(1, 900)));
     script.check("b", &Vec::from_iter((!script.extends_cache).then_some(FAILURE)), &verdict)?;
     script.check("c", &[FAILURE], &DENIED)?;
     for reply in [FAILURE, FAILURE, Reader.at(1)] {
-        script.check_cached_for("c", due.since(script.mock.lab.now), &DENIED)?;
+        script.check_cached_for("c", due.since(script.mock.cluster.now), &DENIED)?;
         let probe = script.lookup(ANONYMOUS, Consistency::Stale, "a probe")?;
         let latency = millis(rng.below(2_000));
         script.run(latency);
@@ -231,7 +237,12 @@ pub(crate) fn failures(rng: &mut Rng) -> CheckOutcome {
         script.run(TICK);
         script.check("e", &[Writer.at(1)], &ALLOWED)?;
     }
-    same!("tokens/verdict", script.mock.lab.wait(id)?.1, if case == 0 { ALLOWED } else { DENIED }, "timeout {case}");
+    same!(
+        "tokens/verdict",
+        script.mock.cluster.wait(id)?.1,
+        if case == 0 { ALLOWED } else { DENIED },
+        "timeout {case}"
+    );
     script.run(millis(1));
     same!("tokens/probe", script.mock.new_calls().len(), usize::from(case == 2), "the probes after timeout {case}");
     Ok(())
@@ -275,20 +286,20 @@ pub(crate) fn local_indexes(rng: &mut Rng) -> CheckOutcome {
 /// Checks how a secondary datacenter's server weighs the answers to lookups against its replicated tokens.
 pub(crate) fn replica(rng: &mut Rng) -> CheckOutcome {
     let (ttl, refuses_openly) = (millis(rng.between(300, 900)), rng.one_in(2));
-    let mut lab = Lab::start(rng, Shape::LONE.with_remote(), |config| {
+    let mut cluster = Cluster::start(rng, Shape::LONE.with_remote(), |config| {
         let acl = &mut config.acl;
         (acl.datacenter, acl.master_token) = (Some("dc2".to_owned()), Some("root".to_owned()));
         (acl.replication_token, acl.ttl, acl.refuses_openly) = (Some("root".to_owned()), Some(ttl), refuses_openly);
         (acl.when_down, acl.by_default, acl.enforced.version_8) = (DownPolicy::ExtendCache, DefaultPolicy::Deny, true);
     })?;
     for secret in ["a", "b", "c"] {
-        lab.must(1, set(secret, false))?;
+        cluster.must(1, set(secret, false))?;
     }
-    lab.run(millis(12_000));
-    let Response::TokenReplication(status) = lab.must(0, acl::Request::Replication)? else {
+    cluster.run(millis(12_000));
+    let Response::TokenReplication(status) = cluster.must(0, acl::Request::Replication)? else {
         return Err(violation!("limits/accepted", "a response has the wrong type"));
     };
-    let (mut mock, index) = (MockServer::new(lab, 0, 1), status.index.0);
+    let (mut mock, index) = (MockServer::new(cluster, 0, 1), status.index.0);
     mock.selects = |request| matches!(request, Request::Acl(acl::Request::Resolve { .. }));
     let mut script = Script { mock, ttl, extends_cache: true, latency: Duration::ZERO, fingerprint: None };
     script.check("a", &[Reader.at(index - 1), Writer.at(index + 1)], &ALLOWED)?;

@@ -16,7 +16,7 @@ use lictor_core::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::tokens::set;
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "tokens/replication";
@@ -35,7 +35,7 @@ fn is_replication(forward: &Forward) -> bool {
 
 /// The secondary datacenter's leader, and the state that it should report.
 struct Replica {
-    lab: Lab,
+    cluster: Cluster,
     /// A real message from the primary, which serves as the template for replies.
     template: Envelope,
     index: Index,
@@ -51,17 +51,18 @@ struct Replica {
 
 impl Replica {
     fn start(rng: &mut Rng, protocol: Protocol) -> Result<Self, String> {
-        let mut lab = Lab::start(rng, Shape::LONE.with_remote(), |config| {
+        let mut cluster = Cluster::start(rng, Shape::LONE.with_remote(), |config| {
             (config.acl.datacenter, config.acl.master_token) = (Some("dc2".to_owned()), Some("root".to_owned()));
             (config.acl.enforced.version_8, config.protocol) = (true, protocol);
         })?;
-        lab.drops = |body| matches!(body, Body::Forward(forward) if is_replication(forward));
-        lab.must(SECONDARY, agent::Request::SetToken { which: AgentToken::Replication, secret: "root".to_owned() })?;
-        let lookup = lab.sent.iter().find(|sent| sent.from == PRIMARY);
+        cluster.drops = Some(|body| matches!(body, Body::Forward(forward) if is_replication(forward)));
+        cluster
+            .must(SECONDARY, agent::Request::SetToken { which: AgentToken::Replication, secret: "root".to_owned() })?;
+        let lookup = cluster.sent.iter().find(|sent| sent.from == PRIMARY);
         let template = lookup.expect("the primary should have resolved the token").envelope.clone();
-        lab.notices.clear();
+        cluster.notices.clear();
         Ok(Self {
-            lab,
+            cluster,
             template,
             index: Index(0),
             succeeded: None,
@@ -74,7 +75,7 @@ impl Replica {
     }
 
     fn store(&self) -> &Store {
-        self.lab.agents[SECONDARY].store()
+        self.cluster.agents[SECONDARY].store()
     }
 
     fn cursor(&self) -> Cursor {
@@ -83,9 +84,9 @@ impl Replica {
 
     /// Checks that the leader sends one request, after exactly `delay`. The request must block at `index`.
     fn expect_request(&mut self, delay: Duration, is_list: bool, index: Index) -> CheckOutcome {
-        self.lab.run(delay);
+        self.cluster.run(delay);
         let mut requests = Vec::new();
-        for (sent, forward) in self.lab.forwards() {
+        for (sent, forward) in self.cluster.forwards() {
             let (cursor, read) = match &forward.call.request {
                 Request::Acl(acl::Request::Changes { cursor, read }) => (Some(Cursor::clone(cursor)), read),
                 Request::Acl(acl::Request::List { read }) => (None, read),
@@ -95,30 +96,30 @@ impl Replica {
             let waits = read.wait.is_some_and(|wait| (30..32).contains(&wait.as_secs()));
             requests.push((sent.at, cursor, read.index, waits || read.index == Index(0)));
         }
-        let expected = (self.lab.now, (!is_list).then(|| self.cursor()), index, true);
+        let expected = (self.cluster.now, (!is_list).then(|| self.cursor()), index, true);
         same!(RULE, requests, [expected], "the requests within {delay:?}");
         Ok(())
     }
 
     /// Answers the pending request.
     fn answer(&mut self, reply: Reply) {
-        let pending = self.lab.forwards().find(|(_, forward)| is_replication(forward));
+        let pending = self.cluster.forwards().find(|(_, forward)| is_replication(forward));
         let (_, &Forward { id, origin, .. }) = pending.expect("a request should be pending");
         let body = Body::ForwardReply { id, origin, outcome: ForwardOutcome::Reply(reply) };
-        self.lab.sent.clear();
-        self.lab.feed(SECONDARY, Input::Message(Envelope { body, ..self.template.clone() }));
+        self.cluster.sent.clear();
+        self.cluster.feed(SECONDARY, Input::Message(Envelope { body, ..self.template.clone() }));
     }
 
     /// Checks the status, whose error must contain `cause`. Returns that error and the new replication events.
     fn check_status(&mut self, cause: Option<&str>) -> Result<(String, Vec<ServerEvent>), String> {
-        let Response::TokenReplication(status) = self.lab.must(SECONDARY, acl::Request::Replication)? else {
+        let Response::TokenReplication(status) = self.cluster.must(SECONDARY, acl::Request::Replication)? else {
             return Err(violation!(RULE, "the leader did not report the status of replication"));
         };
         let error = cause.map(|cause| status.error.clone().filter(|text| text.contains(cause)).unwrap_or_default());
-        let [succeeded, failed] = [self.succeeded, self.failed].map(|at| at.map(|at| self.lab.now.since(at)));
+        let [succeeded, failed] = [self.succeeded, self.failed].map(|at| at.map(|at| self.cluster.now.since(at)));
         let expected = Replication { source: Some("dc2".to_owned()), index: self.index, succeeded, failed, error };
         same!(RULE, status, expected, "the status, with the cause {cause:?}");
-        let events = self.lab.notices.drain(..).filter_map(|(.., notice)| match notice {
+        let events = self.cluster.notices.drain(..).filter_map(|(.., notice)| match notice {
             Notice::Servers(event) => Some(event),
             _ => None,
         });
@@ -127,7 +128,7 @@ impl Replica {
 
     /// Checks that replication has just caught up with `index`.
     fn expect_success(&mut self, index: Index) -> CheckOutcome {
-        (self.index, self.succeeded, self.failures) = (index, Some(self.lab.now), 0);
+        (self.index, self.succeeded, self.failures) = (index, Some(self.cluster.now), 0);
         let event = ServerEvent::ReplicationResumed { primary: "dc2".to_owned() };
         let expected = Vec::from_iter(std::mem::take(&mut self.is_outage_logged).then_some(event));
         same!(RULE, self.check_status(None)?.1, expected, "the events after a success");
@@ -136,9 +137,9 @@ impl Replica {
 
     /// Checks that replication has just failed, and that it retries after `delay` or else after the usual backoff.
     fn expect_failure(&mut self, cause: &'static str, delay: Option<Duration>) -> CheckOutcome {
-        (self.failed, self.failures) = (Some(self.lab.now), self.failures + 1);
-        if self.lab.now >= self.period_ends {
-            (self.logged, self.period_ends) = (BTreeSet::new(), self.lab.now + MINUTE);
+        (self.failed, self.failures) = (Some(self.cluster.now), self.failures + 1);
+        if self.cluster.now >= self.period_ends {
+            (self.logged, self.period_ends) = (BTreeSet::new(), self.cluster.now + MINUTE);
         }
         let is_repeated = !self.logged.insert(cause);
         self.is_outage_logged |= !is_repeated;
@@ -151,7 +152,7 @@ impl Replica {
     /// Returns the real primary's next page.
     fn fetch_page(&mut self) -> Result<Read<Box<Page>>, String> {
         let request = acl::Request::Changes { cursor: Box::new(self.cursor()), read: ReadOptions::default() };
-        match self.lab.must(PRIMARY, request)? {
+        match self.cluster.must(PRIMARY, request)? {
             Response::AclChanges(page) => Ok(page),
             _ => Err(violation!(RULE, "the primary did not return a page")),
         }
@@ -163,7 +164,7 @@ impl Replica {
         let (from, index) = (self.cursor(), self.store().index());
         self.answer(Ok(Response::AclChanges(page)));
         if to != from {
-            self.lab.run(STEP);
+            self.cluster.run(STEP);
         }
         same!(RULE, (&self.cursor(), self.store().index() > index), (&to, to != from), "the effect of a page");
         if is_last {
@@ -204,7 +205,7 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
     for number in 0..16 {
         let choice = rng.below(10);
         if choice < 5 {
-            replica.lab.must(PRIMARY, set(&format!("t{number}"), true))?;
+            replica.cluster.must(PRIMARY, set(&format!("t{number}"), true))?;
         }
         let mut page = replica.fetch_page()?;
         match choice {
@@ -215,7 +216,7 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
             1 if page.value.digest.is_some() && replica.cursor() != Cursor::default() => {
                 page.value.digest = page.value.digest.map(|digest| !digest);
                 replica.answer(Ok(Response::AclChanges(page)));
-                replica.lab.run(STEP);
+                replica.cluster.run(STEP);
                 replica.expect_failure("resync", None)?;
             }
             2 => {
@@ -225,10 +226,10 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
                 // During a resync the error has a different text, so the leader logs it separately.
                 let is_resync = replica.store().replica_cursor() == Some(&Cursor::default());
                 let cause = if is_resync && page.value.digest.is_some() { STILL_DIFFERS } else { "commit" };
-                replica.lab.feed(SECONDARY, Input::DiskSpace { is_available: false });
+                replica.cluster.feed(SECONDARY, Input::DiskSpace { is_available: false });
                 replica.answer(Ok(Response::AclChanges(page)));
-                replica.lab.run(millis(5_000));
-                replica.lab.feed(SECONDARY, Input::DiskSpace { is_available: true });
+                replica.cluster.run(millis(5_000));
+                replica.cluster.feed(SECONDARY, Input::DiskSpace { is_available: true });
                 replica.expect_failure(cause, None)?;
             }
             3 if rng.one_in(10) => {
@@ -257,10 +258,12 @@ pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
     }
     // Without a token, replication stops, but the replica stays attached.
     let (page, cursor) = (replica.fetch_page()?, replica.cursor());
-    replica.lab.must(SECONDARY, agent::Request::SetToken { which: AgentToken::Replication, secret: String::new() })?;
+    replica
+        .cluster
+        .must(SECONDARY, agent::Request::SetToken { which: AgentToken::Replication, secret: String::new() })?;
     replica.answer(Ok(Response::AclChanges(page)));
-    replica.lab.run(millis(1_500));
-    let requests = replica.lab.forwards().filter(|(_, forward)| is_replication(forward)).count();
+    replica.cluster.run(millis(1_500));
+    let requests = replica.cluster.forwards().filter(|(_, forward)| is_replication(forward)).count();
     same!(RULE, (requests, replica.cursor()), (0, cursor), "the requests and the cursor without a token");
     Ok(())
 }
@@ -312,9 +315,9 @@ pub(super) fn lists(rng: &mut Rng) -> CheckOutcome {
         replica.answer(Ok(list.clone()));
         for _ in 0..entries.div_ceil(64) {
             let before = replica.store().index();
-            replica.lab.run(PAUSE - TICK);
+            replica.cluster.run(PAUSE - TICK);
             same!(RULE, replica.store().index(), before, "the index during a pause");
-            replica.lab.run(TICK);
+            replica.cluster.run(TICK);
             let batch = replica.store().index().0 - before.0;
             require!((1..=64).contains(&batch), RULE, "a batch has {batch} of {entries} entries");
         }
@@ -353,7 +356,7 @@ mod tests {
         page.value.to.scan = None;
         page.value.digest = Some(!page.value.digest.unwrap_or_default());
         replica.answer(Ok(Response::AclChanges(page)));
-        replica.lab.run(millis(5_000));
+        replica.cluster.run(millis(5_000));
         replica.expect_failure(STILL_DIFFERS, None)?;
         let page = replica.fetch_page()?;
         replica.deliver(page)

@@ -9,12 +9,12 @@ use lictor_core::rng::Rng;
 use lictor_core::wire;
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::{Lab, Shape, millis};
-use crate::harness::server::MockServer;
+use crate::harness::cluster::{Cluster, Shape, millis};
+use crate::harness::interceptor::MockServer;
 
 /// Replicates invalid tokens, and tokens at and just above each size limit.
 pub(crate) fn boundaries(rng: &mut Rng) -> CheckOutcome {
-    let lab = Lab::start(rng, Shape::LONE.with_remote(), |config| {
+    let cluster = Cluster::start(rng, Shape::LONE.with_remote(), |config| {
         (config.acl.datacenter, config.acl.replication_token) = (Some("dc2".to_owned()), Some("unknown".to_owned()));
         config.protocol = Protocol::V9;
     })?;
@@ -30,14 +30,19 @@ pub(crate) fn boundaries(rng: &mut Rng) -> CheckOutcome {
         let commented = token(&format!("rules-{excess}"), "#".repeat((64 << 10) + excess));
         cases.extend([(named, excess == 0), (commented, excess == 0)]);
     }
-    let mut mock = MockServer::new(lab, 0, 1);
-    mock.lab.wait_until("replication requests the tokens", |lab| lab.forwards().next().is_some())?;
+    let mut mock = MockServer::new(cluster, 0, 1);
+    mock.cluster.wait_until("replication requests the tokens", |cluster| cluster.forwards().next().is_some())?;
     let call = mock.expect_call("token replication")?;
     let value = cases.iter().map(|(token, _)| Arc::new(token.clone())).collect();
     mock.reply(&call, Ok(Response::Tokens(Read { meta: ReadMeta::default(), value })));
-    mock.lab.run(millis(500));
+    mock.cluster.run(millis(500));
     for (Token { id, .. }, is_stored) in cases {
-        same!("limits/size", mock.lab.agents[0].store().token(&id).is_some(), is_stored, "whether {id:?} is stored");
+        same!(
+            "limits/size",
+            mock.cluster.agents[0].store().token(&id).is_some(),
+            is_stored,
+            "whether {id:?} is stored"
+        );
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::mismatch;
 use crate::harness::requests::{bytes, op, put, registration, stale, transaction};
 use crate::harness::{CheckOutcome, RngExt as _, peer};
@@ -27,9 +27,15 @@ const MAINTENANCE: &str = "_node_maintenance";
 /// An event as `(time, kind, [node, service, key, name])`.
 type Row = (Duration, Kind, [String; 4]);
 
-fn read(lab: &mut Lab, host: usize, token: &str, events: usize, with_failing: bool) -> Result<Activity, String> {
+fn read(
+    cluster: &mut Cluster,
+    host: usize,
+    token: &str,
+    events: usize,
+    with_failing: bool,
+) -> Result<Activity, String> {
     let request = operator::Request::Activity { events, with_failing, read: stale() };
-    match lab.call(host, Call { token: Some(token.to_owned()), ..Call::new(request) })? {
+    match cluster.call(host, Call { token: Some(token.to_owned()), ..Call::new(request) })? {
         Ok(Response::Activity(activity)) => Ok(*activity),
         other => Err(mismatch(RULE, "the reply", &other, &"recent activity")),
     }
@@ -72,7 +78,7 @@ struct Session {
 
 /// A single server, and the activity that it must report.
 struct Model {
-    lab: Lab,
+    cluster: Cluster,
     time: Duration,
     /// The events, newest first.
     events: Vec<Row>,
@@ -93,7 +99,7 @@ impl Model {
         let statuses = ["passing", "critical", "warning"];
         let status = *rng.pick(&statuses[..if matches!(id, SERF | MAINTENANCE) { 2 } else { 3 }]);
         let output = format!("output {}", rng.below(100));
-        self.lab.must(0, report(node, id, status, &output))?;
+        self.cluster.must(0, report(node, id, status, &output))?;
         let before = self.checks.get(&(node, id)).map(|(status, _)| *status);
         if before == Some(status) {
             return Ok(());
@@ -113,7 +119,7 @@ impl Model {
         let name = if kind == Kind::MemberJoined { String::new() } else { id.to_uppercase() };
         self.expect(kind, [node, service_of(id), "", &name]);
         if matches!(kind, Kind::CheckWarning | Kind::CheckCritical) {
-            let detail = read(&mut self.lab, 0, "root", 1, false)?.events.pop().map(|event| event.detail);
+            let detail = read(&mut self.cluster, 0, "root", 1, false)?.events.pop().map(|event| event.detail);
             same!(RULE, detail, Some(output), "the detail of a failed check");
         }
         Ok(())
@@ -125,7 +131,7 @@ impl Model {
         let is_node = rng.one_in(3);
         let check_id = if is_node { "" } else { id }.to_owned();
         let target = Deregistration { node: node.to_owned(), service_id: String::new(), check_id };
-        self.lab.must(0, catalog::Request::Deregister(target))?;
+        self.cluster.must(0, catalog::Request::Deregister(target))?;
         self.checks.retain(|other, _| other.0 != node || !is_node && other.1 != id);
         if is_node {
             self.expect(Kind::NodeRemoved, [node, "", "", ""]);
@@ -145,7 +151,7 @@ impl Model {
             _ => ("not Remote Exec".to_owned(), ""),
         };
         let new = NewSession { name: format!("{name}{rest}"), lock_delay: Duration::ZERO, ..NewSession::default() };
-        let id = match self.lab.must(0, session::Request::Create(new))? {
+        let id = match self.cluster.must(0, session::Request::Create(new))? {
             Response::SessionCreated(id) => id.0.to_string(),
             other => return Err(mismatch(RULE, "the reply", &other, &"a session")),
         };
@@ -163,7 +169,7 @@ impl Model {
         if is_job || has_locked {
             self.expect(if is_job { Kind::JobEnded } else { Kind::SessionEnded }, ["n1", "", "", &name]);
         }
-        self.lab.must(0, session::Request::Destroy { id }).map(drop)
+        self.cluster.must(0, session::Request::Destroy { id }).map(drop)
     }
 
     /// Tries to acquire or release a lock.
@@ -185,7 +191,7 @@ impl Model {
                 kv::Request::PutWithTtl(Box::new(put)).into()
             }
         };
-        self.lab.must(0, request)?;
+        self.cluster.must(0, request)?;
         match self.holders.get(&key) {
             None if acquires => self.holders.insert(key.clone(), id),
             Some(holder) if !acquires && *holder == id => self.holders.remove(&key),
@@ -201,7 +207,7 @@ impl Model {
 
     /// Reads the activity with the token that may read everything except the resource `denied`.
     fn compare(&mut self, denied: &str, count: usize, with_failing: bool) -> CheckOutcome {
-        let activity = read(&mut self.lab, 0, denied, count, with_failing)?;
+        let activity = read(&mut self.cluster, 0, denied, count, with_failing)?;
         let sees = |node: &str, service: &str| {
             !matches!((denied, node, service), ("node", "a" | "n1", _) | ("service", _, "web"))
         };
@@ -225,7 +231,7 @@ impl Model {
 /// Changes checks, sessions and locks at random, and compares the activity that each token sees with a model.
 pub(super) fn events(rng: &mut Rng) -> CheckOutcome {
     const RESOURCES: [&str; 4] = ["node", "service", "session", "key"];
-    let mut lab = Lab::start(rng, Shape::LONE, |config| {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         config.local.time_of_day = Some(EPOCH);
         let acl = &mut config.acl;
         (acl.datacenter, acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
@@ -236,19 +242,19 @@ pub(super) fn events(rng: &mut Rng) -> CheckOutcome {
             format!("{resource} \"{}\" {{ policy = \"read\" }}\n", if resource == denied { "b" } else { "" })
         };
         let (id, rules) = (denied.to_owned(), RESOURCES.map(rule).concat());
-        lab.must(0, acl::Request::Set(NewToken { id, kind: "client".to_owned(), rules, ..NewToken::default() }))?;
+        cluster.must(0, acl::Request::Set(NewToken { id, kind: "client".to_owned(), rules, ..NewToken::default() }))?;
     }
     if rng.one_in(2) {
         let enable = history::Request::Enable { prefix: bytes("k"), settings: history::Settings::default() };
-        lab.must(0, Request::History(Box::new(enable)))?;
+        cluster.must(0, Request::History(Box::new(enable)))?;
     }
-    let events = rows(&read(&mut lab, 0, "root", 100, false)?);
+    let events = rows(&read(&mut cluster, 0, "root", 100, false)?);
     let (checks, sessions, holders) = Default::default();
-    let mut model = Model { lab, time: EPOCH + millis(600_000), events, checks, sessions, holders };
+    let mut model = Model { cluster, time: EPOCH + millis(600_000), events, checks, sessions, holders };
     for _ in 0..100 {
         // Only the wall clock advances, so the leader does not remove the nodes that gossip does not know.
         model.time += millis(2_000);
-        model.lab.feed(0, Input::TimeOfDay(model.time));
+        model.cluster.feed(0, Input::TimeOfDay(model.time));
         match rng.below(10) {
             0..4 => model.set_check(rng)?,
             4 => model.deregister(rng)?,
@@ -269,26 +275,26 @@ pub(super) fn events(rng: &mut Rng) -> CheckOutcome {
 fn check_retention(mut model: Model) -> CheckOutcome {
     model.events.retain(|(_, kind, _)| kind.subject() != Kind::CheckPassing.subject());
     for (status, kind) in [("critical", Kind::CheckCritical), ("passing", Kind::CheckPassing)].repeat(100) {
-        model.lab.must(0, report("c", "disk", status, ""))?;
+        model.cluster.must(0, report("c", "disk", status, ""))?;
         model.expect(kind, ["c", "", "", "DISK"]);
     }
     model.compare("root", usize::MAX, true)
 }
 
 /// Checks that a restore removes a check that failed after the snapshot was saved.
-fn check_restore(Model { mut lab, .. }: Model, rng: &mut Rng) -> CheckOutcome {
-    let pieces: Vec<_> = match lab.must(0, snapshot::Request::Save { read: stale() })? {
+fn check_restore(Model { mut cluster, .. }: Model, rng: &mut Rng) -> CheckOutcome {
+    let pieces: Vec<_> = match cluster.must(0, snapshot::Request::Save { read: stale() })? {
         Response::Snapshot(image) => image.value.pieces().collect(),
         other => return Err(mismatch(RULE, "the reply", &other, &"a snapshot")),
     };
-    lab.must(0, report("c", "disk", "critical", ""))?;
+    cluster.must(0, report("c", "disk", "critical", ""))?;
     let (id, finish) = (rng.uuid(), snapshot::Step::Finish { pieces: pieces.len() as u32 });
     for step in
         pieces.into_iter().zip(0..).map(|(bytes, number)| snapshot::Step::Piece { number, bytes }).chain([finish])
     {
-        lab.must(0, snapshot::Request::Restore { id, step })?;
+        cluster.must(0, snapshot::Request::Restore { id, step })?;
     }
-    let remains = read(&mut lab, 0, "root", 0, true)?.failing.iter().any(|check| check.node == "c");
+    let remains = read(&mut cluster, 0, "root", 0, true)?.failing.iter().any(|check| check.node == "c");
     same!("activity/failing", remains, false, "whether a check survives the restore of an older snapshot");
     Ok(())
 }
@@ -297,34 +303,34 @@ fn check_restore(Model { mut lab, .. }: Model, rng: &mut Rng) -> CheckOutcome {
 /// snapshot. The follower must report later changes and elections.
 pub(super) fn catch_up(rng: &mut Rng) -> CheckOutcome {
     let compacts = rng.one_in(2);
-    let mut lab = Lab::start(rng, Shape::of(3, 0), |config| {
+    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
         config.local.time_of_day = Some(EPOCH);
         if compacts {
             (config.snapshots.bytes, config.snapshots.trailing_entries, config.snapshots.kept_bytes) = (20_000, 0, 0);
         }
     })?;
-    let (leader, follower) = (lab.leader(), (lab.leader() + 1) % 3);
+    let (leader, follower) = (cluster.leader(), (cluster.leader() + 1) % 3);
     for id in ["kept", "missed"] {
-        lab.must(leader, report("a", id, "warning", ""))?;
+        cluster.must(leader, report("a", id, "warning", ""))?;
     }
-    lab.run(millis(200));
-    let mut expected = read(&mut lab, follower, "", 10, true)?;
+    cluster.run(millis(200));
+    let mut expected = read(&mut cluster, follower, "", 10, true)?;
     same!("activity/failing", expected.failing.len(), 2, "the number of failing checks on a follower");
-    lab.silent = Some(follower);
-    lab.must(leader, put("k", 30_000))?;
-    lab.must(leader, report("a", "missed", "critical", ""))?;
-    lab.silent = None;
-    let index = lab.agents[leader].store().index();
-    lab.wait_until("a follower catches up", |lab| lab.agents[follower].store().index() >= index)?;
-    lab.run(millis(300));
+    cluster.silent = Some(follower);
+    cluster.must(leader, put("k", 30_000))?;
+    cluster.must(leader, report("a", "missed", "critical", ""))?;
+    cluster.silent = None;
+    let index = cluster.agents[leader].store().index();
+    cluster.wait_until("a follower catches up", |cluster| cluster.agents[follower].store().index() >= index)?;
+    cluster.run(millis(300));
     expected.failing.pop();
-    same!("activity/replay", read(&mut lab, follower, "", 10, true)?, expected, "the activity after catching up");
+    same!("activity/replay", read(&mut cluster, follower, "", 10, true)?, expected, "the activity after catching up");
 
-    lab.must(leader, report("a", "missed", "passing", ""))?;
-    let id = lab.send(leader, Call::new(operator::Request::TransferLeader { to: Some(peer(follower)) }));
-    same!("leader/transfer", lab.wait(id)?.1, Ok(Response::Done(true)), "the reply to a transfer");
+    cluster.must(leader, report("a", "missed", "passing", ""))?;
+    let id = cluster.send(leader, Call::new(operator::Request::TransferLeader { to: Some(peer(follower)) }));
+    same!("leader/transfer", cluster.wait(id)?.1, Ok(Response::Done(true)), "the reply to a transfer");
     let latest: Vec<_> =
-        read(&mut lab, follower, "", 2, false)?.events.into_iter().map(|it| (it.kind, it.node)).collect();
+        read(&mut cluster, follower, "", 2, false)?.events.into_iter().map(|it| (it.kind, it.node)).collect();
     let expected = [(Kind::LeaderElected, format!("n{}", follower + 1)), (Kind::CheckPassing, "a".to_owned())];
     same!(RULE, latest, expected, "the latest events on a new leader");
     Ok(())

@@ -6,7 +6,7 @@ use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::put;
 use crate::harness::{CheckOutcome, RngExt as _};
 
@@ -14,27 +14,28 @@ use crate::harness::{CheckOutcome, RngExt as _};
 /// predates protocol version 10 must get an older error that makes the same promise about the write.
 pub(super) fn failures(rng: &mut Rng) -> CheckOutcome {
     let (servers, is_full) = (*rng.pick(&[1, 3]), !rng.one_in(3));
-    let mut lab = Lab::start(rng, Shape::of(servers, 1), |config| {
+    let mut cluster = Cluster::start(rng, Shape::of(servers, 1), |config| {
         if !config.server {
             config.protocol = Protocol::V9;
         }
     })?;
-    let (leader, old_client) = (lab.leader(), servers);
+    let (leader, old_client) = (cluster.leader(), servers);
     // A leader with followers keeps its free space, because it would otherwise try to transfer leadership.
     let faulty: Vec<usize> = (0..servers).filter(|host| !is_full || servers == 1 || *host != leader).collect();
     let names = faulty.iter().map(|host| format!("n{}", host + 1)).collect();
     let cause = if is_full { CommitFailure::NoSpace(names) } else { CommitFailure::Stalled(names) };
     let cannot_commit = |is_in_log| Error::CannotCommit { cause: cause.clone(), is_in_log };
 
-    lab.is_holding = true;
-    let pending: Vec<_> = (0..=old_client).map(|host| lab.send(host, Call::new(put(&format!("k{host}"), 1)))).collect();
-    lab.run(millis(rng.between(200, 400)));
+    cluster.is_holding = true;
+    let pending: Vec<_> =
+        (0..=old_client).map(|host| cluster.send(host, Call::new(put(&format!("k{host}"), 1)))).collect();
+    cluster.run(millis(rng.between(200, 400)));
     for host in &faulty {
-        lab.feed(*host, Input::DiskSpace { is_available: !is_full });
+        cluster.feed(*host, Input::DiskSpace { is_available: !is_full });
     }
     for (host, id) in pending.into_iter().enumerate() {
         let error = if host == old_client { Error::LeadershipLost } else { cannot_commit(true) };
-        same!("commit/pending", lab.wait(id)?.1, Err(error), "a write in the log, sent to host {host}");
+        same!("commit/pending", cluster.wait(id)?.1, Err(error), "a write in the log, sent to host {host}");
     }
     for host in 0..=old_client {
         let error = match (is_full, host == old_client) {
@@ -42,17 +43,17 @@ pub(super) fn failures(rng: &mut Rng) -> CheckOutcome {
             (false, true) => Error::NoLeader,
             _ => cannot_commit(false),
         };
-        let id = lab.send(host, Call::new(put("rejected", 1)));
-        same!("commit/rejected", lab.wait(id)?.1, Err(error), "a new write on host {host}, with {servers} servers");
+        let id = cluster.send(host, Call::new(put("rejected", 1)));
+        same!("commit/rejected", cluster.wait(id)?.1, Err(error), "a new write on host {host}, with {servers} servers");
     }
 
     for host in faulty {
-        lab.feed(host, Input::DiskSpace { is_available: true });
+        cluster.feed(host, Input::DiskSpace { is_available: true });
     }
-    lab.release();
-    lab.run(millis(2_000));
-    let id = lab.send(leader, Call::new(put("k0", 2)));
-    same!("commit/resumes", lab.wait(id)?.1, Ok(Response::Done(true)), "a write after the disks have recovered");
-    same!("commit/effect", lab.agents[leader].store().kv_len(), servers + 1, "the number of keys");
+    cluster.release();
+    cluster.run(millis(2_000));
+    let id = cluster.send(leader, Call::new(put("k0", 2)));
+    same!("commit/resumes", cluster.wait(id)?.1, Ok(Response::Done(true)), "a write after the disks have recovered");
+    same!("commit/effect", cluster.agents[leader].store().kv_len(), servers + 1, "the number of keys");
     Ok(())
 }

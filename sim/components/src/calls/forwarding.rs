@@ -8,7 +8,7 @@ use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::{blocking, get, index_of, put, stale};
 use crate::harness::{CheckOutcome, RngExt as _, address};
 
@@ -21,44 +21,49 @@ fn schedule(first: Duration, longest: Duration, end: Duration) -> Vec<Duration> 
 }
 
 /// Returns the times at which `host` forwarded a call, relative to `start`.
-fn attempts(lab: &Lab, host: usize, start: Instant) -> Vec<Duration> {
-    lab.forwards().filter(|(sent, _)| sent.from == host).map(|(sent, _)| sent.at.since(start)).collect()
+fn attempts(cluster: &Cluster, host: usize, start: Instant) -> Vec<Duration> {
+    cluster.forwards().filter(|(sent, _)| sent.from == host).map(|(sent, _)| sent.at.since(start)).collect()
 }
 
-fn cancellations(lab: &Lab) -> usize {
-    lab.sent.iter().filter(|sent| matches!(sent.envelope.body, Body::CancelForward { .. })).count()
+fn cancellations(cluster: &Cluster) -> usize {
+    cluster.sent.iter().filter(|sent| matches!(sent.envelope.body, Body::CancelForward { .. })).count()
 }
 
 /// Checks that a follower or a client agent resends a forwarded call when the request or the reply is lost.
 pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
     let patience = millis(*rng.pick(&[1_500, 2_100, 3_700, 7_000, 12_000]));
-    let mut lab = Lab::start(rng, Shape::of(3, 1), |config| config.limits.forward_wait = patience)?;
-    let (leader, client) = (lab.leader(), 3);
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| config.limits.forward_wait = patience)?;
+    let (leader, client) = (cluster.leader(), 3);
     let follower = (leader + 1) % 3;
     for size in 0..4 {
         let (host, kind, loses_reply) = (*rng.pick(&[follower, client]), rng.below(3), rng.one_in(2));
-        lab.drops = |_| false;
-        lab.must(host, put("k", 9))?;
-        lab.run(millis(600));
+        cluster.drops = None;
+        cluster.must(host, put("k", 9))?;
+        cluster.run(millis(600));
         let (is_write, is_stale) = (kind == 0, kind == 1 && host == client);
         let request =
             if is_write { put("k", size) } else { get("k", if is_stale { stale() } else { ReadOptions::default() }) };
-        lab.drops = if loses_reply { Body::is_reply } else { |body| matches!(body, Body::Forward(_)) };
+        cluster.drops = Some(if loses_reply { Body::is_reply } else { |body| matches!(body, Body::Forward(_)) });
         let what = format!("{request:?} on host {host}");
-        let (start, before) = (lab.now, lab.agents[leader].store().kv_changed());
-        lab.sent.clear();
-        lab.operations(host);
-        let id = lab.send(host, Call::new(request));
+        let (start, before) = (cluster.now, cluster.agents[leader].store().kv_changed());
+        cluster.sent.clear();
+        cluster.operations(host);
+        let id = cluster.send(host, Call::new(request));
         let error = if is_write { Error::LeaderUnreachable } else { Error::ShuttingDown };
-        let state = (lab.agents[host].has_unfinished(), lab.agents[host].shutdown_error(id));
+        let state = (cluster.agents[host].has_unfinished(), cluster.agents[host].shutdown_error(id));
         same!("shutdown/error", state, (is_write, error), "the state of {what}");
-        same!("forward/timeout", lab.wait(id)?, (patience, Err(Error::LeaderUnreachable)), "the end of {what}");
-        same!("metrics/operations", lab.operations(host), [Operation::Rpc, Operation::RpcFailed], "{what}");
+        same!("forward/timeout", cluster.wait(id)?, (patience, Err(Error::LeaderUnreachable)), "the end of {what}");
+        same!("metrics/operations", cluster.operations(host), [Operation::Rpc, Operation::RpcFailed], "{what}");
         let (times, servers) =
-            (attempts(&lab, host, start), lab.forwards().map(|(sent, _)| sent.to).collect::<Vec<_>>());
-        let has_changed = lab.agents[leader].store().kv_changed() != before;
+            (attempts(&cluster, host, start), cluster.forwards().map(|(sent, _)| sent.to).collect::<Vec<_>>());
+        let has_changed = cluster.agents[leader].store().kv_changed() != before;
         same!("forward/effect", has_changed, is_write && loses_reply, "whether {what} changed a key");
-        same!("forward/cancel", cancellations(&lab), if is_stale { times.len() } else { 1 }, "cancellations of {what}");
+        same!(
+            "forward/cancel",
+            cancellations(&cluster),
+            if is_stale { times.len() } else { 1 },
+            "cancellations of {what}"
+        );
         if is_write {
             same!("forward/write-sent-once", times, [Duration::ZERO], "the attempts of {what}");
         } else if is_stale {
@@ -74,65 +79,70 @@ pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
     }
 
     // A client that disconnects frees its query on the server.
-    lab.drops = |_| false;
+    cluster.drops = None;
     let host = *rng.pick(&[follower, client]);
-    let index = index_of(lab.must(host, get("k", ReadOptions::default()))?);
-    let id = lab.send(host, Call::new(blocking(get("k", ReadOptions::default()), index, None)));
-    let open = |lab: &Lab| [host, leader].map(|at| lab.agents[at].open_calls());
-    same!("metrics/open-calls", open(&lab), [(0, 1), (1, 0)], "the calls for a forwarded query");
-    lab.feed(host, Input::Hangup { id });
-    same!("forward/cancel", open(&lab), [(0, 0), (0, 0)], "the calls after a disconnection");
+    let index = index_of(cluster.must(host, get("k", ReadOptions::default()))?);
+    let id = cluster.send(host, Call::new(blocking(get("k", ReadOptions::default()), index, None)));
+    let open = |cluster: &Cluster| [host, leader].map(|at| cluster.agents[at].open_calls());
+    same!("metrics/open-calls", open(&cluster), [(0, 1), (1, 0)], "the calls for a forwarded query");
+    cluster.feed(host, Input::Hangup { id });
+    same!("forward/cancel", open(&cluster), [(0, 0), (0, 0)], "the calls after a disconnection");
     Ok(())
 }
 
 /// Checks that a server or a client agent resends calls that are lost on the way to another datacenter.
 pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
     let (patience, silence) = (millis(rng.between(2, 10) * 1_000), millis(rng.between(2, 8) * 1_000));
-    let mut lab = Lab::start(rng, Shape::of(1, 1).with_remote(), |config| {
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
         (config.limits.forward_wait, config.limits.leader_wait) = (patience, silence);
     })?;
     let remote = |request| Call { datacenter: Some("DC2".to_owned()), token: None, request };
     let unreachable = || Err(Error::DatacenterUnreachable("dc2".to_owned()));
-    same!("forward/remote", lab.call(1, remote(put("k", 1)))?, Ok(Response::Done(true)), "a remote write");
-    let keys = [0, 2].map(|host| lab.agents[host].store().kv_len());
+    same!("forward/remote", cluster.call(1, remote(put("k", 1)))?, Ok(Response::Done(true)), "a remote write");
+    let keys = [0, 2].map(|host| cluster.agents[host].store().kv_len());
     same!("forward/remote", keys, [0, 1], "the number of keys in each datacenter");
 
     // The server still knows the remote server's run ID, so the write leaves at once and its outcome is unknown.
-    lab.drops = |body| matches!(body, Body::Forward(_));
-    let id = lab.send(0, remote(put("k", 2)));
+    cluster.drops = Some(|body| matches!(body, Body::Forward(_)));
+    let id = cluster.send(0, remote(put("k", 2)));
     let silent = Error::DatacenterSilent("dc2".to_owned());
-    same!("shutdown/error", lab.agents[0].shutdown_error(id), silent, "the error of a remote write");
-    same!("forward/timeout", lab.wait(id)?, (patience, Err(silent)), "the end of a lost remote write");
+    same!("shutdown/error", cluster.agents[0].shutdown_error(id), silent, "the error of a remote write");
+    same!("forward/timeout", cluster.wait(id)?, (patience, Err(silent)), "the end of a lost remote write");
 
     // The run ID has expired by now, so the server only asks for it. The write itself never leaves.
-    let id = lab.send(0, remote(put("k", 3)));
-    same!("shutdown/error", lab.agents[0].shutdown_error(id), Error::ShuttingDown, "the error of an unsent write");
-    same!("forward/timeout", lab.wait(id)?, (patience, unreachable()), "the end of an unsent remote write");
+    let id = cluster.send(0, remote(put("k", 3)));
+    same!("shutdown/error", cluster.agents[0].shutdown_error(id), Error::ShuttingDown, "the error of an unsent write");
+    same!("forward/timeout", cluster.wait(id)?, (patience, unreachable()), "the end of an unsent remote write");
 
-    lab.sent.clear();
-    let (start, id) = (lab.now, lab.send(0, remote(get("k", stale()))));
+    cluster.sent.clear();
+    let (start, id) = (cluster.now, cluster.send(0, remote(get("k", stale()))));
     let end = patience.min(Duration::from_secs(silence.as_secs().next_multiple_of(2)));
-    same!("forward/timeout", lab.wait(id)?, (end, unreachable()), "the end of a remote read");
-    same!("forward/resend", attempts(&lab, 0, start), schedule(millis(2_000), millis(2_000), end), "a remote read");
+    same!("forward/timeout", cluster.wait(id)?, (end, unreachable()), "the end of a remote read");
+    same!("forward/resend", attempts(&cluster, 0, start), schedule(millis(2_000), millis(2_000), end), "a remote read");
 
-    let id = lab.send(1, remote(get("k", stale())));
-    same!("forward/timeout", lab.wait(id)?, (patience + patience / 4, unreachable()), "a client agent's remote read");
+    let id = cluster.send(1, remote(get("k", stale())));
+    same!(
+        "forward/timeout",
+        cluster.wait(id)?,
+        (patience + patience / 4, unreachable()),
+        "a client agent's remote read"
+    );
     Ok(())
 }
 
 /// Checks that a follower holds writes after its connection to the leader closes, until the next heartbeat arrives.
 /// Reads do not wait, and a closed connection to another follower delays nothing.
 pub(super) fn closed_connections(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::of(3, 0), |_| {})?;
-    let leader = lab.leader();
+    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |_| {})?;
+    let leader = cluster.leader();
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     for size in 0..6 {
-        lab.run(millis(rng.between(1, 200)));
+        cluster.run(millis(rng.between(1, 200)));
         let closed = *rng.pick(&[leader, other]);
-        lab.feed(follower, Input::Disconnected { to: address(closed), unsent: Vec::new() });
-        lab.must(follower, get("k", ReadOptions::default()))?;
-        let id = lab.send(follower, Call::new(put("k", size)));
-        let (took, reply) = lab.wait(id)?;
+        cluster.feed(follower, Input::Disconnected { to: address(closed), unsent: Vec::new() });
+        cluster.must(follower, get("k", ReadOptions::default()))?;
+        let id = cluster.send(follower, Call::new(put("k", size)));
+        let (took, reply) = cluster.wait(id)?;
         let what = format!("a write after the connection to host {closed} closed, with host {leader} as the leader");
         same!("forward/disconnected", reply, Ok(Response::Done(true)), "{what}");
         let expected = if closed == leader { TICK..=millis(200) } else { Duration::ZERO..=Duration::ZERO };
@@ -144,36 +154,36 @@ pub(super) fn closed_connections(rng: &mut Rng) -> CheckOutcome {
 /// Checks the answers of agents that have lost their leader, or have never known a server.
 pub(super) fn no_leader(rng: &mut Rng) -> CheckOutcome {
     let patience = millis(rng.between(500, 3_000));
-    let mut alone = Lab::start(rng, Shape::of(0, 1), |config| config.limits.leader_wait = patience)?;
+    let mut alone = Cluster::start(rng, Shape::of(0, 1), |config| config.limits.leader_wait = patience)?;
     let id = alone.send(0, Call::new(get("k", stale())));
     same!("forward/leader-wait", alone.wait(id)?, (patience, Err(Error::NoServers)), "a read without servers");
 
-    let mut lab = Lab::start(rng, Shape::of(3, 1), |config| config.limits.leader_wait = patience)?;
-    let leader = lab.leader();
-    lab.must(leader, put("k", 1))?;
-    check_old_view(&lab, leader)?;
-    lab.drops = |body| matches!(body, Body::Raft(_));
-    lab.run(millis(4_500));
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| config.limits.leader_wait = patience)?;
+    let leader = cluster.leader();
+    cluster.must(leader, put("k", 1))?;
+    check_old_view(&cluster, leader)?;
+    cluster.drops = Some(|body| matches!(body, Body::Raft(_)));
+    cluster.run(millis(4_500));
     for request in [put("k", 1), get("k", ReadOptions::default())] {
-        let host = lab.any_host(rng);
-        lab.operations(host);
-        let id = lab.send(host, Call::new(request));
-        same!("shutdown/unfinished", lab.agents[host].has_unfinished(), false, "a call that waits for a leader");
-        same!("forward/leader-wait", lab.wait(id)?, (patience, Err(Error::NoLeader)), "a call on host {host}");
-        same!("metrics/operations", lab.operations(host).last(), Some(&Operation::RpcFailed), "a failed call");
+        let host = cluster.any_host(rng);
+        cluster.operations(host);
+        let id = cluster.send(host, Call::new(request));
+        same!("shutdown/unfinished", cluster.agents[host].has_unfinished(), false, "a call that waits for a leader");
+        same!("forward/leader-wait", cluster.wait(id)?, (patience, Err(Error::NoLeader)), "a call on host {host}");
+        same!("metrics/operations", cluster.operations(host).last(), Some(&Operation::RpcFailed), "a failed call");
     }
-    let known = lab.must(leader, get("k", stale()))?.meta_mut().map(|meta| meta.known_leader);
+    let known = cluster.must(leader, get("k", stale()))?.meta_mut().map(|meta| meta.known_leader);
     same!("reads/known-leader", known, Some(false), "whether a stale read reports a leader");
     Ok(())
 }
 
 /// Checks how the leader's published view answers reads before and after the lease expires. The view is not updated in
 /// between, as if the leader's thread had stalled.
-fn check_old_view(lab: &Lab, leader: usize) -> CheckOutcome {
-    let (view, lease) = (lab.agents[leader].view(), lab.agents[leader].raft().lease_until());
+fn check_old_view(cluster: &Cluster, leader: usize) -> CheckOutcome {
+    let (view, lease) = (cluster.agents[leader].view(), cluster.agents[leader].raft().lease_until());
     let answer = |at, consistency| view.answer(at, &Call::new(get("k", ReadOptions { consistency, ..stale() })));
     let answers =
-        [(lease - TICK, Consistency::Default), (lease, Consistency::Default), (lab.now, Consistency::Consistent)];
+        [(lease - TICK, Consistency::Default), (lease, Consistency::Default), (cluster.now, Consistency::Consistent)];
     same!(
         "reads/lease",
         answers.map(|(at, mode)| answer(at, mode).is_some()),
@@ -200,11 +210,13 @@ pub(super) fn duplicates(rng: &mut Rng) -> CheckOutcome {
     let is_remote = rng.one_in(2);
     let shape = if is_remote { Shape::LONE.with_remote() } else { Shape::of(1, 1) };
     // The receiver rejects the writes for their size, which makes them cheap.
-    let mut lab = Lab::start(rng, shape, |config| config.limits.value_bytes = usize::from(config.name == "n2"))?;
+    let mut cluster =
+        Cluster::start(rng, shape, |config| config.limits.value_bytes = usize::from(config.name == "n2"))?;
     let call = Call { datacenter: Some("dc1".to_owned()), token: None, request: put("k", 1) };
-    same!("limits/size", lab.call(1, call)?, Err(Error::ValueTooLarge { limit: 0 }), "a forwarded write");
-    let original = lab.forwards().last().map(|(sent, _)| sent.envelope.clone()).expect("the write should be forwarded");
-    lab.drops = Body::is_reply;
+    same!("limits/size", cluster.call(1, call)?, Err(Error::ValueTooLarge { limit: 0 }), "a forwarded write");
+    let original =
+        cluster.forwards().last().map(|(sent, _)| sent.envelope.clone()).expect("the write should be forwarded");
+    cluster.drops = Some(Body::is_reply);
     let mut answered = |ids: &mut dyn Iterator<Item = u64>| {
         let message = |id| {
             let mut envelope: Envelope = original.clone();
@@ -215,9 +227,9 @@ pub(super) fn duplicates(rng: &mut Rng) -> CheckOutcome {
         };
         let (mut ids, mut count) = (ids.peekable(), 0);
         while ids.peek().is_some() {
-            lab.sent.clear();
-            lab.feed_batch(0, ids.by_ref().take(256).map(message));
-            count += lab.sent.len() as u64;
+            cluster.sent.clear();
+            cluster.feed_batch(0, ids.by_ref().take(256).map(message));
+            count += cluster.sent.len() as u64;
         }
         count
     };

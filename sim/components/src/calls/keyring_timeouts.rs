@@ -8,7 +8,7 @@ use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::{Lab, Shape};
+use crate::harness::cluster::{Cluster, Shape};
 
 const RULE: &str = "keyring/forward-timeout";
 
@@ -21,15 +21,16 @@ pub(super) fn lost_changes(rng: &mut Rng) -> CheckOutcome {
     let is_client = rng.one_in(2);
     let (shape, timeout) =
         if is_client { (Shape::of(1, 1), CLIENT_TIMEOUT) } else { (Shape::LONE.with_remote(), CLIENT_TIMEOUT / 3) };
-    let lab = &mut Lab::start(rng, shape, |config| config.gossip.encryption.key = Some(key(1)))?;
-    lab.drops = |body| matches!(body, Body::Forward(it) if matches!(it.call.request, Request::Keyring(_)));
-    let id = lab.send(usize::from(is_client), Call::new(keyring::Request::Install(format_key(&key(2)))));
-    let copies = |lab: &Lab| lab.forwards().filter(|(_, it)| matches!(it.call.request, Request::Keyring(_))).count();
-    lab.wait_until("a keyring change is forwarded", |lab| copies(lab) > 0)?;
-    lab.run(timeout / 2);
-    let (elapsed, reply) = lab.wait(id)?;
+    let cluster = &mut Cluster::start(rng, shape, |config| config.gossip.encryption.key = Some(key(1)))?;
+    cluster.drops = Some(|body| matches!(body, Body::Forward(it) if matches!(it.call.request, Request::Keyring(_))));
+    let id = cluster.send(usize::from(is_client), Call::new(keyring::Request::Install(format_key(&key(2)))));
+    let copies =
+        |cluster: &Cluster| cluster.forwards().filter(|(_, it)| matches!(it.call.request, Request::Keyring(_))).count();
+    cluster.wait_until("a keyring change is forwarded", |cluster| copies(cluster) > 0)?;
+    cluster.run(timeout / 2);
+    let (elapsed, reply) = cluster.wait(id)?;
     same!(RULE, elapsed, timeout / 2, "the second half of the wait for {reply:?}");
-    same!(RULE, copies(lab) > 1, true, "whether the change was resent");
+    same!(RULE, copies(cluster) > 1, true, "whether the change was resent");
     let reports_failure = match &reply {
         Ok(Response::Keyrings(rings)) => rings.iter().any(|ring| ring.datacenter == "dc2" && ring.error().is_some()),
         other => is_client && other.is_err(),

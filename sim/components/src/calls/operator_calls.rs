@@ -7,7 +7,7 @@ use lictor_core::api::{Call, Error, Response, acl, agent};
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::mismatch;
 use crate::harness::requests::bytes;
 use crate::harness::{CheckOutcome, address, peer};
@@ -16,12 +16,12 @@ use crate::harness::{CheckOutcome, address, peer};
 pub(super) fn membership(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "operator/membership";
     let patience = millis(50 + rng.below(300));
-    let mut lab = Lab::start(rng, Shape::LONE, |config| config.limits.leader_wait = patience)?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| config.limits.leader_wait = patience)?;
     let mut members = BTreeMap::from([(peer(0), address(0))]);
     for _ in 0..30 {
         let (id, at) = (peer(rng.below(4) as usize), address(rng.below(5) as usize));
         let owner = members.iter().find(|(_, known)| **known == at).map(|(id, _)| *id);
-        let (before, index) = (members.clone(), lab.agents[0].store().index());
+        let (before, index) = (members.clone(), cluster.agents[0].store().index());
         let (request, error) = if id != peer(0) && !rng.one_in(3) {
             if owner.is_none() {
                 members.insert(id, at);
@@ -39,24 +39,24 @@ pub(super) fn membership(rng: &mut Rng) -> CheckOutcome {
             };
             (Request::RemovePeer(named), error)
         };
-        same!(RULE, lab.ask(0, request.clone())?, error.map_or(Ok(Response::Done(true)), Err), "{request:?}");
-        let servers = lab.agents[0].raft().members().servers.iter().map(|(id, server)| (*id, server.address));
+        same!(RULE, cluster.ask(0, request.clone())?, error.map_or(Ok(Response::Done(true)), Err), "{request:?}");
+        let servers = cluster.agents[0].raft().members().servers.iter().map(|(id, server)| (*id, server.address));
         same!(RULE, servers.collect::<BTreeMap<_, _>>(), members, "the members after {request:?}");
         if members == before {
-            same!(RULE, lab.agents[0].store().index(), index, "the index after {request:?}, which changes nothing");
+            same!(RULE, cluster.agents[0].store().index(), index, "the index after {request:?}, which changes nothing");
         }
     }
 
     // Only one change can be in progress.
-    lab.is_holding = true;
+    cluster.is_holding = true;
     let [first, second] =
-        [5, 6].map(|host| lab.send(0, Call::new(Request::AddPeer { id: peer(host), address: address(host) })));
-    same!(RULE, lab.wait(second)?, (patience, Err(Error::ChangeUnderWay)), "a concurrent change");
-    lab.release();
-    same!(RULE, lab.wait(first)?.1, Ok(Response::Done(true)), "a change after a slow write");
+        [5, 6].map(|host| cluster.send(0, Call::new(Request::AddPeer { id: peer(host), address: address(host) })));
+    same!(RULE, cluster.wait(second)?, (patience, Err(Error::ChangeUnderWay)), "a concurrent change");
+    cluster.release();
+    same!(RULE, cluster.wait(first)?.1, Ok(Response::Done(true)), "a change after a slow write");
     same!(
         "shutdown/step-down",
-        lab.must(0, agent::Request::StepDown)?,
+        cluster.must(0, agent::Request::StepDown)?,
         Response::Done(false),
         "the only voter's reply"
     );
@@ -67,20 +67,21 @@ pub(super) fn membership(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn reset_file(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "operator/reset-file";
     let patience = millis(200 + rng.below(2_000));
-    let mut lab = Lab::start(rng, Shape::LONE, |config| {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         (config.acl.datacenter, config.limits.forward_wait) = (Some("dc1".to_owned()), patience);
     })?;
     let bootstrap = || acl::Request::Change(Box::new(acl::Change::Bootstrap { secret: String::new() }));
-    lab.must(0, bootstrap())?;
-    let id = lab.send(0, Call::new(bootstrap()));
-    let index = match lab.wait(id)? {
+    cluster.must(0, bootstrap())?;
+    let id = cluster.send(0, Call::new(bootstrap()));
+    let index = match cluster.wait(id)? {
         (took, Err(Error::Bootstrapped { reset_index })) if took == patience / 2 => reset_index.0,
         other => return Err(mismatch(RULE, "the rejection while the file is unreadable", &other, &(patience / 2))),
     };
     for written in [index - 1, index + 1, index] {
-        let calls = [(); 2].map(|()| lab.send(0, Call::new(bootstrap())));
-        lab.feed(0, Input::FileRead { file: "acl-bootstrap-reset".to_owned(), bytes: bytes(&format!("{written}\n")) });
-        let mut accepted = calls.map(|id| lab.take(id).map(|(_, reply)| reply.is_ok()));
+        let calls = [(); 2].map(|()| cluster.send(0, Call::new(bootstrap())));
+        cluster
+            .feed(0, Input::FileRead { file: "acl-bootstrap-reset".to_owned(), bytes: bytes(&format!("{written}\n")) });
+        let mut accepted = calls.map(|id| cluster.take(id).map(|(_, reply)| reply.is_ok()));
         accepted.sort_unstable();
         same!(RULE, accepted, [Some(false), Some(written == index)], "two bootstraps with {written} for {index}");
     }

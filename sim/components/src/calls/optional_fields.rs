@@ -9,7 +9,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use uuid::Uuid;
 
-use crate::harness::lab::{Lab, Shape};
+use crate::harness::cluster::{Cluster, Shape};
 use crate::harness::mismatch;
 use crate::harness::requests::{registration, stale};
 use crate::harness::{CheckOutcome, RngExt as _};
@@ -19,7 +19,7 @@ const RULE: &str = "upgrade/optional-fields";
 /// Checks that each write succeeds, and keeps its informational field if and only if the active protocol has the field.
 pub(super) fn writes(rng: &mut Rng) -> CheckOutcome {
     let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::V10]);
-    let mut lab = Lab::start(rng, Shape::LONE, |config| {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         (config.acl.datacenter, config.acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
         config.protocol = protocol;
     })?;
@@ -29,17 +29,17 @@ pub(super) fn writes(rng: &mut Rng) -> CheckOutcome {
     };
     let mut what = registration("x", "192.0.2.1", "web");
     what.checks.push(check("a"));
-    lab.must(0, catalog::Request::Register(what))?;
+    cluster.must(0, catalog::Request::Register(what))?;
     let set = CatalogOp { verb: CatalogVerb::Set, record: Record::Check(Arc::new(check("b"))) };
-    lab.must(0, txn::Request { ops: vec![set.into()], read: stale() })?;
+    cluster.must(0, txn::Request { ops: vec![set.into()], read: stale() })?;
     let check_lists = Some(session::CheckLists { node: Vec::new(), service: vec![health::SERF_CHECK_ID.to_owned()] });
-    lab.must(0, session::Request::Create(session::NewSession { check_lists, ..Default::default() }))?;
+    cluster.must(0, session::Request::Create(session::NewSession { check_lists, ..Default::default() }))?;
 
     let mut kept = Vec::new();
-    if let Response::Checks(read) = lab.must(0, health::Request::Node { name: "x".to_owned(), read: stale() })? {
+    if let Response::Checks(read) = cluster.must(0, health::Request::Node { name: "x".to_owned(), read: stale() })? {
         kept.extend(read.value.iter().map(|check| check.kind == "ttl"));
     }
-    if let Response::Sessions(read) = lab.must(0, session::Request::List { read: stale() })? {
+    if let Response::Sessions(read) = cluster.must(0, session::Request::List { read: stale() })? {
         kept.extend(read.value.iter().map(|session| session.check_lists.is_some()));
     }
     same!(RULE, kept, [protocol >= Protocol::V9; 3], "the fields of two checks and a session in protocol {protocol}");
@@ -52,7 +52,7 @@ pub(super) fn writes(rng: &mut Rng) -> CheckOutcome {
     let mut policy = acl::Policy { name: "p".to_owned(), ..Default::default() };
     (policy.rules.text, policy.rules.syntax) = ("operator = \"read\"".to_owned(), Syntax::POLICY_LAST_WINS);
     for change in [Change::CreateToken(token), Change::SetPolicy(policy)] {
-        let is_kept = match lab.must(0, acl::Request::Change(Box::new(change.clone())))? {
+        let is_kept = match cluster.must(0, acl::Request::Change(Box::new(change.clone())))? {
             Response::AclRecords(Read { value: Records::Tokens(tokens), .. }) => {
                 tokens[0].details.as_ref().is_some_and(|details| !details.spelling.accessor.is_empty())
             }

@@ -12,36 +12,36 @@ use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
 use lictor_core::wire::{self, Frame};
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::{blocking, get, index_of, instances, list, put, registration, stale};
 
 /// Checks that a server rejects exactly the replies that do not fit in one message.
 pub(super) fn sizes(rng: &mut Rng) -> CheckOutcome {
     /// The part of a message that is reserved for its envelope.
     const RESERVE: usize = 96;
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |_| {})?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
     for number in 1..=3 {
-        lab.must(0, put(&"k".repeat(200 + number), 400_000))?;
-        lab.must(1, list("k", stale()))?;
-        let is_long = lab.sent.last().map(|sent| sent.envelope.body.is_long());
+        cluster.must(0, put(&"k".repeat(200 + number), 400_000))?;
+        cluster.must(1, list("k", stale()))?;
+        let is_long = cluster.sent.last().map(|sent| sent.envelope.body.is_long());
         same!("reads/takes-long", is_long, Some(number == 3), "whether a reply with {number} values is long");
     }
-    let envelope = lab.sent.pop().expect("the list should have a reply").envelope;
+    let envelope = cluster.sent.pop().expect("the list should have a reply").envelope;
     check_encoding(rng, &envelope)?;
 
     // The instances share one large node record, so the test needs little memory.
     let register = |node, size| catalog::Request::Register(registration(node, &"x".repeat(size), "0"));
-    lab.must(0, register("large", 500_000))?;
+    cluster.must(0, register("large", 500_000))?;
     for number in 1..134 {
-        lab.must(0, catalog::Request::RegisterKeepingNode(registration("large", "-", &number.to_string())))?;
+        cluster.must(0, catalog::Request::RegisterKeepingNode(registration("large", "-", &number.to_string())))?;
     }
-    lab.must(0, register("padding", 70_000))?;
+    cluster.must(0, register("padding", 70_000))?;
     let limit = wire::MAX_BODY_BYTES - RESERVE;
-    let missing = limit - wire::size(&lab.ask(0, instances(None, stale()))?);
+    let missing = limit - wire::size(&cluster.ask(0, instances(None, stale()))?);
     for excess in [0, 1] {
-        lab.must(0, register("padding", 70_000 + missing + excess))?;
+        cluster.must(0, register("padding", 70_000 + missing + excess))?;
         let expected = (excess > 0).then_some(Error::AnswerTooLarge { size: limit + excess });
-        same!("limits/size", lab.ask(1, instances(None, stale()))?.err(), expected, "the error of a large reply");
+        same!("limits/size", cluster.ask(1, instances(None, stale()))?.err(), expected, "the error of a large reply");
     }
     Ok(())
 }
@@ -75,53 +75,58 @@ fn check_encoding(rng: &mut Rng, template: &Envelope) -> CheckOutcome {
 
 /// Checks that a prepared query waits for a slow datacenter, and that a disconnection cancels a remote query.
 pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE.with_remote(), |_| {})?;
+    let mut cluster = Cluster::start(rng, Shape::LONE.with_remote(), |_| {})?;
     let failover = prepared::Failover { nearest_n: 1, datacenters: None };
     let service = prepared::Service { service: "web".to_owned(), failover, ..prepared::Service::default() };
     let query = prepared::Query { name: "q".to_owned(), service, ..prepared::Query::default() };
-    lab.must(0, prepared::Request::Create(Box::new(query)))?;
+    cluster.must(0, prepared::Request::Create(Box::new(query)))?;
     for datacenter in ["dc1", "dc2"] {
         let (name, agent, read) = ("q".to_owned(), String::new(), ReadOptions::default());
         let execute = prepared::Request::Execute { name, limit: 0, near: None, agent, client: None, read };
-        lab.silent = rng.one_in(2).then_some(1);
-        let id = lab.send(0, Call::new(execute));
-        let delay = millis(if lab.silent.take().is_some() { 2_000 } else { 0 });
-        let result = match lab.wait(id)? {
+        cluster.silent = rng.one_in(2).then_some(1);
+        let id = cluster.send(0, Call::new(execute));
+        let delay = millis(if cluster.silent.take().is_some() { 2_000 } else { 0 });
+        let result = match cluster.wait(id)? {
             (took, Ok(Response::Executed(read))) => Some((took, read.value.datacenter, read.value.failovers)),
             _ => None,
         };
         same!("forward/failover", result, Some((delay, datacenter.to_owned(), 1)), "a query without local instances");
-        lab.must(1, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
+        cluster.must(1, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
     }
 
-    let request = blocking(get("k", stale()), index_of(lab.must(1, get("k", stale()))?), None);
-    let id = lab.send(0, Call { datacenter: Some("dc2".to_owned()), token: None, request });
-    same!("metrics/open-calls", lab.agents[1].open_calls(), (1, 0), "the calls for a remote query");
-    lab.feed(0, Input::Hangup { id });
-    same!("forward/cancel", lab.agents[1].open_calls(), (0, 0), "the remote calls after a disconnection");
+    let request = blocking(get("k", stale()), index_of(cluster.must(1, get("k", stale()))?), None);
+    let id = cluster.send(0, Call { datacenter: Some("dc2".to_owned()), token: None, request });
+    same!("metrics/open-calls", cluster.agents[1].open_calls(), (1, 0), "the calls for a remote query");
+    cluster.feed(0, Input::Hangup { id });
+    same!("forward/cancel", cluster.agents[1].open_calls(), (0, 0), "the remote calls after a disconnection");
     for event in [ServerEvent::NewLeader { name: "n1".to_owned() }, ServerEvent::InForce { version: Protocol::V10 }] {
-        let notice = (0, Notice::Servers(event));
-        same!("status/notices", lab.notices.iter().filter(|other| **other == notice).count(), 1, "{notice:?}");
+        let notice = Notice::Servers(event);
+        same!(
+            "status/notices",
+            cluster.notices.iter().filter(|(_, host, other)| *host == 0 && *other == notice).count(),
+            1,
+            "{notice:?}"
+        );
     }
     Ok(())
 }
 
 /// Checks that a client agent keeps a blocking query on a server until that server is silent after a probe.
 pub(super) fn silent_server(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::of(2, 1), |_| {})?;
-    let index = index_of(lab.must(2, get("k", stale()))?);
-    lab.run(millis(600));
-    lab.sent.clear();
-    let start = lab.now;
-    lab.send(2, Call::new(blocking(get("k", stale()), index, None)));
+    let mut cluster = Cluster::start(rng, Shape::of(2, 1), |_| {})?;
+    let index = index_of(cluster.must(2, get("k", stale()))?);
+    cluster.run(millis(600));
+    cluster.sent.clear();
+    let start = cluster.now;
+    cluster.send(2, Call::new(blocking(get("k", stale()), index, None)));
     // The timeouts are due after 0.5 s, 1.5 s and 3.5 s. Any reply shows that the server is alive.
     let (healthy, switch) = [(0, 1_500), (600, 3_500)][rng.below(2) as usize];
-    lab.run(millis(healthy));
-    lab.must(2, get("k", stale()))?;
-    let server = lab.forwards().next().map(|(sent, _)| sent.to);
-    lab.silent = server;
-    lab.run(millis(switch - healthy));
-    let moved = lab.forwards().find(|(sent, _)| Some(sent.to) != server).map(|(sent, _)| sent.at.since(start));
+    cluster.run(millis(healthy));
+    cluster.must(2, get("k", stale()))?;
+    let server = cluster.forwards().next().map(|(sent, _)| sent.to);
+    cluster.silent = server;
+    cluster.run(millis(switch - healthy));
+    let moved = cluster.forwards().find(|(sent, _)| Some(sent.to) != server).map(|(sent, _)| sent.at.since(start));
     same!("forward/next-server", moved, Some(millis(switch)), "the switch from a server that fails at {healthy} ms");
     Ok(())
 }

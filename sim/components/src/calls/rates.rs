@@ -12,7 +12,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::{get, instances, op, put, registration, stale, transaction};
 use crate::harness::{CheckOutcome, RngExt as _, brief};
 
@@ -64,27 +64,27 @@ struct Model {
 impl Model {
     /// Charges a request to the modeled rate limits of `host`. If the agent must reject the request, returns which
     /// limit was exceeded and that limit's burst size.
-    fn admit(&mut self, lab: &Lab, host: usize, is_write: bool) -> Option<(Busy, u64)> {
-        if !lab.agents[host].view().config().server {
-            let rate = self.limits.client.filter(|rate| !self.reads.take(lab.now, *rate))?;
+    fn admit(&mut self, cluster: &Cluster, host: usize, is_write: bool) -> Option<(Busy, u64)> {
+        if !cluster.agents[host].view().config().server {
+            let rate = self.limits.client.filter(|rate| !self.reads.take(cluster.now, *rate))?;
             self.operations.push(Operation::RpcExceeded);
             return Some((Busy::ClientRate, rate.burst.into()));
         }
         let (rate, bucket) =
             if is_write { (self.limits.writes, &mut self.writes) } else { (self.limits.reads, &mut self.reads) };
-        let rate = rate.filter(|rate| !bucket.take(lab.now, *rate))?;
+        let rate = rate.filter(|rate| !bucket.take(cluster.now, *rate))?;
         let is_enforced = !self.limits.is_permissive;
         self.operations.push(Operation::RateExceeded { is_write, is_enforced });
-        let what = if is_write && host == lab.leader() { Busy::LeaderRate } else { Busy::ServerRate };
+        let what = if is_write && host == cluster.leader() { Busy::LeaderRate } else { Busy::ServerRate };
         is_enforced.then_some((what, rate.burst.into()))
     }
 }
 
-fn cases(lab: &mut Lab) -> Result<Vec<Case>, String> {
+fn cases(cluster: &mut Cluster) -> Result<Vec<Case>, String> {
     use Class::{Exempt, Read, Write};
     let create = || session::Request::Create(session::NewSession::default());
     let (Response::SessionCreated(session), Response::AgentInfo(info)) =
-        (lab.must(0, create())?, lab.must(0, agent::Request::AgentInfo)?)
+        (cluster.must(0, create())?, cluster.must(0, agent::Request::AgentInfo)?)
     else {
         return Err(violation!("limits/accepted", "a response has the wrong type"));
     };
@@ -151,52 +151,52 @@ fn draw_limits(rng: &mut Rng) -> Result<RateLimits, String> {
 /// Sends random requests to agents whose rate limits change from time to time.
 pub(super) fn buckets(rng: &mut Rng) -> CheckOutcome {
     let (shape, is_old) = (Shape::of(*rng.pick(&[1, 3]), 1), rng.one_in(3));
-    let mut lab = Lab::start(rng, shape, |config| {
+    let mut cluster = Cluster::start(rng, shape, |config| {
         if is_old && !config.server {
             config.protocol = Protocol::V9;
         }
     })?;
-    let cases = cases(&mut lab)?;
-    let mut models = vec![Model::default(); lab.agents.len()];
+    let cases = cases(&mut cluster)?;
+    let mut models = vec![Model::default(); cluster.agents.len()];
     for step in 0..400 {
         if step % 50 == 0 {
             for (host, model) in models.iter_mut().enumerate() {
                 model.limits = draw_limits(rng)?;
-                lab.set_rates(host, model.limits)?;
+                cluster.set_rates(host, model.limits)?;
             }
         }
         if rng.one_in(8) {
-            lab.run(*rng.pick(&[TICK, millis(100) - TICK, millis(100), millis(250), millis(500)]));
+            cluster.run(*rng.pick(&[TICK, millis(100) - TICK, millis(100), millis(250), millis(500)]));
         }
-        let (host, case) = (lab.any_host(rng), rng.pick(&cases));
-        check_call(&mut lab, &mut models, host, case)?;
+        let (host, case) = (cluster.any_host(rng), rng.pick(&cases));
+        check_call(&mut cluster, &mut models, host, case)?;
     }
     Ok(())
 }
 
-fn check_call(lab: &mut Lab, models: &mut [Model], host: usize, case: &Case) -> CheckOutcome {
-    (0..models.len()).for_each(|host| drop(lab.operations(host)));
-    lab.sent.clear();
+fn check_call(cluster: &mut Cluster, models: &mut [Model], host: usize, case: &Case) -> CheckOutcome {
+    (0..models.len()).for_each(|host| drop(cluster.operations(host)));
+    cluster.sent.clear();
     // The HTTP server asks the published view first.
     let call = Call::new(case.request.clone());
-    let reply = match lab.agents[host].view().answer(lab.now, &call) {
+    let reply = match cluster.agents[host].view().answer(cluster.now, &call) {
         Some(reply) => reply,
-        None => lab.call(host, call)?,
+        None => cluster.call(host, call)?,
     };
-    let route: Vec<usize> = [host].into_iter().chain(lab.forwards().map(|(sent, _)| sent.to)).collect();
+    let route: Vec<usize> = [host].into_iter().chain(cluster.forwards().map(|(sent, _)| sent.to)).collect();
     let what = || format!("{} on the hosts {route:?}", brief(&case.request));
     let mut rejection = None;
     for (hop, at) in route.iter().enumerate() {
         same!("rate/rejected-call-stops", rejection, None::<(Busy, u64)>, "the limit before hop {hop} of {}", what());
         if case.class != Class::Exempt && !(hop > 0 && case.is_maintenance) {
-            rejection = models[*at].admit(lab, *at, case.class == Class::Write);
+            rejection = models[*at].admit(cluster, *at, case.class == Class::Write);
         }
     }
     if route.len() > 1 {
         models[host].operations.push(Operation::Rpc);
         models[host].operations.extend(rejection.map(|_| Operation::RpcExceeded));
     }
-    let is_old = lab.agents[host].view().config().protocol < Protocol::V10;
+    let is_old = cluster.agents[host].view().config().protocol < Protocol::V10;
     let expected = rejection.map(|(what, limit)| match what {
         Busy::ServerRate if is_old => Error::Busy { what: Busy::OpenCalls, limit },
         Busy::LeaderRate if is_old => Error::Busy { what: Busy::UncommittedBytes, limit },
@@ -204,11 +204,11 @@ fn check_call(lab: &mut Lab, models: &mut [Model], host: usize, case: &Case) -> 
     });
     let error = reply.err().filter(|error| *error != Error::NoSuchQuery);
     same!("rate/token-bucket", error, expected, "the error of {}", what());
-    models[lab.leader()].operations.extend(case.operation.filter(|_| rejection.is_none()));
+    models[cluster.leader()].operations.extend(case.operation.filter(|_| rejection.is_none()));
     for (at, model) in models.iter_mut().enumerate() {
         let mut expected = std::mem::take(&mut model.operations);
         expected.sort();
-        same!("metrics/operations", lab.operations(at), expected, "the operations of host {at} for {}", what());
+        same!("metrics/operations", cluster.operations(at), expected, "the operations of host {at} for {}", what());
     }
     Ok(())
 }
@@ -216,21 +216,23 @@ fn check_call(lab: &mut Lab, models: &mut [Model], host: usize, case: &Case) -> 
 /// Sets the rate limits to zero. Checks that cached reads are rejected, but that agents still synchronize their
 /// services with the catalog.
 pub(super) fn internal_calls(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |config| config.local.sync_interval = millis(5_000))?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.local.sync_interval = millis(5_000))?;
     let mut limits = RateLimits::default();
     let closed = Some(Rate::new(0.0, 0));
     (limits.client, limits.reads, limits.writes) = (closed, closed, closed);
     for (host, what) in [(0, Busy::ServerRate), (1, Busy::ClientRate)] {
-        lab.set_rates(host, limits)?;
-        let reply = lab.ask(host, cached::Request::new(instances(None, stale())))?;
+        cluster.set_rates(host, limits)?;
+        let reply = cluster.ask(host, cached::Request::new(instances(None, stale())))?;
         same!("rate/cache-is-limited", reply, Err(Error::Busy { what, limit: 0 }), "a cached read on host {host}");
         let service = agent::ServiceDefinition { name: "web".to_owned(), ..agent::ServiceDefinition::default() };
-        lab.must(host, agent::Request::RegisterService(Box::new(service)))?;
+        cluster.must(host, agent::Request::RegisterService(Box::new(service)))?;
     }
-    let count = |lab: &Lab| ["n1", "n2"].iter().filter_map(|node| lab.agents[0].store().service(node, "web")).count();
-    lab.wait_until("the services are in the catalog despite the rate limits", |lab| count(lab) == 2)?;
+    let count = |cluster: &Cluster| {
+        ["n1", "n2"].iter().filter_map(|node| cluster.agents[0].store().service(node, "web")).count()
+    };
+    cluster.wait_until("the services are in the catalog despite the rate limits", |cluster| count(cluster) == 2)?;
     for host in 0..2 {
-        lab.must(host, agent::Request::DeregisterService { id: "web".to_owned() })?;
+        cluster.must(host, agent::Request::DeregisterService { id: "web".to_owned() })?;
     }
-    lab.wait_until("the services have left the catalog despite the rate limits", |lab| count(lab) == 0)
+    cluster.wait_until("the services have left the catalog despite the rate limits", |cluster| count(cluster) == 0)
 }

@@ -9,7 +9,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use lictor_core::wire;
 
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::{bytes, get, list, op, put, registration, transaction};
 use crate::harness::{CheckOutcome, RngExt as _, brief};
 
@@ -26,7 +26,7 @@ pub(super) fn boundaries(rng: &mut Rng) -> CheckOutcome {
         session_ttl_max: millis(rng.between(20_000, 90_000)),
         ..Limits::default()
     };
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |config| {
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| {
         config.limits = limits.clone();
         (config.acl.datacenter, config.acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
     })?;
@@ -34,19 +34,19 @@ pub(super) fn boundaries(rng: &mut Rng) -> CheckOutcome {
         let cases =
             [keys(&limits, excess), transactions(rng, &limits, excess), sessions(&limits, excess), large(rng, excess)];
         for (request, error) in cases.into_iter().flatten() {
-            let (host, before) = (lab.any_host(rng), lab.agents[0].store().index());
+            let (host, before) = (cluster.any_host(rng), cluster.agents[0].store().index());
             // The content of a chunk is not valid, so only the error for its size is of interest.
             let is_chunk = matches!(request, Request::Snapshot(_));
-            let found = lab.ask(host, request.clone())?.err().filter(|found| !is_chunk || *found == error);
+            let found = cluster.ask(host, request.clone())?.err().filter(|found| !is_chunk || *found == error);
             same!("limits/size", found, (excess > 0).then_some(error), "the error of {}", brief(&request));
             if excess > 0 {
-                same!("limits/size", lab.agents[0].store().index(), before, "the index after {}", brief(&request));
+                same!("limits/size", cluster.agents[0].store().index(), before, "the index after {}", brief(&request));
             }
         }
     }
     for (request, error) in incomplete() {
-        let host = lab.any_host(rng);
-        same!("limits/required-field", lab.ask(host, request.clone())?, Err(error), "the reply to {request:?}");
+        let host = cluster.any_host(rng);
+        same!("limits/required-field", cluster.ask(host, request.clone())?, Err(error), "the reply to {request:?}");
     }
     Ok(())
 }

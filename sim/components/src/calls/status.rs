@@ -9,13 +9,13 @@ use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::put;
 use crate::harness::{CheckOutcome, RngExt as _, address, peer};
 
 /// Returns the information in an agent's published view.
-fn info(lab: &Lab, host: usize) -> Result<Box<agent::AgentInfo>, String> {
-    match lab.agents[host].view().answer(lab.now, &Call::new(agent::Request::AgentInfo)) {
+fn info(cluster: &Cluster, host: usize) -> Result<Box<agent::AgentInfo>, String> {
+    match cluster.agents[host].view().answer(cluster.now, &Call::new(agent::Request::AgentInfo)) {
         Some(Ok(Response::AgentInfo(info))) => Ok(info),
         other => Err(violation!("status/statistics", "a view answered a request for its statistics with {other:?}")),
     }
@@ -24,12 +24,13 @@ fn info(lab: &Lab, host: usize) -> Result<Box<agent::AgentInfo>, String> {
 /// Compares the statistics of each agent with the cluster's known state.
 pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
     let servers = *rng.pick(&[1, 2, 3]);
-    let mut lab = Lab::start(rng, Shape::of(servers, 1), |config| "9.9".clone_into(&mut config.settings.version))?;
-    let leader = lab.leader();
-    lab.must(servers, put("k", 1))?;
+    let mut cluster =
+        Cluster::start(rng, Shape::of(servers, 1), |config| "9.9".clone_into(&mut config.settings.version))?;
+    let leader = cluster.leader();
+    cluster.must(servers, put("k", 1))?;
     let misdirected =
-        lab.forwards().last().map(|(sent, _)| sent.envelope.clone()).expect("the put should be forwarded");
-    lab.run(millis(rng.between(200, 400)));
+        cluster.forwards().last().map(|(sent, _)| sent.envelope.clone()).expect("the put should be forwarded");
+    cluster.run(millis(rng.between(200, 400)));
     let members = (0..servers).map(|at| format!("{{Suffrage:Voter ID:{} Address:{}}}", peer(at).0, address(at)));
     let members = format!("[{}]", members.collect::<Vec<_>>().join(" "));
     for host in 0..=servers {
@@ -37,24 +38,24 @@ pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
         for number in 0..services {
             let checks = vec![agent::CheckDefinition { ttl: millis(60_000), ..agent::CheckDefinition::default() }; 2];
             let service = agent::ServiceDefinition { name: format!("s{number}"), checks, ..Default::default() };
-            lab.must(host, agent::Request::RegisterService(Box::new(service)))?;
+            cluster.must(host, agent::Request::RegisterService(Box::new(service)))?;
             // A server also counts its built-in service.
             same!(
                 "status/statistics",
-                info(&lab, host)?.stats["agent"]["services"],
+                info(&cluster, host)?.stats["agent"]["services"],
                 (number + 1 + u64::from(host < servers)).to_string(),
                 "services"
             );
         }
-        lab.must(host, agent::Request::SetLogLevel(level.to_owned()))?;
-        same!("status/log-level", info(&lab, host)?.config.log_level, level, "the log level of host {host}");
+        cluster.must(host, agent::Request::SetLogLevel(level.to_owned()))?;
+        same!("status/log-level", info(&cluster, host)?.config.log_level, level, "the log level of host {host}");
         for _ in 0..dropped {
             let mut envelope = misdirected.clone();
             (envelope.from, envelope.to) = *rng.pick(&[(peer(host), peer(host)), (peer(8), peer(9))]);
-            lab.feed(host, Input::Message(envelope));
+            cluster.feed(host, Input::Message(envelope));
         }
-        let raft = lab.agents[host].raft();
-        let (index, term) = (lab.agents[host].store().index().to_string(), raft.status().term.to_string());
+        let raft = cluster.agents[host].raft();
+        let (index, term) = (cluster.agents[host].store().index().to_string(), raft.status().term.to_string());
         let mut expected = vec![
             ("agent", "checks", (services * 2).to_string()),
             ("agent", "check_ttls", (services * 2).to_string()),
@@ -65,7 +66,7 @@ pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
         ];
         if host < servers {
             let contact =
-                if host == leader { "0".to_owned() } else { format!("{:?}", lab.now.since(raft.last_contact())) };
+                if host == leader { "0".to_owned() } else { format!("{:?}", cluster.now.since(raft.last_contact())) };
             expected.extend(["commit_index", "applied_index"].map(|name| ("raft", name, index.clone())));
             expected.extend([
                 ("consul", "leader", (host == leader).to_string()),
@@ -80,22 +81,22 @@ pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
         } else {
             expected.push(("consul", "known_servers", servers.to_string()));
         }
-        let stats = info(&lab, host)?.stats;
+        let stats = info(&cluster, host)?.stats;
         for (section, name, value) in expected {
             let found = stats.get(section).and_then(|section| section.get(name));
             same!("status/statistics", found, Some(&value), "{section}.{name} on host {host}");
         }
-        check_members(&mut lab, host, servers)?;
+        check_members(&mut cluster, host, servers)?;
     }
     Ok(())
 }
 
-fn check_members(lab: &mut Lab, host: usize, servers: usize) -> CheckOutcome {
+fn check_members(cluster: &mut Cluster, host: usize, servers: usize) -> CheckOutcome {
     let addresses = Response::Peers((0..servers).map(|at| address(at)).collect());
-    same!("status/peers", lab.must(host, status::Request::Peers)?, addresses, "the peers on host {host}");
-    let count = lab.agents[host].view().servers().voter_count();
+    same!("status/peers", cluster.must(host, status::Request::Peers)?, addresses, "the peers on host {host}");
+    let count = cluster.agents[host].view().servers().voter_count();
     same!("status/peers", count, if host < servers { servers } else { 0 }, "the servers in the view of host {host}");
-    let listed = match lab.must(host, operator::Request::RaftConfiguration { read: ReadOptions::default() })? {
+    let listed = match cluster.must(host, operator::Request::RaftConfiguration { read: ReadOptions::default() })? {
         Response::RaftConfiguration(listed) => listed.servers,
         _ => Vec::new(),
     };
@@ -103,7 +104,7 @@ fn check_members(lab: &mut Lab, host: usize, servers: usize) -> CheckOutcome {
         id: peer(at),
         node: Some(format!("n{}", at + 1)),
         address: address(at),
-        leader: at == lab.leader(),
+        leader: at == cluster.leader(),
         voter: true,
     };
     same!("status/peers", listed, (0..servers).map(server).collect::<Vec<_>>(), "the configuration on host {host}");
@@ -171,14 +172,14 @@ pub(super) fn tags(rng: &mut Rng) -> CheckOutcome {
 /// Sets an agent's wall clock repeatedly, and checks that the agent ignores corrections of less than a second.
 pub(super) fn wall_clock(rng: &mut Rng) -> CheckOutcome {
     let (epoch, second) = (Duration::from_secs(1_500_000_000), millis(1_000));
-    let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
     let mut known = None;
     for _ in 0..12 {
-        same!("clock/time-of-day", lab.agents[0].time_of_day(lab.now), known, "the wall-clock time");
+        same!("clock/time-of-day", cluster.agents[0].time_of_day(cluster.now), known, "the wall-clock time");
         let (error, pause) = (*rng.pick(&[TICK, second - TICK, second, second * 60]), millis(rng.below(300)));
         let time = if rng.one_in(2) { known.unwrap_or(epoch) + error } else { known.unwrap_or(epoch) - error };
-        lab.feed(0, Input::TimeOfDay(time));
-        lab.run(pause);
+        cluster.feed(0, Input::TimeOfDay(time));
+        cluster.run(pause);
         known = Some(known.filter(|_| error < second).unwrap_or(time) + pause);
     }
     Ok(())

@@ -8,18 +8,18 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::bytes;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Sends a write to the leader. `error` is a part of the expected error, or empty if the write must succeed.
-fn check(lab: &mut Lab, token: &str, request: &Request, error: &str, is_logged: bool) -> CheckOutcome {
-    let before = lab.agents[0].store().index();
-    let reply = lab.call(0, Call { token: Some(token.to_owned()), ..Call::new(request.clone()) })?;
+fn check(cluster: &mut Cluster, token: &str, request: &Request, error: &str, is_logged: bool) -> CheckOutcome {
+    let before = cluster.agents[0].store().index();
+    let reply = cluster.call(0, Call { token: Some(token.to_owned()), ..Call::new(request.clone()) })?;
     let text = reply.err().map(|error| error.to_string()).unwrap_or_default();
     let is_expected = text.contains(error) && text.is_empty() == error.is_empty();
     require!(is_expected, "writes/error", "{request:?} has the error {text:?}, expected {error:?}");
-    same!("writes/logged", lab.agents[0].store().index() > before, is_logged, "whether {token} logs {request:?}");
+    same!("writes/logged", cluster.agents[0].store().index() > before, is_logged, "whether {token} logs {request:?}");
     Ok(())
 }
 
@@ -30,15 +30,15 @@ fn create(token: TokenSpec) -> Request {
 /// Sends writes that are invalid, have no effect, or are exactly at a limit.
 pub(super) fn before_the_log(rng: &mut Rng) -> CheckOutcome {
     let (min, max) = (millis(rng.between(1_000, 9_000)), millis(rng.between(10_000, 90_000)));
-    let lab = &mut Lab::start(rng, Shape::of(1, 1), |config| {
+    let cluster = &mut Cluster::start(rng, Shape::of(1, 1), |config| {
         (config.acl.datacenter, config.acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
         (config.limits.token_ttl_min, config.limits.token_ttl_max) = (min, max);
     })?;
     let (id, read, spec) = (rng.uuid().to_string(), ReadOptions::default, TokenSpec::default);
     // A token without management rights must not be able to fill the log with writes to missing objects.
     for token in ["root", acl::ANONYMOUS] {
-        check(lab, token, &session::Request::Destroy { id: id.clone() }.into(), "", token == "root")?;
-        check(lab, token, &prepared::Request::Delete { id: id.clone() }.into(), "non-existent", token == "root")?;
+        check(cluster, token, &session::Request::Destroy { id: id.clone() }.into(), "", token == "root")?;
+        check(cluster, token, &prepared::Request::Delete { id: id.clone() }.into(), "non-existent", token == "root")?;
     }
     let mode = kv::PutMode::Acquire(Uuid::nil().to_string());
     for (request, error) in [
@@ -49,21 +49,21 @@ pub(super) fn before_the_log(rng: &mut Rng) -> CheckOutcome {
         (create(TokenSpec { accessor: Uuid::from_u128(0xff), ..spec() }), "reserved"),
         (create(TokenSpec { accessor: Uuid::from_u128(0x100), ..spec() }), ""),
     ] {
-        check(lab, "root", &request, error, error.is_empty())?;
+        check(cluster, "root", &request, error, error.is_empty())?;
     }
     let time = Duration::from_secs(1_500_000_000);
-    lab.feed(0, Input::TimeOfDay(time));
+    cluster.feed(0, Input::TimeOfDay(time));
     for (ttl, error) in [(min - TICK, "less than"), (min, ""), (max, ""), (max + TICK, "more than")] {
         let (ttl, expires) = if rng.one_in(2) { (Some(ttl), None) } else { (None, Some(time + ttl)) };
-        check(lab, "root", &create(TokenSpec { ttl, expires, ..spec() }), error, error.is_empty())?;
+        check(cluster, "root", &create(TokenSpec { ttl, expires, ..spec() }), error, error.is_empty())?;
     }
     let settings = operator::Autopilot::default();
     let autopilot = Request::from(operator::Request::SetAutopilotConfiguration { settings, cas: Some(Index(0)) });
-    check(lab, "root", &autopilot, "", false)?;
-    same!("writes/error", lab.must(0, autopilot)?, Response::Done(false), "a check-and-set with the index 0");
+    check(cluster, "root", &autopilot, "", false)?;
+    same!("writes/error", cluster.must(0, autopilot)?, Response::Done(false), "a check-and-set with the index 0");
 
     // A client agent rejects a malformed ID without asking a server.
-    lab.silent = Some(0);
+    cluster.silent = Some(0);
     let id = || "malformed".to_owned();
     for request in [
         Request::from(session::Request::Renew { id: id() }),
@@ -71,7 +71,7 @@ pub(super) fn before_the_log(rng: &mut Rng) -> CheckOutcome {
         prepared::Request::Get { id: id(), read: read() }.into(),
         prepared::Request::Delete { id: id() }.into(),
     ] {
-        same!("writes/error", lab.ask(1, request.clone())?.is_err(), true, "whether {request:?} fails");
+        same!("writes/error", cluster.ask(1, request.clone())?.is_err(), true, "whether {request:?} fails");
     }
     Ok(())
 }

@@ -6,39 +6,39 @@ use lictor_core::id::CallId;
 use lictor_core::rng::Rng;
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::mismatch;
 use crate::harness::requests::{bytes, put};
 
 /// Checks that a blocked stream receives an unmerged change after more than 16 MiB of writes to another key. A client
 /// that was disconnected during those writes must receive a merged change.
 pub(super) fn overflow(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;
-    lab.must(0, put("watched", 1))?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
+    cluster.must(0, put("watched", 1))?;
     let selection = Selection::new(vec![bytes("watched")], Vec::new(), &[]).expect("one key is a valid selection");
     let mut request = Request::new(selection, None, Consistency::Default);
-    let first = lab.send(0, Call::new(request.clone()));
-    request.continue_after(&wait_for_batch(&mut lab, first)?, millis(30_000));
-    let blocked = lab.send(0, Call::new(request.clone()));
+    let first = cluster.send(0, Call::new(request.clone()));
+    request.continue_after(&wait_for_batch(&mut cluster, first)?, millis(30_000));
+    let blocked = cluster.send(0, Call::new(request.clone()));
 
     let size = 200_000 + rng.below(300_000) as usize;
     let unrelated = put("other", size);
     for _ in 0..(18 << 20) / size {
-        lab.must(0, unrelated.clone())?;
-        lab.run(millis(10));
+        cluster.must(0, unrelated.clone())?;
+        cluster.run(millis(10));
     }
-    lab.must(0, put("watched", 2))?;
-    let resumed = lab.send(0, Call::new(request));
+    cluster.must(0, put("watched", 2))?;
+    let resumed = cluster.send(0, Call::new(request));
     for (name, id, kind) in [("blocked", blocked, EventKind::Change), ("resumed", resumed, EventKind::Merged)] {
-        let batch = wait_for_batch(&mut lab, id)?;
+        let batch = wait_for_batch(&mut cluster, id)?;
         let events: Vec<_> = batch.events.iter().map(|event| (event.kind, event.rows())).collect();
         same!("changes/full-journal", events, [(kind, 1_usize)], "the event kinds and row counts of a {name} stream");
     }
     Ok(())
 }
 
-fn wait_for_batch(lab: &mut Lab, id: CallId) -> Result<Batch, String> {
-    match lab.wait(id)?.1 {
+fn wait_for_batch(cluster: &mut Cluster, id: CallId) -> Result<Batch, String> {
+    match cluster.wait(id)?.1 {
         Ok(Response::Changes(read)) => Ok(*read.value),
         other => Err(mismatch("changes/full-journal", "the reply to a stream's read", &other, &"a batch")),
     }

@@ -10,7 +10,7 @@ mod validation;
 
 tests! {
     coordinator: check_job * 120;
-    formats: check * 60;
+    formats: check_event * 60, check_job * 60;
     health_gate: refusals, outcomes * 3;
     jobs: admission * 8, capacity, queue * 3, failed_writes * 16, session_watch * 4, termination * 8;
     output: heartbeats * 6, store_rate, truncation, routes * 8, idle_inbox * 3;

@@ -13,8 +13,8 @@ use lictor_core::rpc::{OutputAck, OutputSource};
 use lictor_core::time::{Duration, Instant};
 use uuid::Uuid;
 
-use super::runner::{QUIET_JOB, RULE, Rig, SECOND, STORED, enabled, path_of};
-use crate::harness::lab::{TICK, millis};
+use super::runner::{Pool, QUIET_JOB, RULE, SECOND, STORED, enabled, path_of};
+use crate::harness::cluster::{TICK, millis};
 use crate::harness::{CheckOutcome, RngExt as _, address, peer};
 
 const CHUNK: u64 = 4_096;
@@ -32,114 +32,118 @@ fn put(number: u64, bytes: u64) -> String {
 }
 
 /// Writes `count` full chunks, each of which must go to the store immediately.
-fn store_chunks(rig: &mut Rig, count: u64) -> CheckOutcome {
+fn store_chunks(pool: &mut Pool, count: u64) -> CheckOutcome {
     for number in 0..count {
-        rig.write(CHUNK, &put(number, CHUNK))?;
-        rig.reply(STORED, "credit 4096")?;
+        pool.write(CHUNK, &put(number, CHUNK))?;
+        pool.reply(STORED, "credit 4096")?;
     }
     Ok(())
 }
 
-fn acknowledge(rig: &mut Rig, open: bool, taken: u64, have: u64, expected: &str) -> CheckOutcome {
+fn acknowledge(pool: &mut Pool, open: bool, taken: u64, have: u64, expected: &str) -> CheckOutcome {
     let ack = OutputAck { inbox: INBOX, run: RunId(1), open, taken: taken as u32, have: have as u32, room: 1 << 19 };
-    rig.runner.handle_acknowledgement(rig.now, &ack);
-    rig.expect(expected)
+    pool.runner.handle_acknowledgement(pool.now, &ack);
+    pool.expect(expected)
 }
 
 /// Checks the bounds of the heartbeat interval, and the delay of a partial chunk.
 pub(super) fn heartbeats(rng: &mut Rng) -> CheckOutcome {
     let usual = rng.between(100, 5_000);
     let (wait, interval) = *rng.pick(&[(0, 2_000), (99, 100), (usual, usual), (86_400_001, 86_400_000)]);
-    let (mut rig, interval) = (Rig::running(rng, enabled(), &job(millis(wait), false))?, millis(interval));
+    let (mut pool, interval) = (Pool::running(rng, enabled(), &job(millis(wait), false))?, millis(interval));
     for number in 0..4 {
         let (bytes, gap) = (rng.between(2, CHUNK - 1), millis(rng.below(100)));
         if rng.one_in(2) {
-            rig.after(interval, &put(number, 0))?;
-            rig.pass(gap)?;
-            rig.reply(STORED, "")?;
+            pool.after(interval, &put(number, 0))?;
+            pool.pass(gap)?;
+            pool.reply(STORED, "")?;
         } else {
-            rig.write(1, "")?;
-            rig.pass(gap)?;
-            rig.write(bytes - 1, "")?;
-            rig.after(interval.min(FLUSH) - gap, &put(number, bytes))?;
-            rig.reply(STORED, &format!("credit {bytes}"))?;
+            pool.write(1, "")?;
+            pool.pass(gap)?;
+            pool.write(bytes - 1, "")?;
+            pool.after(interval.min(FLUSH) - gap, &put(number, bytes))?;
+            pool.reply(STORED, &format!("credit {bytes}"))?;
         }
     }
     // The exit code replaces a heartbeat that is due at the same time.
-    rig.now = rig.now + interval;
-    rig.exit(0, "exit 0")?;
-    rig.finish(0)
+    pool.now = pool.now + interval;
+    pool.exit(0, "exit 0")?;
+    pool.finish(0)
 }
 
 /// Checks that the store's rate limit applies after a burst of 1 MiB, but never delays a heartbeat.
 pub(super) fn store_rate(rng: &mut Rng) -> CheckOutcome {
     let (output_rate, has_exited) = (*rng.pick(&[1 << 10, 8 << 10]), rng.one_in(2));
-    let mut rig = Rig::running(rng, Exec { output_rate, ..enabled() }, &job(SECOND * 2, false))?;
-    store_chunks(&mut rig, 257)?;
-    rig.write(CHUNK, "")?;
+    let mut pool = Pool::running(rng, Exec { output_rate, ..enabled() }, &job(SECOND * 2, false))?;
+    store_chunks(&mut pool, 257)?;
+    pool.write(CHUNK, "")?;
     if has_exited {
-        rig.exit(0, "")?;
+        pool.exit(0, "")?;
     }
-    rig.after((Duration::from_secs(CHUNK) / output_rate).min(SECOND * 2), &put(257, CHUNK))?;
-    rig.reply(STORED, if has_exited { "exit 0" } else { "credit 4096" })
+    pool.after((Duration::from_secs(CHUNK) / output_rate).min(SECOND * 2), &put(257, CHUNK))?;
+    pool.reply(STORED, if has_exited { "exit 0" } else { "credit 4096" })
 }
 
 /// Checks that output beyond the limit is replaced by a single notice.
 pub(super) fn truncation(rng: &mut Rng) -> CheckOutcome {
     let limit = rng.between(1, 3_000);
-    let mut rig = Rig::running(rng, Exec { output_bytes: limit, ..enabled() }, QUIET_JOB)?;
-    rig.write(limit, "")?;
-    rig.write(1, &format!("discard, truncated {limit}"))?;
-    rig.write(CHUNK, "")?;
+    let mut pool = Pool::running(rng, Exec { output_bytes: limit, ..enabled() }, QUIET_JOB)?;
+    pool.write(limit, "")?;
+    pool.write(1, &format!("discard, truncated {limit}"))?;
+    pool.write(CHUNK, "")?;
     let expected =
         "x".repeat(limit as usize) + &format!("\n[lictor: the output is cut off here, after {limit} bytes]\n");
-    rig.after(FLUSH, &put(0, expected.len() as u64))?;
-    same!(RULE, rig.written, expected, "the truncated output");
-    rig.reply(STORED, "")
+    pool.after(FLUSH, &put(0, expected.len() as u64))?;
+    same!(RULE, pool.written, expected, "the truncated output");
+    pool.reply(STORED, "")
 }
 
 /// Checks the switch from the store to the direct stream, and the fallback to the store.
 pub(super) fn routes(rng: &mut Rng) -> CheckOutcome {
     let (first, bytes, has_exited) = (rng.below(3), rng.between(1, CHUNK - 1), rng.one_in(2));
     let direct_after = (first * CHUNK).saturating_sub(*rng.pick(&[0, CHUNK - 1]));
-    let mut rig = Rig::running(rng, Exec { direct_after, ..enabled() }, &job(SECOND * 60, true))?;
-    store_chunks(&mut rig, first)?;
-    rig.write(bytes, "")?;
+    let mut pool = Pool::running(rng, Exec { direct_after, ..enabled() }, &job(SECOND * 60, true))?;
+    store_chunks(&mut pool, first)?;
+    pool.write(bytes, "")?;
     let send = format!("send {first}+0 {bytes}");
-    if has_exited { rig.exit(0, &send) } else { rig.after(FLUSH, &format!("{send}, credit {}", 192 << 10)) }?;
+    if has_exited { pool.exit(0, &send) } else { pool.after(FLUSH, &format!("{send}, credit {}", 192 << 10)) }?;
     let fallback = format!("fallback, {}", put(first, bytes));
     match rng.below(3) {
-        0 if has_exited => return acknowledge(&mut rig, true, first + 1, first + 1, "exit 0"),
-        0 => return fill_stream(&mut rig, first, bytes),
-        1 => acknowledge(&mut rig, false, 0, 0, &fallback)?,
+        0 if has_exited => return acknowledge(&mut pool, true, first + 1, first + 1, "exit 0"),
+        0 => return fill_stream(&mut pool, first, bytes),
+        1 => acknowledge(&mut pool, false, 0, 0, &fallback)?,
         _ => {
-            (0..4).try_for_each(|_| rig.after(SECOND, &send))?;
-            rig.after(SECOND, &fallback)?;
+            (0..4).try_for_each(|_| pool.after(SECOND, &send))?;
+            pool.after(SECOND, &fallback)?;
         }
     }
     if !has_exited {
-        rig.reply(STORED, "")?;
-        rig.write(CHUNK, &put(first + 1, CHUNK))?;
-        rig.exit(0, "")?;
+        pool.reply(STORED, "")?;
+        pool.write(CHUNK, &put(first + 1, CHUNK))?;
+        pool.exit(0, "")?;
     }
-    rig.reply(STORED, "exit 0")?;
-    rig.finish(0)
+    pool.reply(STORED, "exit 0")?;
+    pool.finish(0)
 }
 
 /// Checks that a stream has at most 64 unacknowledged chunks. The chunk `first`, of `bytes` bytes, is in flight.
-fn fill_stream(rig: &mut Rig, first: u64, bytes: u64) -> CheckOutcome {
+fn fill_stream(pool: &mut Pool, first: u64, bytes: u64) -> CheckOutcome {
     for sent in 1..=64 {
-        acknowledge(rig, true, first, first + sent, "")?;
-        rig.write(1, "")?;
-        if sent < 64 { rig.after(FLUSH, &format!("send {first}+{sent} 1")) } else { rig.after(SECOND, "request ack") }?;
+        acknowledge(pool, true, first, first + sent, "")?;
+        pool.write(1, "")?;
+        if sent < 64 {
+            pool.after(FLUSH, &format!("send {first}+{sent} 1"))
+        } else {
+            pool.after(SECOND, "request ack")
+        }?;
     }
-    acknowledge(rig, true, first + 1, first + 64, &format!("send {first}+64 1, credit {bytes}"))?;
-    rig.pass(FLUSH)?;
-    acknowledge(rig, true, first + 65, first + 65, "credit 64")?;
-    rig.after(SECOND * 60, &format!("send {first}+65 0"))?;
-    acknowledge(rig, true, first + 66, first + 66, "")?;
-    rig.now = rig.now + SECOND * 60;
-    rig.exit(0, "exit 0")
+    acknowledge(pool, true, first + 1, first + 64, &format!("send {first}+64 1, credit {bytes}"))?;
+    pool.pass(FLUSH)?;
+    acknowledge(pool, true, first + 65, first + 65, "credit 64")?;
+    pool.after(SECOND * 60, &format!("send {first}+65 0"))?;
+    acknowledge(pool, true, first + 66, first + 66, "")?;
+    pool.now = pool.now + SECOND * 60;
+    pool.exit(0, "exit 0")
 }
 
 /// Checks that an inbox closes 75 seconds after its last request, and then notifies the reader and the sender.

@@ -1,4 +1,4 @@
-//! A test rig for the job runner of remote execution. The test acts as the servers, the commands and the clock.
+//! A test pool for the job runner of remote execution. The test acts as the servers, the commands and the clock.
 //!
 //! Each input method takes the expected outputs as a comma-separated list. The order of the list does not matter.
 
@@ -17,7 +17,7 @@ use lictor_core::time::{Duration, Instant};
 use uuid::Uuid;
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::TICK;
+use crate::harness::cluster::TICK;
 
 pub(super) const RULE: &str = "exec/runner";
 pub(super) const STORED: Reply = Ok(Response::Done(true));
@@ -48,7 +48,7 @@ pub(super) fn found(value: &str, index: u64, session: Option<SessionId>) -> Repl
     Ok(Response::KvEntries(Read { meta, value: vec![Arc::new(entry)] }))
 }
 
-pub(super) struct Rig {
+pub(super) struct Pool {
     pub(super) runner: Runner,
     pub(super) now: Instant,
     /// The number of the job that receives the inputs. Jobs are numbered from 1 in the order of their announcements.
@@ -57,7 +57,7 @@ pub(super) struct Rig {
     pub(super) written: Bytes,
 }
 
-impl Rig {
+impl Pool {
     pub(super) fn new(rng: &mut Rng, options: Exec) -> Self {
         let now = Instant::from_millis(rng.below(10_000_000));
         Self { runner: Runner::new(options, "n1"), now, job: 1, written: Bytes::new() }
@@ -65,10 +65,10 @@ impl Rig {
 
     /// Creates a runner and starts the command of `job`.
     pub(super) fn running(rng: &mut Rng, options: Exec, job: &str) -> Result<Self, String> {
-        let mut rig = Self::new(rng, options);
-        rig.offer(job)?;
-        rig.reply(STORED, STARTED)?;
-        Ok(rig)
+        let mut pool = Self::new(rng, options);
+        pool.offer(job)?;
+        pool.reply(STORED, STARTED)?;
+        Ok(pool)
     }
 
     /// Announces a job and answers its reads. The write of the acknowledgement stays open.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lictor_core::api::exec::{Commands, NamedCommand, Parameter};
-use lictor_core::exec::coordinator::{Canary, Coordinator, Options};
+use lictor_core::exec::coordinator::{Coordinator, Options};
 use lictor_core::exec::layout::CommandSpec;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -58,7 +58,7 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
     let shortest = Duration::from_nanos(u64::from(!is_invalid));
     let named = |name: &str, params: BTreeMap<String, String>| CommandSpec::Named { name: name.to_owned(), params };
     let mut other = None;
-    let defect = match rng.below(17) {
+    let defect = match rng.below(13) {
         0 => {
             options.wait = limit;
             "wait must not exceed 24h"
@@ -81,47 +81,28 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
             "the wait for a healthy service must"
         }
         5 => {
-            options.service = web();
-            options.service_name = if is_invalid { web() } else { String::new() };
-            "cannot be combined"
-        }
-        6 => {
-            options.wait_healthy = Some(DAY);
-            options.service_name = if is_invalid { String::new() } else { web() };
-            "wait-healthy needs service-name"
-        }
-        7 => {
-            (options.max_failures, options.max_parallel) = (1, (!is_invalid).then_some(1));
-            "max-failures applies only to a rollout"
-        }
-        8 => {
-            command = named("deploy", BTreeMap::new());
-            options.prefix = if is_invalid { "jobs" } else { "_rexec" }.to_owned();
-            "remove the prefix option"
-        }
-        9 => {
             options.prefix = if is_invalid { "_rexec//named" } else { "_rexec/names" }.to_owned();
             "is reserved for named commands"
         }
-        10 => {
+        6 => {
             (options.service_name, options.tag) = (web(), if is_invalid { "(" } else { "b" }.to_owned());
             "Failed to compile tag filter"
         }
-        11 => {
+        7 => {
             options.service_name = web();
             options.filter = if is_invalid { "Meta.rack == 7" } else { "Node.Meta.rack == 7" }.to_owned();
             "selectors begin with Node, Service or Checks"
         }
-        12 => {
+        8 => {
             command = named(if is_invalid { "" } else { "a" }, BTreeMap::new());
             "Must specify a command"
         }
-        13 => {
+        9 => {
             let (name, defect) = draw_command_name(rng);
             (command, other) = (named(&name, BTreeMap::new()), Some(defect));
             ""
         }
-        14 | 15 => {
+        10 | 11 => {
             let (names, defect) = draw_parameter_names(rng);
             (command, other) = (named("a", names.into_iter().map(|name| (name, web())).collect()), Some(defect));
             ""
@@ -136,17 +117,9 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
     let error = Coordinator::new(command.clone(), options.clone()).err().map(|error| error.to_string());
     require!(
         is_expected(error.as_ref(), defect),
-        "rollouts/invalid-job-rejected",
+        "exec/invalid-job-rejected",
         "the job {command:?} with {options:?} has the error {error:?}, expected {defect:?}"
     );
-    let sizes = [
-        ("1", Canary::Nodes(1)),
-        ("200", Canary::Nodes(200)),
-        ("1%", Canary::Percent(1)),
-        ("100%", Canary::Percent(100)),
-    ];
-    let (text, size) = *rng.pick(&sizes);
-    require!(Canary::parse(text) == Some(size), "rollouts/job-accepted", "the canary size `{text}` was misread");
     Ok(())
 }
 
@@ -231,7 +204,7 @@ pub(super) fn check_commands(rng: &mut Rng) -> CheckOutcome {
     let error = commands.check().err();
     require!(
         is_expected(error.as_ref(), defect),
-        "rollouts/invalid-command-rejected",
+        "exec/invalid-command-rejected",
         "the named command {name:?}, {command:?}, has the error {error:?}, expected {defect:?}"
     );
     Ok(())

@@ -10,7 +10,7 @@ use lictor_core::rng::Rng;
 use uuid::Uuid;
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::{Lab, Shape};
+use crate::harness::cluster::{Cluster, Shape};
 use crate::harness::requests::{bytes, get, instances, registration, stale};
 
 /// Checks the properties of requests and records that follow from their fields.
@@ -61,15 +61,15 @@ pub(super) fn properties(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks the translation of WAN addresses in a change stream, and the summary of whether writes are working.
 pub(super) fn responses(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
     let mut what = registration("x", "192.0.2.1", "web");
     what.node.tagged_addresses = Some([("wan".to_owned(), "192.0.2.9".to_owned())].into());
-    lab.must(0, catalog::Request::Register(what))?;
+    cluster.must(0, catalog::Request::Register(what))?;
     let selection = Selection::new(vec![bytes("b"), bytes("a/x")], vec![bytes("a/")], &["Web".to_owned()]);
     let selection = selection.expect("the selection should be valid");
     same!("api/selection", selection.key_names().collect::<Vec<_>>(), ["a/", "b"], "the selected keys");
     same!("api/selection", selection.services(), ["web"], "the selected services");
-    let mut response = lab.must(0, changes::Request::new(selection, None, Consistency::Stale))?;
+    let mut response = cluster.must(0, changes::Request::new(selection, None, Consistency::Stale))?;
     let found = [None, Some("dc1"), Some("dc2")].map(|asked| response.is_of_another(asked, "dc1"));
     same!("api/wan-addresses", found, [false, false, true], "whether a response is remote");
     response.use_outer_addresses();
@@ -79,7 +79,7 @@ pub(super) fn responses(rng: &mut Rng) -> CheckOutcome {
     let node = &read.value.events[0].services[0].instances[0].node;
     same!("api/wan-addresses", node.address, "192.0.2.9", "the translated address in a change stream");
 
-    let Response::Health(mut health) = lab.must(0, operator::Request::AutopilotHealth)? else {
+    let Response::Health(mut health) = cluster.must(0, operator::Request::AutopilotHealth)? else {
         return Err(
             "the response to an autopilot health request has the wrong type: expected a health report".to_owned()
         );

@@ -10,7 +10,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Deadlines, Duration, Instant};
 use lictor_core::{duration, wire};
 
-use crate::harness::lab::{TICK, millis};
+use crate::harness::cluster::{TICK, millis};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Opens and closes connections from a few addresses, while the limit per address changes.

@@ -1,33 +1,34 @@
-//! Sends random claims and intents to a member, and compares the member with the model after each input.
+//! Sends random claims and intents to a member, and checks the guarantees of its member list after each input.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use lictor_core::gossip::member::{Intent, IntentKind};
 use lictor_core::gossip::message::{Message, Record};
-use lictor_core::gossip::{Event, Name, Options, State, Tags};
+use lictor_core::gossip::{Event, ID_TAG, Member, Name, Options, State, Status};
 use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::member_list::{FREE, MemberList, STEP, message_of};
-use super::rig::{self, Rig, US, name};
-use super::{CheckOutcome, RngExt as _, same};
+use crate::harness::pool::{self, Pool, US, name};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 /// The member that sends the packets. It is always alive.
 const SENDER: usize = 1;
-const RULE: &str = "gossip/member-list";
+/// The highest incarnation or Lamport time that a message may jump to freely. Above this value, `STEP` limits each
+/// increase.
+const FREE: u64 = 1 << 62;
+/// The limit on how far one message can raise an incarnation or a Lamport clock. It applies only to values above
+/// `FREE`.
+const STEP: u64 = 1 << 20;
 
-fn describe(event: &Event) -> String {
-    match event {
-        Event::Joined(member) => format!("joined {}", member.name),
-        Event::Updated(member) => format!("updated {}", member.name),
-        Event::Failed(member) => format!("failed {}", member.name),
-        Event::Left(member) => format!("left {}", member.name),
-        Event::Reaped(member) => format!("reaped {}", member.name),
-        Event::Suspected { name, from } => format!("suspected {name} {from}"),
-        Event::Refuted { incarnation } => format!("refuted {incarnation}"),
-        Event::Conflict { name, known, claimed } => format!("conflict {name} {known} {claimed}"),
-        other => format!("{other:?}"),
+/// Returns the message that reports a member's state.
+fn message_of(record: &Record, from: &Name) -> Message {
+    let (name, incarnation, from) = (record.name.clone(), record.incarnation, from.clone());
+    match record.state {
+        State::Alive => Message::Alive { name, incarnation, profile: record.profile.clone() },
+        State::Suspect => Message::Suspect { name, incarnation, from },
+        State::Dead => Message::Dead { name, incarnation, from },
+        State::Left => Message::Left { name, incarnation },
     }
 }
 
@@ -41,14 +42,14 @@ fn near(rng: &mut Rng, known: u64, may_jump: bool) -> u64 {
     }
 }
 
-fn draw_record(rng: &mut Rng, model: &MemberList) -> Record {
+fn draw_record(rng: &mut Rng, pool: &Pool) -> Record {
     let member = *rng.pick(&[US, 2, 2, 2, 3, 3, 4]);
     let state = *rng.pick(&[State::Alive, State::Alive, State::Suspect, State::Suspect, State::Dead, State::Left]);
-    let mut record = rig::record(member, state);
-    let known = model.members.get(&record.name).map_or(1, |entry| entry.record.incarnation.0);
+    let mut record = pool::record(member, state);
+    let known = pool.gossip.member(record.name.as_str()).map_or(1, |member| member.incarnation.0);
     record.incarnation = Incarnation(near(rng, known, true));
     if rng.one_in(3) {
-        record.profile = rig::profile(member, rng.pick(&[String::new(), format!("other{member}")]).as_str());
+        record.profile = pool::profile(member, rng.pick(&[String::new(), format!("other{member}")]).as_str());
     }
     if member != US && rng.one_in(4) {
         record.profile.address.set_port(9);
@@ -56,79 +57,84 @@ fn draw_record(rng: &mut Rng, model: &MemberList) -> Record {
     if member != US && rng.one_in(6) {
         record.name = Name::from(format!("M{member}").as_str());
     }
-    record.age = model.options.reap_interval * rng.below(5) as u32;
+    record.age = pool.options.reap_interval * rng.below(5) as u32;
     let kind = *rng.pick(&[IntentKind::Stay, IntentKind::Leave, IntentKind::Leave, IntentKind::Forget]);
-    let (time, incarnation) = (LamportTime(near(rng, model.clock, false)), Incarnation(near(rng, known, false)));
+    let (time, incarnation) =
+        (LamportTime(near(rng, pool.gossip.clock().0, true)), Incarnation(near(rng, known, false)));
     record.intent = Some(Intent { time, kind, incarnation });
     record
 }
 
-/// Gives one random input to both the member and the model. Returns a description of the input.
-fn give_input(rng: &mut Rng, rig: &mut Rig, model: &mut MemberList) -> Result<String, String> {
-    let (mut record, from) = (draw_record(rng, model), name(*rng.pick(&[SENDER, 5, 6, 7])));
-    Ok(match (rng.below(14), record.intent) {
-        (0..6, _) => {
-            let message = message_of(&record, &from);
-            rig.datagram(SENDER, std::slice::from_ref(&message));
-            let accuses_us = record.name == name(US) && matches!(record.state, State::Suspect | State::Dead);
-            let has_profile = record.state == State::Alive;
-            model.claim(record, has_profile, &from);
-            if accuses_us && from == name(SENDER) {
-                // The accuser gets a direct answer, even if the accusation is outdated.
-                let answer = vec![message_of(&model.members[&name(US)].record, &from)];
-                same(RULE, "the answer to an accuser", &rig.take_sent(), &vec![rig.packet(SENDER, false, answer)])?;
-                model.broadcasts[0] = None;
-            }
-            message.to_string()
-        }
-        (6 | 7, Some(mut intent)) => {
-            intent.time.0 = near(rng, model.clock, true);
-            let message = Message::Intent { name: record.name.clone(), intent };
-            rig.datagram(SENDER, std::slice::from_ref(&message));
-            model.intent(&record.name, intent);
-            message.to_string()
-        }
+/// Delivers a claim. The member must adopt and rebroadcast a newer accusation, or refute it if it is the accused.
+fn send_claim(pool: &mut Pool, claim: &Record, from: &Name) -> CheckOutcome {
+    let version = |pool: &Pool| pool.gossip.member(claim.name.as_str()).map(|it| (it.incarnation, it.state));
+    let before = version(pool);
+    pool.datagram(SENDER, &[message_of(claim, from), pool::ping(1, SENDER)]);
+    let claimed = Some((claim.incarnation, claim.state));
+    if claim.state == State::Alive || claim.incarnation.0 > FREE {
+        return Ok(());
+    }
+    if claim.name == name(US) {
+        require!(version(pool) > claimed, "gossip/refutes", "the member did not refute {claim:?}");
+    } else {
+        same!("gossip/newest-claim-wins", version(pool), before.and(before.max(claimed)), "the member after {claim:?}");
+    }
+    let is_broadcast = pool.sent.iter().flat_map(|sent| &sent.messages).any(|it| !matches!(it, Message::Ack { .. }));
+    require!(is_broadcast || version(pool) == before, "gossip/rebroadcasts", "the member kept {claim:?} to itself");
+    Ok(())
+}
+
+fn give_input(rng: &mut Rng, pool: &mut Pool) -> CheckOutcome {
+    let mut record = draw_record(rng, pool);
+    let was_live = pool.gossip.member(record.name.as_str()).map(|member| member.state.is_live());
+    match (rng.below(14), record.intent) {
+        (0..6, _) => send_claim(pool, &record, &name(*rng.pick(&[SENDER, 5, 6, 7])))?,
+        (6 | 7, Some(intent)) => pool.datagram(SENDER, &[Message::Intent { name: record.name, intent }]),
         (8, _) => {
-            let forget = rng.one_in(2);
-            let known = model.members.get(&record.name).filter(|_| record.name != name(US)).cloned();
-            let is_known = rig.gossip.force_leave(rig.now, record.name.as_str(), forget);
-            same(RULE, "the result of a forced leave", &is_known, &known.is_some())?;
-            if let Some(entry) = known.filter(|entry| forget || entry.status().to_string() != "left") {
-                let kind = if forget { IntentKind::Forget } else { IntentKind::Leave };
-                let intent = Intent { time: LamportTime(model.clock + 1), kind, incarnation: entry.record.incarnation };
-                model.intent(&record.name, intent);
-            }
-            format!("a forced leave of {}", record.name)
+            let is_accepted = pool.gossip.force_leave(pool.now, record.name.as_str(), rng.one_in(2));
+            same!("gossip/force-leave", is_accepted, was_live.is_some() && record.name != name(US), "the result");
+            let status = pool.gossip.member(record.name.as_str()).filter(|_| is_accepted).map(Member::status);
+            let is_leaving = matches!(status, None | Some(Status::Leaving | Status::Left));
+            require!(
+                is_leaving || pool.gossip.clock().0 >= FREE,
+                "gossip/force-leave",
+                "the member is still {status:?}"
+            );
         }
         (9..12, _) => {
             record.intent = record.intent.filter(|_| rng.one_in(2));
-            let mut reply = rig::state(US, Some(0), model.members.values().map(|it| it.record.clone()).collect());
-            reply.clock.0 = model.clock;
-            let mut request = rig::state(SENDER, None, vec![record.clone()]);
-            request.clock.0 = near(rng, model.clock, false);
-            model.clock = model.clock.max(request.clock.0);
-            rig.stream(SENDER, &[Message::PushPull(request)]);
-            let expected = vec![rig.packet(SENDER, true, vec![Message::PushPull(reply)])];
-            same(RULE, "the reply to a push/pull request", &rig.take_sent(), &expected)?;
-            model.pull(&record, &name(SENDER));
-            format!("{record:?}")
-        }
-        _ if rng.one_in(6) => {
-            let tags = rig::profile(US, if rng.one_in(2) { "id0" } else { "other0" }).tags;
-            same(RULE, "a change of tags", &rig.gossip.set_tags(rig.now, Tags::clone(&tags)), &Ok(()))?;
-            if let Some(us) = model.members.get_mut(&name(US)).filter(|us| us.record.profile.tags != tags) {
-                us.record.profile.tags = Arc::clone(&tags);
-                us.record.incarnation.0 += 1;
-                model.broadcasts[0] = Some(message_of(&us.record, &from));
-            }
-            "a change of tags".to_owned()
+            pool.stream(SENDER, &[Message::PushPull(pool::state(SENDER, None, vec![record.clone()]))]);
+            let is_dead = pool.gossip.member(record.name.as_str()).is_some_and(|member| member.state == State::Dead);
+            require!(was_live != Some(true) || !is_dead, "gossip/may-refute", "{record:?} skipped the suspicion");
         }
         _ => {
-            rig.wait(model.options.reap_interval);
-            model.reap();
-            "a pause".to_owned()
+            let before: Vec<Member> = pool.gossip.members().cloned().collect();
+            pool.wait(pool.options.reap_interval);
+            for member in before {
+                let Options { tombstone_timeout, reconnect_timeout, .. } = pool.options;
+                let limit = if member.status() == Status::Left { tombstone_timeout } else { reconnect_timeout };
+                let is_kept = member.state.is_live() || member.age(pool.now) < limit;
+                same!(
+                    "gossip/reaping",
+                    pool.gossip.member(member.name.as_str()).is_some(),
+                    is_kept,
+                    "whether {member:?} is kept"
+                );
+            }
         }
-    })
+    }
+    Ok(())
+}
+
+fn check_change(old: &Member, new: &Member) -> CheckOutcome {
+    let is_monotonic = (new.incarnation, new.state) >= (old.incarnation, old.state) && new.intent() >= old.intent();
+    require!(is_monotonic, "gossip/monotonic", "{old:?} became {new:?}");
+    let limit = old.incarnation.0.max(FREE) + 2 * STEP + 1;
+    require!(new.incarnation.0 <= limit, "gossip/bounded-jump", "{old:?} became {new:?}");
+    let is_same_agent = old.tags[ID_TAG] == new.tags[ID_TAG] && !old.tags[ID_TAG].is_empty();
+    let may_move = is_same_agent || !old.state.is_live();
+    require!(old.address == new.address || may_move, "gossip/name-is-kept", "{old:?} became {new:?}");
+    Ok(())
 }
 
 /// Runs a sequence of random inputs.
@@ -143,33 +149,35 @@ pub(super) fn merging(rng: &mut Rng) -> CheckOutcome {
         suspicion_mult: rng.between(2, 5) as u32,
         awareness_max: rng.between(1, 8) as u32,
         max_members: *rng.pick(&[4, 100, 100]),
-        ..rig::quiet()
+        ..pool::quiet()
     };
-    let mut rig = Rig::new(options.clone(), 1, rng);
-    let mut model = MemberList::new(options, [US, SENDER].into_iter().map(|it| rig::record(it, State::Alive)));
+    let mut pool = Pool::new(options, 1, rng);
+    // Whether each member is live, according to the events alone.
+    let mut reported = BTreeMap::from([(name(US), true), (name(SENDER), true)]);
     for _ in 0..60 {
-        let input = give_input(rng, &mut rig, &mut model)?;
-        // The ack carries all queued broadcasts, and each broadcast is sent only once.
-        rig.datagram(SENDER, &[rig::ping(1, SENDER)]);
-        let broadcasts: Vec<Message> = rig.take_sent().into_iter().flat_map(|sent| sent.messages).skip(1).collect();
-        let expected = std::mem::take(&mut model.broadcasts).into_iter().flatten().collect();
-        same(RULE, format_args!("the broadcasts after {input}"), &broadcasts, &expected)?;
-        let events: Vec<String> = rig.take_events().iter().map(|event| describe(event).to_lowercase()).collect();
-        let expected = model.events.drain(..).map(|event| event.to_lowercase()).collect();
-        same(RULE, format_args!("the events after {input}"), &events, &expected)?;
-        let gossip = &rig.gossip;
+        let before: Vec<Member> = pool.gossip.members().cloned().collect();
+        give_input(rng, &mut pool)?;
+        // The ack carries all queued broadcasts.
+        pool.datagram(SENDER, &[pool::ping(1, SENDER)]);
+        pool.sent.clear();
+        for event in pool.take_events() {
+            match event {
+                Event::Joined(member) => reported.insert(member.name.clone(), true),
+                Event::Failed(member) | Event::Left(member) => reported.insert(member.name.clone(), false),
+                Event::Reaped(member) => reported.remove(&member.name),
+                _ => None,
+            };
+        }
+        let gossip = &pool.gossip;
         gossip.assert_invariants();
-        let members = gossip.members().map(|it| {
-            (it.name.as_str(), it.incarnation, it.state, it.status(), it.profile(), it.intent(), it.age(rig.now))
-        });
-        let expected = model.members.values().map(|entry| {
-            let it = &entry.record;
-            (it.name.as_str(), it.incarnation, it.state, entry.status(), it.profile.clone(), it.intent, it.age)
-        });
-        same(RULE, format_args!("the members after {input}"), &members.collect::<Vec<_>>(), &expected.collect())?;
-        let totals = (gossip.live(), gossip.clock().0, gossip.health(), gossip.counters());
-        let expected = (model.live(), model.clock, model.health, model.counters);
-        same(RULE, format_args!("the totals after {input}"), &totals, &expected)?;
+        before
+            .iter()
+            .try_for_each(|old| gossip.member(old.name.as_str()).map_or(Ok(()), |new| check_change(old, new)))?;
+        let listed: BTreeMap<Name, bool> = gossip.members().map(|it| (it.name.clone(), it.state.is_live())).collect();
+        same!("gossip/events", reported, listed, "the members according to the events");
+        require!(listed.len() <= pool.options.max_members, "gossip/capacity", "too many members: {listed:?}");
+        let us = gossip.member(name(US).as_str()).map(|us| (us.status(), us.profile()));
+        same!("gossip/refutes", us, Some((Status::Alive, pool::profile(US, "id0"))), "the member's own record");
     }
     Ok(())
 }

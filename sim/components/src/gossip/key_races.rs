@@ -6,8 +6,8 @@ use lictor_core::gossip::{
 };
 use lictor_core::rng::Rng;
 
-use super::rig::{self, START, address, ms};
-use super::{CheckOutcome, holds, same};
+use crate::harness::CheckOutcome;
+use crate::harness::pool::{self, START, address, millis};
 
 const RULE: &str = "gossip/key-races";
 
@@ -28,9 +28,9 @@ struct Pair {
 impl Pair {
     fn new(rng: &mut Rng) -> Self {
         let members = [0, 1].map(|number| {
-            let mut member = rig::start(number, &rig::quiet(), rng);
-            let other = Message::PushPull(rig::state(9, None, vec![rig::record(1 - number, State::Alive)]));
-            member.handle_stream(START, address(9), &rig::pack(&rig::quiet(), &[other]));
+            let mut member = pool::start(number, &pool::quiet(), rng);
+            let other = Message::PushPull(pool::state(9, None, vec![pool::record(1 - number, State::Alive)]));
+            member.handle_stream(START, address(9), &pool::pack(&pool::quiet(), &[other]));
             while member.poll_transmit().is_some() {}
             let keyring = Keyring::new([key(0), key(1)]).expect("the keyring should be valid");
             member.encrypt(Encryption { keyring, verify_incoming: false, verify_outgoing: true }, rng.bytes());
@@ -75,11 +75,8 @@ impl Pair {
             errors.len() == expected.len()
                 && errors.iter().zip(expected).all(|((name, text), it)| name.as_str() == it.0 && text.contains(it.1))
         });
-        holds(
-            RULE,
-            agrees,
-            format_args!("the operation of m{member} has the errors {errors:?}, but expected {expected:?}"),
-        )
+        require!(agrees, RULE, "the operation of m{member} has the errors {errors:?}, but expected {expected:?}");
+        Ok(())
     }
 }
 
@@ -114,7 +111,7 @@ pub(super) fn slow_disk(rng: &mut Rng) -> CheckOutcome {
     let error = rng.one_in(2).then_some("disk");
     for (revision, replies) in [(pair.pending.saturating_sub(1), 0), (pair.pending, 1)] {
         pair.members[1].handle_keyring_stored(START, revision, error);
-        same(RULE, "the number of replies after a write", &pair.deliver_from(1), &replies)?;
+        same!(RULE, pair.deliver_from(1), replies, "the number of replies after a write");
     }
     pair.check(0, error.map(|error| ("m1", error)).as_slice())
 }
@@ -131,14 +128,14 @@ pub(super) fn interruptions(rng: &mut Rng) -> CheckOutcome {
     if disturbance == 0 {
         // Without a decision, the change blocks other changes for two minutes.
         for (time, is_blocked) in [(119_999, true), (120_000, false)] {
-            pair.members[0].handle_timeout(START + ms(time));
-            pair.members[0].query_keys(START + ms(time), KeyOperation::Install(key(2)));
-            same(RULE, "whether a new change is rejected", &pair.members[0].poll_event().is_some(), &is_blocked)?;
+            pair.members[0].handle_timeout(START + millis(time));
+            pair.members[0].query_keys(START + millis(time), KeyOperation::Install(key(2)));
+            same!(RULE, pair.members[0].poll_event().is_some(), is_blocked, "whether a new change is rejected");
         }
         return Ok(());
     }
     if disturbance == 1 {
-        pair.members[0].handle_datagram(START, address(2), &rig::pack(&rig::quiet(), &[rig::alive(2, 1)]));
+        pair.members[0].handle_datagram(START, address(2), &pool::pack(&pool::quiet(), &[pool::alive(2, 1)]));
     }
     pair.members[0].decide_keys(START, id + 1, KeyDecision::TakeBack);
     pair.members[0].decide_keys(START, id, KeyDecision::Proceed);
@@ -151,7 +148,7 @@ pub(super) fn interruptions(rng: &mut Rng) -> CheckOutcome {
     pair.members[0].decide_keys(START, id, KeyDecision::TakeBack);
     pair.settle();
     if disturbance == 2 {
-        pair.members[0].handle_timeout(START + ms(3_000));
+        pair.members[0].handle_timeout(START + millis(3_000));
     } else {
         pair.members[1].handle_keyring_stored(START, pair.pending, Some("disk"));
         pair.settle();

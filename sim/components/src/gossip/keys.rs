@@ -10,8 +10,8 @@ use lictor_core::gossip::{
 use lictor_core::rng::Rng;
 use lictor_core::time::Instant;
 
-use super::rig::{self, START, US, address, ms, name};
-use super::{CheckOutcome, RngExt as _, holds, same};
+use crate::harness::pool::{self, START, US, address, millis, name};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "gossip/key-operations";
 /// The number of running members.
@@ -49,7 +49,7 @@ fn numbers(ring: &Keyring) -> Vec<u8> {
 
 /// Changes a keyring that is nearly full.
 pub(super) fn keyring(rng: &mut Rng) -> CheckOutcome {
-    same(RULE, "a keyring without keys", &Keyring::new([]), &Err(KeyError::Empty))?;
+    same!(RULE, Keyring::new([]), Err(KeyError::Empty), "a keyring without keys");
     let mut model: Vec<u8> = (0..15).collect();
     let mut ring = Keyring::new((0..15).chain([3]).map(key)).expect("15 keys should fit in a keyring");
     for _ in 0..20 {
@@ -60,7 +60,7 @@ pub(super) fn keyring(rng: &mut Rng) -> CheckOutcome {
             _ => ring.remove(&key(number)),
         };
         let expected = apply(&mut model, &operation, number);
-        same(RULE, operation.name(), &(result, &numbers(&ring)), &(expected, &model))?;
+        same!(RULE, (result, &numbers(&ring)), (expected, &model), "{}", operation.name());
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ struct Pool {
 impl Pool {
     /// Runs the pool until the first member reports the outcome of the operation `id`.
     fn outcome(&mut self, id: u64) -> Result<KeyOutcome, String> {
-        let (mut outcome, end) = (None, self.now + ms(20_000));
+        let (mut outcome, end) = (None, self.now + millis(20_000));
         while self.now <= end {
             let mut is_idle = true;
             for from in 0..MEMBERS {
@@ -99,7 +99,7 @@ impl Pool {
                     is_idle = false;
                     let is_stream = matches!(transmit, Transmit::Stream { .. });
                     let (Transmit::Datagram { to, bytes } | Transmit::Stream { to, bytes }) = transmit;
-                    holds(RULE, bytes[5] == 1, "a key message was sent as plaintext")?;
+                    require!(bytes[5] == 1, RULE, "a key message was sent as plaintext");
                     let Some(to) = (0..MEMBERS).find(|member| address(*member) == to) else { continue };
                     if to == MEMBERS - 1 && self.receives == 0 {
                         self.missed.push((self.now, is_stream));
@@ -118,11 +118,11 @@ impl Pool {
                 if let Some(outcome) = outcome {
                     return Ok(outcome);
                 }
-                self.now = self.members[US].poll_timeout().unwrap_or(Instant::NEVER).min(end + ms(1));
+                self.now = self.members[US].poll_timeout().unwrap_or(Instant::NEVER).min(end + millis(1));
                 self.members[US].handle_timeout(self.now);
             }
         }
-        holds(RULE, false, "a keyring operation did not end").map(|()| KeyOutcome::default())
+        Err(violation!(RULE, "a keyring operation did not end"))
     }
 
     /// Checks each member's primary key and set of keys.
@@ -133,25 +133,26 @@ impl Pool {
         };
         let rings = self.members.iter().filter_map(|member| Some(sorted(numbers(&member.encryption()?.keyring))));
         let expected: Vec<Vec<u8>> = model.iter().cloned().map(sorted).collect();
-        same(RULE, format_args!("the keyrings after {subject}"), &rings.collect(), &expected)
+        same!(RULE, rings.collect::<Vec<_>>(), expected, "the keyrings after {subject}");
+        Ok(())
     }
 }
 
 /// Tests one keyring operation in a pool with random problems. A member may lack a key, stop responding or be marked as
 /// failed. A member may also not have been rediscovered after a restart.
 pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
-    let (options, obstacle) = (rig::quiet(), rng.below(8));
+    let (options, obstacle) = (pool::quiet(), rng.below(8));
     let (has_failed, has_unmet, is_silent) = (obstacle == 0, obstacle == 1, obstacle == 2 || obstacle == 3);
     let mut model: Vec<Vec<u8>> =
         (0..MEMBERS).map(|_| if rng.one_in(6) { vec![0, 2] } else { vec![0, 1, 2] }).collect();
-    let mut records: Vec<_> = (0..MEMBERS).map(|member| rig::record(member, State::Alive)).collect();
-    records.push(rig::record(5, if has_failed { State::Dead } else { State::Left }));
-    let everyone = rig::pack(&options, &[Message::PushPull(rig::state(9, None, records))]);
+    let mut records: Vec<_> = (0..MEMBERS).map(|member| pool::record(member, State::Alive)).collect();
+    records.push(pool::record(5, if has_failed { State::Dead } else { State::Left }));
+    let everyone = pool::pack(&options, &[Message::PushPull(pool::state(9, None, records))]);
     let mut pool =
         Pool { members: Vec::new(), now: START, receives: u64::MAX, missed: Vec::new(), requests: Vec::new() };
     let initial = model.clone();
     let start = |number: usize, rng: &mut Rng| {
-        let mut member = rig::start(number, &options, rng);
+        let mut member = pool::start(number, &options, rng);
         member.handle_stream(START, address(9), &everyone);
         while member.poll_transmit().is_some() {}
         let keyring = Keyring::new(initial[number].iter().copied().map(key)).expect("the keyring should be valid");
@@ -190,7 +191,7 @@ pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
             pool.check_rings(&subject, rings)?;
             if rng.one_in(3) {
                 pool.members[US].decide_keys(pool.now, id, KeyDecision::TakeBack);
-                same(RULE, "the errors of a rollback", &pool.outcome(id)?.errors, &errors)?;
+                same!(RULE, pool.outcome(id)?.errors, errors, "the errors of a rollback");
                 return pool.check_rings("a rollback", &model);
             }
             pool.members[US].decide_keys(pool.now, id, KeyDecision::Proceed);
@@ -201,21 +202,21 @@ pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
     }
     let agrees = outcome.errors.keys().eq(errors.keys())
         && outcome.errors.values().zip(errors.values()).all(|(actual, expected)| actual.starts_with(expected));
-    holds(RULE, agrees, format_args!("{subject} failed with {:?}, but expected {errors:?}", outcome.errors))?;
-    same(RULE, "the number of members", &outcome.members, &(MEMBERS + usize::from(has_failed || has_unmet)))?;
+    require!(agrees, RULE, "{subject} failed with {:?}, but expected {errors:?}", outcome.errors);
+    same!(RULE, outcome.members, (MEMBERS + usize::from(has_failed || has_unmet)), "the number of members");
     let mut listed = BTreeMap::new();
     for number in model.iter().take(if is_list { MEMBERS - usize::from(is_silent) } else { 0 }).flatten() {
         *listed.entry(*number).or_insert(0) += 1;
     }
-    same(
+    same!(
         RULE,
-        "the listed keys",
-        &outcome.keys.iter().map(|(key, count)| (key.as_bytes()[0], *count)).collect(),
-        &listed,
-    )?;
+        outcome.keys.iter().map(|(key, count)| (key.as_bytes()[0], *count)).collect::<BTreeMap<_, _>>(),
+        listed,
+        "the listed keys"
+    );
     if !pool.missed.is_empty() {
-        let resends: Vec<_> = (0..8).map(|attempt| (START + ms(400 * attempt), attempt % 3 == 2)).collect();
-        holds(RULE, pool.missed.starts_with(&resends), format_args!("a request was resent as {:?}", pool.missed))?;
+        let resends: Vec<_> = (0..8).map(|attempt| (START + millis(400 * attempt), attempt % 3 == 2)).collect();
+        require!(pool.missed.starts_with(&resends), RULE, "a request was resent as {:?}", pool.missed);
     }
     if errors.is_empty() || is_install {
         model = changed;
@@ -226,9 +227,10 @@ pub(super) fn operation(rng: &mut Rng) -> CheckOutcome {
     for (_, bytes) in pool.requests.iter().filter(|(to, _)| *to == 1) {
         restarted.handle_datagram(pool.now, address(US), bytes);
         let ring = restarted.encryption().map(|encryption| numbers(&encryption.keyring));
-        same(RULE, "the keyring after a request from before a restart", &ring.as_ref(), &Some(&initial[1]))?;
+        same!(RULE, ring.as_ref(), Some(&initial[1]), "the keyring after a request from before a restart");
     }
     // The operation has ended, so all 16 slots for operations are free.
     let accepted = (0..17).filter_map(|_| pool.members[US].query_keys(pool.now, KeyOperation::List)).count();
-    same(RULE, "the number of concurrent operations", &accepted, &16)
+    same!(RULE, accepted, 16, "the number of concurrent operations");
+    Ok(())
 }

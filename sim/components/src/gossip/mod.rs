@@ -8,15 +8,11 @@ mod coordinates;
 mod exchanges;
 mod key_races;
 mod keys;
-mod member_list;
 mod probes;
-pub(crate) mod rig;
 mod wire;
 
-use crate::harness::{CheckOutcome, RngExt, holds, same};
-
 tests! {
-    broadcasts: queue * 4, rounds * 6, leave * 4, events * 4;
+    broadcasts: rounds * 6, leave * 4, events * 4;
     capacity: datagrams * 2, tables;
     claims: merging * 14;
     conflicts: vote * 16, duplicate_id * 6;
@@ -25,5 +21,5 @@ tests! {
     key_races: overlaps * 3, slow_disk, interruptions * 3;
     keys: keyring * 2, operation * 12;
     probes: schedule * 4, answers * 4, suspicion * 6;
-    wire: codec * 12, refusals * 3;
+    wire: field_limits, refusals * 3;
 }

@@ -1,6 +1,6 @@
 //! Assertions that return an error, so that callers can add context. The macros are in scope in the whole crate.
 
-use std::fmt::{Debug, Display};
+use std::fmt::Debug;
 
 /// The result of a test or an assertion.
 pub(crate) type CheckOutcome = Result<(), String>;
@@ -36,18 +36,6 @@ macro_rules! exercised {
     ($case:literal) => {
         lictor_base::reached!(concat!("component test ", $case))
     };
-}
-
-/// Checks that `actual` equals `expected`. `what` names the value.
-pub(crate) fn same<T: PartialEq + Debug>(rule: &str, what: impl Display, actual: &T, expected: &T) -> CheckOutcome {
-    same!(rule, actual, expected, "{what}");
-    Ok(())
-}
-
-/// Checks a condition, and reports `problem` if the condition is false.
-pub(crate) fn holds(rule: &str, condition: bool, problem: impl Display) -> CheckOutcome {
-    require!(condition, rule, "{problem}");
-    Ok(())
 }
 
 /// Builds the error for two values that differ.

@@ -5,14 +5,18 @@ mod assertions;
 #[macro_use]
 pub(crate) mod table;
 
-pub(crate) mod lab;
+pub(crate) mod cluster;
+pub(crate) mod interceptor;
+pub(crate) mod peers;
+pub(crate) mod pool;
 pub(crate) mod requests;
-pub(crate) mod server;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-pub(crate) use assertions::{CheckOutcome, brief, holds, mismatch, same};
+pub(crate) use assertions::{CheckOutcome, brief, mismatch};
 use lictor_core::config::Config;
+use lictor_core::file::FileOp;
 use lictor_core::id::PeerId;
 pub(crate) use lictor_model::random::RngExt;
 
@@ -27,14 +31,33 @@ pub(crate) fn address(host: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, high, low], 8300))
 }
 
-/// Returns the number of the host that an address belongs to.
-pub(crate) fn host_at(address: SocketAddr) -> Option<usize> {
-    let IpAddr::V4(ip) = address.ip() else { return None };
+/// Returns the number of the host that an address belongs to, or `usize::MAX` if there is none.
+pub(crate) fn host_at(address: SocketAddr) -> usize {
+    let IpAddr::V4(ip) = address.ip() else { return usize::MAX };
     let [_, _, high, low] = ip.octets();
-    usize::from(u16::from_be_bytes([high, low])).checked_sub(1)
+    usize::from(u16::from_be_bytes([high, low])).wrapping_sub(1)
 }
 
 /// Returns a host's default configuration.
 pub(crate) fn config(host: usize) -> Config {
     Config::new(peer(host), format!("n{}", host + 1), address(host))
+}
+
+/// Applies file operations to files in memory.
+pub(crate) fn apply(files: &mut BTreeMap<String, Vec<u8>>, operations: &[FileOp]) {
+    for operation in operations {
+        let mut name = operation.file();
+        let mut content = files.remove(name).unwrap_or_default();
+        match operation {
+            FileOp::Write { offset, bytes, .. } => {
+                let range = *offset as usize..*offset as usize + bytes.len();
+                content.resize(content.len().max(range.end), 0);
+                content[range].copy_from_slice(bytes);
+            }
+            FileOp::Truncate { size, .. } => content.resize(*size as usize, 0),
+            FileOp::Rename { to, .. } => name = to,
+            FileOp::Remove { .. } => continue,
+        }
+        files.insert(name.clone(), content);
+    }
 }

@@ -8,7 +8,7 @@ use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::harness::lab::{Lab, Shape};
+use crate::harness::cluster::{Cluster, Shape};
 use crate::harness::requests::{bytes, op, put, stale, transaction};
 use crate::harness::{CheckOutcome, RngExt as _};
 
@@ -16,20 +16,20 @@ use crate::harness::{CheckOutcome, RngExt as _};
 const LIMIT_BYTES: usize = 8 << 20;
 const MAX_KEY_BYTES: usize = 20;
 
-fn start(rng: &mut Rng, offload_rows: usize) -> Result<Lab, String> {
-    let mut lab = Lab::start(rng, Shape::LONE, |config| {
+fn start(rng: &mut Rng, offload_rows: usize) -> Result<Cluster, String> {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         let limits = &mut config.limits;
         (limits.value_bytes, limits.key_bytes, limits.txn_ops) = (9 << 20, MAX_KEY_BYTES, 20_000);
         limits.offload_rows = Some(offload_rows);
     })?;
-    lab.feed(0, Input::TimeOfDay(Duration::from_secs(1_500_000_000)));
-    Ok(lab)
+    cluster.feed(0, Input::TimeOfDay(Duration::from_secs(1_500_000_000)));
+    Ok(cluster)
 }
 
 /// Enables history for `k/`, and returns the index at which the history starts.
-fn enable(lab: &mut Lab) -> Result<Index, String> {
-    lab.must(0, Request::Enable { prefix: bytes("k/"), settings: Settings::default() })?;
-    Ok(lab.agents[0].store().visible_index())
+fn enable(cluster: &mut Cluster) -> Result<Index, String> {
+    cluster.must(0, Request::Enable { prefix: bytes("k/"), settings: Settings::default() })?;
+    Ok(cluster.agents[0].store().visible_index())
 }
 
 /// Checks that a read of a prefix runs in the background if the prefix has many keys, or had many keys in the past. A
@@ -40,21 +40,21 @@ pub(super) fn threads(rng: &mut Rng) -> CheckOutcome {
     same!("history/defaults", (max_versions, max_age, max_bytes), expected, "the default limits");
 
     let (keys, is_large) = (rng.between(3, 9) as usize, rng.one_in(2));
-    let mut lab = start(rng, if is_large { keys - 1 } else { keys + 1 })?;
-    lab.must(0, transaction((0..keys).map(|number| op(Verb::Set, &format!("k/{number}"), 1))))?;
-    let index = enable(&mut lab)?;
+    let mut cluster = start(rng, if is_large { keys - 1 } else { keys + 1 })?;
+    cluster.must(0, transaction((0..keys).map(|number| op(Verb::Set, &format!("k/{number}"), 1))))?;
+    let index = enable(&mut cluster)?;
     let at = |scope| Call::new(Request::At { scope, index, page: Page::default(), read: stale() });
     let (prefix, key) = (at(Scope::Prefix(bytes("k/"))), at(Scope::Key(bytes("k/"))));
     for (write, is_recorded) in
         [(put("other", 1), false), (kv::Request::DeleteTree { prefix: bytes("k/") }.into(), true)]
     {
-        lab.must(0, write)?;
-        let is_deferred = lab.agents[0].view().answer(lab.now, &key).is_none();
+        cluster.must(0, write)?;
+        let is_deferred = cluster.agents[0].view().answer(cluster.now, &key).is_none();
         same!("history/view", is_deferred, is_recorded, "whether a view leaves a read to the agent");
         for (call, is_prefix) in [(&prefix, true), (&key, false)] {
-            lab.background_reads = 0;
-            lab.must(0, call.request.clone())?;
-            let found = (lab.agents[0].view().takes_long(&call.request), lab.background_reads);
+            cluster.background_reads = 0;
+            cluster.must(0, call.request.clone())?;
+            let found = (cluster.agents[0].view().takes_long(&call.request), cluster.background_reads);
             let expected = (is_prefix, usize::from(is_prefix && is_large));
             same!("history/background", found, expected, "`takes_long` and the number of tasks for {call:?}");
         }
@@ -63,7 +63,7 @@ pub(super) fn threads(rng: &mut Rng) -> CheckOutcome {
         let name = bytes(&format!("k/{}", "x".repeat(length - 2)));
         for call in [at(Scope::Key(name.clone())), Call::new(Request::Disable { prefix: name })] {
             let expected = (length > MAX_KEY_BYTES).then_some(Error::KeyTooLarge { limit: MAX_KEY_BYTES });
-            same!("history/key-size", lab.call(0, call)?.err(), expected, "the error for a name of {length} bytes");
+            same!("history/key-size", cluster.call(0, call)?.err(), expected, "the error for a name of {length} bytes");
         }
     }
     Ok(())
@@ -71,50 +71,50 @@ pub(super) fn threads(rng: &mut Rng) -> CheckOutcome {
 
 /// For some seeds, checks one of the limits that are reached only with a lot of data.
 pub(super) fn large_data(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = start(rng, usize::MAX)?;
-    let from = enable(&mut lab)?;
+    let mut cluster = start(rng, usize::MAX)?;
+    let from = enable(&mut cluster)?;
     match rng.below(16) {
         0..3 => {
             // An item that exceeds the limit gets a page of its own.
             let (first, excess) = *rng.pick(&[(LIMIT_BYTES / 3, 0), (LIMIT_BYTES / 3, 1), (LIMIT_BYTES, 6)]);
-            lab.must(0, put("k/a", first))?;
-            lab.must(0, put("k/b", LIMIT_BYTES + excess - first - 6))?;
-            check_pages(&mut lab, from, 0, if excess == 0 { (2, false) } else { (1, true) })
+            cluster.must(0, put("k/a", first))?;
+            cluster.must(0, put("k/b", LIMIT_BYTES + excess - first - 6))?;
+            check_pages(&mut cluster, from, 0, if excess == 0 { (2, false) } else { (1, true) })
         }
         3..6 => {
             // A change counts with its key, the replaced value and 256 bytes of overhead.
-            lab.must(0, put("k/a", LIMIT_BYTES - 3 * 259))?;
-            lab.must(0, put("k/a", 0))?;
-            check_checkpoint(&mut lab)
+            cluster.must(0, put("k/a", LIMIT_BYTES - 3 * 259))?;
+            cluster.must(0, put("k/a", 0))?;
+            check_checkpoint(&mut cluster)
         }
         6 => {
-            lab.must(0, transaction((1..16_384).map(|number| op(Verb::Set, &format!("k/{number}"), 0))))?;
-            check_checkpoint(&mut lab)?;
-            check_pages(&mut lab, from, *rng.pick(&[0, 10_001]), (10_000, true))
+            cluster.must(0, transaction((1..16_384).map(|number| op(Verb::Set, &format!("k/{number}"), 0))))?;
+            check_checkpoint(&mut cluster)?;
+            check_pages(&mut cluster, from, *rng.pick(&[0, 10_001]), (10_000, true))
         }
         _ => Ok(()),
     }
 }
 
 /// Checks that the next change starts a checkpoint, and that the change after it does not.
-fn check_checkpoint(lab: &mut Lab) -> CheckOutcome {
+fn check_checkpoint(cluster: &mut Cluster) -> CheckOutcome {
     for (key, tasks) in [("k/y", 1), ("k/z", 0)] {
-        lab.other_tasks = 0;
-        lab.must(0, put(key, 0))?;
-        same!("history/checkpoints", lab.other_tasks, tasks, "the background tasks after a write of {key}");
+        cluster.other_tasks = 0;
+        cluster.must(0, put(key, 0))?;
+        same!("history/checkpoints", cluster.other_tasks, tasks, "the background tasks after a write of {key}");
     }
     Ok(())
 }
 
 /// Checks the first page of each kind of read. `expected` holds the number of items, and whether more items follow.
-fn check_pages(lab: &mut Lab, from: Index, limit: usize, expected: (usize, bool)) -> CheckOutcome {
+fn check_pages(cluster: &mut Cluster, from: Index, limit: usize, expected: (usize, bool)) -> CheckOutcome {
     let (scope, page) = (|| Scope::Prefix(bytes("k/")), || Page::new(None, limit));
     for request in [
         Request::Versions { scope: scope(), page: page(), read: stale() },
-        Request::At { scope: scope(), index: lab.agents[0].store().visible_index(), page: page(), read: stale() },
+        Request::At { scope: scope(), index: cluster.agents[0].store().visible_index(), page: page(), read: stale() },
         Request::Diff { scope: scope(), from, to: None, page: page(), read: stale() },
     ] {
-        let response = lab.must(0, request.clone())?;
+        let response = cluster.must(0, request.clone())?;
         same!("history/page-limits", response.is_long() || expected.0 == 1, true, "whether a full page is large");
         let Response::History(read) = response else { return Err(format!("{request:?} returned no history")) };
         let found = match read.value {

@@ -10,10 +10,11 @@ use lictor_core::time::Duration;
 use serde_json::json;
 use uuid::Uuid;
 
-use super::rig::{
-    ROOT, Rig, SECOND, UNBOUND, Verdict, as_root, change, log_in, method, query, records, rule, same, sign,
-    static_keys, timeless, token, tokens, with_token,
+use super::fixtures::{
+    self, ROOT, SECOND, UNBOUND, Verdict, as_root, change, log_in, method, query, records, rule, sign, static_keys,
+    timeless, token, tokens, with_token,
 };
+use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/exact-permissions";
@@ -56,7 +57,7 @@ struct Binding {
 }
 
 /// Creates a random rule for a method.
-fn add_binding(rng: &mut Rng, rig: &mut Rig, method: &str) -> Result<Binding, String> {
+fn add_binding(rng: &mut Rng, cluster: &mut Cluster, method: &str) -> Result<Binding, String> {
     let kind = if rng.one_in(3) { rng.pick(&TEMPLATES).0 } else { *rng.pick(&["service", "node", "role", "policy"]) };
     let is_identity = matches!(kind, "service" | "node");
     let (selector, pattern) = (rng.below(9) as usize, *rng.pick(&PATTERNS[..if is_identity { 5 } else { 6 }]));
@@ -68,7 +69,7 @@ fn add_binding(rng: &mut Rng, rig: &mut Rig, method: &str) -> Result<Binding, St
         record = rule(method, kind, &name);
     }
     record.selector = SELECTORS[selector].to_owned();
-    rig.write(AuthChange::SetRule(record))?;
+    cluster.must(0, AuthChange::SetRule(record))?;
     Ok(Binding { selector, kind, pattern })
 }
 
@@ -117,7 +118,12 @@ fn permissions(token: &Token) -> Vec<String> {
 
 /// Logs in with random claims, and checks the reply against the binding rules. Returns the new token, or `None` if the
 /// login was correctly rejected.
-fn attempt(rng: &mut Rng, rig: &mut Rig, method: &AuthMethod, bindings: &[Binding]) -> Result<Option<Token>, String> {
+fn attempt(
+    rng: &mut Rng,
+    cluster: &mut Cluster,
+    method: &AuthMethod,
+    bindings: &[Binding],
+) -> Result<Option<Token>, String> {
     let (long, is_admin) = ("a".repeat(256), rng.one_in(2));
     let task = (!rng.one_in(8)).then(|| *rng.pick(&["Web", "Web", "Web", "db-1", "db-1", "a_b", "_a", "a b", &long]));
     let mut claims = timeless();
@@ -127,7 +133,7 @@ fn attempt(rng: &mut Rng, rig: &mut Rig, method: &AuthMethod, bindings: &[Bindin
     login.meta.extend(has_meta.then(|| ("job".to_owned(), "7".to_owned())));
     let shown = format!("{login:?}");
     require!(shown.contains(&method.name) && !shown.contains("eyJ"), "login/jwt-not-logged", "{shown} is printed");
-    let reply = rig.ask(with_token("", AuthChange::Login(login)))?;
+    let reply = cluster.call(0, with_token("", AuthChange::Login(login)))?;
     let what = format!("a login with {claims} under {bindings:?}");
     let expected = match granted(bindings, task, is_admin) {
         None => return Verdict::Invalid("the computed name").check(RULE, &what, &reply).map(|()| None),
@@ -135,28 +141,29 @@ fn attempt(rng: &mut Rng, rig: &mut Rig, method: &AuthMethod, bindings: &[Bindin
         Some(expected) => expected,
     };
     let token = token(reply)?;
-    same(RULE, &what, &permissions(&token), &expected)?;
-    same(RULE, &what, &token.syntax, &if token.rules.is_empty() { Syntax::default() } else { Syntax::POLICY })?;
+    same!(RULE, permissions(&token), expected, "{what}");
+    same!(RULE, token.syntax, if token.rules.is_empty() { Syntax::default() } else { Syntax::POLICY }, "{what}");
     let description = format!("token created via login{}", if has_meta { r#": {"job":"7"}"# } else { "" });
-    same(LIFE, "the description", &token.name, &description)?;
+    same!(LIFE, token.name, description, "the description");
     let (details, is_local) = (token.details.clone().unwrap_or_default(), method.token_locality != "global");
     let expires = (method.max_token_ttl > Duration::ZERO).then(|| details.created + method.max_token_ttl);
     let found = (&*details.auth_method, details.local_to.as_deref(), details.stored_locally, details.expires);
-    same(LIFE, "the token", &found, &(&*method.name, is_local.then_some("dc1"), is_local, expires))?;
+    same!(LIFE, found, (&*method.name, is_local.then_some("dc1"), is_local, expires), "the token");
     Ok(Some(token))
 }
 
 /// Checks that the server lists exactly these tokens for a method.
-fn check_listed(rig: &mut Rig, method: &str, expected: &[Token]) -> CheckOutcome {
+fn check_listed(cluster: &mut Cluster, method: &str, expected: &[Token]) -> CheckOutcome {
     let request = query(Query::MethodTokens { method: method.to_owned(), policy: None, role: None });
     let accessors = |tokens: &[Token]| tokens.iter().map(Token::accessor).collect::<BTreeSet<Uuid>>();
-    let found = tokens(rig.ask(as_root(request))?)?;
-    same(LIFE, format_args!("the tokens of {method}"), &accessors(&found), &accessors(expected))
+    let found = tokens(cluster.call(0, as_root(request))?)?;
+    same!(LIFE, accessors(&found), accessors(expected), "the tokens of {method}");
+    Ok(())
 }
 
 /// Checks that a login fails if its auth method or role is deleted just before the login is applied. The deletion and
 /// the login are sent in one batch.
-fn check_races(rig: &mut Rig, role: Uuid) -> CheckOutcome {
+fn check_races(cluster: &mut Cluster, role: Uuid) -> CheckOutcome {
     let set = AuthChange::SetMethod(method("race", &static_keys()));
     let delete = as_root(AuthChange::DeleteMethod("race".to_owned()));
     let cases = [
@@ -165,10 +172,10 @@ fn check_races(rig: &mut Rig, role: Uuid) -> CheckOutcome {
         (vec![as_root(change(Change::DeleteRole(role)))], false),
     ];
     for (calls, deletes_method) in cases {
-        rig.write(set.clone())?;
-        rig.write(AuthChange::SetRule(rule("race", "role", "Ops-web")))?;
-        let id = rig.send(calls.into_iter().chain([log_in("race", &sign(0, "", &timeless()))]))?;
-        let reply = rig.reply(id, "a login")?;
+        cluster.must(0, set.clone())?;
+        cluster.must(0, AuthChange::SetRule(rule("race", "role", "Ops-web")))?;
+        let id = cluster.send_batch(0, calls.into_iter().chain([log_in("race", &sign(0, "", &timeless()))]));
+        let reply = cluster.reply(id, "a login")?;
         let verdict = if deletes_method { Verdict::Denied("auth method \"race\" not found") } else { UNBOUND };
         verdict.check(RULE, "a login that follows a deletion", &reply)?;
     }
@@ -176,10 +183,10 @@ fn check_races(rig: &mut Rig, role: Uuid) -> CheckOutcome {
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let (mut rig, mut last_role) = (Rig::single(rng)?, None);
+    let (mut cluster, mut last_role) = (fixtures::single(rng)?, None);
     for name in EXISTING.map(str::to_owned) {
-        rig.write(change(Change::SetPolicy(Policy { name: name.clone(), ..Policy::default() })))?;
-        let response = rig.write(change(Change::SetRole(Role { name, ..Role::default() })))?;
+        cluster.must(0, change(Change::SetPolicy(Policy { name: name.clone(), ..Policy::default() })))?;
+        let response = cluster.must(0, change(Change::SetRole(Role { name, ..Role::default() })))?;
         if let Records::Roles(roles) = records(Ok(response))?.value {
             last_role = roles.first().map(|role| role.id);
         }
@@ -191,31 +198,31 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
         let mut method = method(&format!("method{number}"), &config);
         method.token_locality = (*rng.pick(&["", "local", "global"])).to_owned();
         method.max_token_ttl = SECOND * *rng.pick(&[0, 60, 3_600]);
-        rig.write(AuthChange::SetMethod(method.clone()))?;
+        cluster.must(0, AuthChange::SetMethod(method.clone()))?;
         let (mut bindings, mut tokens) = (Vec::new(), Vec::new());
         for _ in 0..5 {
-            bindings.push(add_binding(rng, &mut rig, &method.name)?);
-            tokens.extend(attempt(rng, &mut rig, &method, &bindings)?);
+            bindings.push(add_binding(rng, &mut cluster, &method.name)?);
+            tokens.extend(attempt(rng, &mut cluster, &method, &bindings)?);
         }
         issued.push((method.name, tokens));
     }
     for (method, tokens) in &mut issued {
         if let Some(token) = tokens.pop() {
             let log_out = with_token(&token.id, AuthChange::Logout(String::new()));
-            same(LIFE, "a logout", &rig.ask(log_out.clone())?, &Ok(Response::Done(true)))?;
-            same(LIFE, "a second logout", &rig.ask(log_out)?, &Err(Error::UnknownToken))?;
+            same!(LIFE, cluster.call(0, log_out.clone())?, Ok(Response::Done(true)), "a logout");
+            same!(LIFE, cluster.call(0, log_out)?, Err(Error::UnknownToken), "a second logout");
         }
-        check_listed(&mut rig, method, tokens)?;
-        rig.write(AuthChange::DeleteMethod(method.clone()))?;
-        check_listed(&mut rig, method, &[])?;
+        check_listed(&mut cluster, method, tokens)?;
+        cluster.must(0, AuthChange::DeleteMethod(method.clone()))?;
+        check_listed(&mut cluster, method, &[])?;
     }
     // Only a logout lets a token delete itself.
-    let accessor = rig.store(0).token(ROOT).map(|token| token.accessor()).unwrap_or_default();
+    let accessor = cluster.agents[0].store().token(ROOT).map(|token| token.accessor()).unwrap_or_default();
     for request in [change(Change::DeleteToken(accessor)), acl::Request::Destroy { id: ROOT.to_owned() }] {
-        let reply = rig.ask(as_root(request))?;
+        let reply = cluster.call(0, as_root(request))?;
         Verdict::Invalid("authorization token is not permitted").check(LIFE, "a token that deletes itself", &reply)?;
     }
-    let reply = rig.ask(with_token(ROOT, AuthChange::Logout(String::new())))?;
+    let reply = cluster.call(0, with_token(ROOT, AuthChange::Logout(String::new())))?;
     Verdict::Denied("not created by a login").check(LIFE, "a logout of the management token", &reply)?;
-    check_races(&mut rig, last_role.ok_or_else(|| violation!("login/response-type", "no role was returned"))?)
+    check_races(&mut cluster, last_role.ok_or_else(|| violation!("login/response-type", "no role was returned"))?)
 }

@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 
 use lictor_core::api::acl::AuthChange;
+use lictor_core::io::Input;
 use lictor_core::jwt::{Algorithm, Error, Jwt, KeySet};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde_json::{Value, json};
 
+use super::fixtures::{self, NANOSECOND, SECOND, UNBOUND, Verdict, as_root, log_in, method, sign, static_keys};
 use super::provider;
-use super::rig::{NANOSECOND, Rig, SECOND, UNBOUND, Verdict, as_root, log_in, method, same, sign, static_keys};
+use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/claims";
@@ -76,18 +78,24 @@ fn draw_audience(rng: &mut Rng, claims: &mut Value, is_bound: bool) -> Option<Er
     }
 }
 
-fn check_requirements(rng: &mut Rng, rig: &mut Rig) -> CheckOutcome {
+fn check_requirements(rng: &mut Rng, cluster: &mut Cluster) -> CheckOutcome {
     let mut config = static_keys();
     let leeways = [("ExpirationLeeway", 150), ("NotBeforeLeeway", 150), ("ClockSkewLeeway", 60)]
         .map(|(key, default)| draw_leeway(rng, &mut config, key, default));
     let (has_issuer, has_audiences) = (rng.one_in(2), rng.one_in(2));
     config["BoundIssuer"] = has_issuer.then_some("idp").into();
     config["BoundAudiences"] = has_audiences.then(|| vec!["a", "b"]).into();
-    rig.write(AuthChange::SetMethod(method("m", &config)))?;
-    rig.step_clock(*rng.pick(&[SECOND - NANOSECOND, SECOND, SECOND * 500]), rng.one_in(2))?;
+    cluster.must(0, AuthChange::SetMethod(method("m", &config)))?;
+    // The agent ignores a step of the wall clock that is shorter than one second.
+    let time_of_day = |cluster: &Cluster| cluster.agents[0].time_of_day(cluster.now).unwrap_or_default();
+    let step = *rng.pick(&[SECOND - NANOSECOND, SECOND, SECOND * 500]);
+    let before = time_of_day(cluster);
+    let after = if rng.one_in(2) { before + step } else { before - step };
+    cluster.feed(0, Input::TimeOfDay(after));
+    same!(RULE, time_of_day(cluster), if step < SECOND { before } else { after }, "the time after a step of {step:?}");
     for _ in 0..4 {
-        rig.skip(rng.duration(Duration::ZERO, SECOND))?;
-        let (now, issuer) = (rig.time_of_day().as_secs(), *rng.pick(&[None, Some("IDP"), Some("idp"), Some("idp")]));
+        cluster.skip(rng.duration(Duration::ZERO, SECOND));
+        let (now, issuer) = (time_of_day(cluster).as_secs(), *rng.pick(&[None, Some("IDP"), Some("idp"), Some("idp")]));
         let mut claims = json!({ "iss": issuer });
         let wrong_issuer = Error::WrongIssuer(issuer.unwrap_or_default().to_owned());
         let errors = [
@@ -96,7 +104,7 @@ fn check_requirements(rng: &mut Rng, rig: &mut Rig) -> CheckOutcome {
             draw_audience(rng, &mut claims, has_audiences),
         ];
         let message = errors.iter().flatten().next().map(Error::to_string);
-        let reply = rig.ask(log_in("m", &sign(0, "", &claims)))?;
+        let reply = cluster.call(0, log_in("m", &sign(0, "", &claims)))?;
         let verdict = message.as_deref().map_or(UNBOUND, Verdict::Invalid);
         verdict.check(RULE, format_args!("the claims {claims} at {now} with {config}"), &reply)?;
     }
@@ -137,26 +145,26 @@ fn check_mappings(rng: &mut Rng) -> CheckOutcome {
         };
         let none = BTreeMap::new();
         let expected = value.map_or_else(|| json!(path), |value| json!([{ "x": value }, {}]));
-        same(RULE, format_args!("{claim} as a value"), &map(&mappings, &none), &expected)?;
+        same!(RULE, map(&mappings, &none), expected, "{claim} as a value");
         let expected = list.map_or_else(|| json!(path), |list| json!([{}, { "x": list }]));
-        same(RULE, format_args!("{claim} as a list"), &map(&none, &mappings), &expected)?;
+        same!(RULE, map(&none, &mappings), expected, "{claim} as a list");
     }
     Ok(())
 }
 
 /// Checks that a leeway without a unit is refused in a write, but stays valid in a stored method.
-fn check_missing_unit(rig: &mut Rig) -> CheckOutcome {
+fn check_missing_unit(cluster: &mut Cluster) -> CheckOutcome {
     let mut config = static_keys();
     config["ClockSkewLeeway"] = json!(300);
     let method = method("m", &config);
-    same(RULE, "a stored leeway without a unit", &method.check(), &Ok(()))?;
-    let reply = rig.ask(as_root(AuthChange::SetMethod(method)))?;
+    same!(RULE, method.check(), Ok(()), "a stored leeway without a unit");
+    let reply = cluster.call(0, as_root(AuthChange::SetMethod(method)))?;
     Verdict::Invalid("ClockSkewLeeway is 300 nanoseconds").check(RULE, "a new leeway without a unit", &reply)
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let mut rig = Rig::single(rng)?;
-    (0..10).try_for_each(|_| check_requirements(rng, &mut rig))?;
-    check_missing_unit(&mut rig)?;
+    let mut cluster = fixtures::single(rng)?;
+    (0..10).try_for_each(|_| check_requirements(rng, &mut cluster))?;
+    check_missing_unit(&mut cluster)?;
     check_mappings(rng)
 }

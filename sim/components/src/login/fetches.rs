@@ -7,14 +7,16 @@ use lictor_core::api::acl::AuthChange;
 use lictor_core::api::{Call, Error};
 use lictor_core::id::CallId;
 use lictor_core::io::Input;
+use lictor_core::io::Notice;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use ring::signature::KeyPair as _;
 use serde_json::{Value, json};
 
+use super::fixtures::{self, NANOSECOND, NO_KEY, UNBOUND, Verdict, as_root, log_in, method, sign, timeless};
 use super::formats;
 use super::provider;
-use super::rig::{NANOSECOND, NO_KEY, Rig, UNBOUND, Verdict, as_root, log_in, method, same, sign, timeless};
+use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/key-cache";
@@ -29,7 +31,7 @@ const KEYS_URL: &str = "https://keys.test/set";
 
 /// A server with one auth method, `m`, whose keys come from a URL.
 struct Story {
-    rig: Rig,
+    cluster: Cluster,
     rng: Rng,
     is_discovery: bool,
     /// The configured URL. It contains credentials, which must not be logged.
@@ -50,7 +52,7 @@ impl Story {
     fn new(rng: &mut Rng, is_discovery: bool) -> Result<Self, String> {
         let suffix = *rng.pick(if is_discovery { &["", "/"] } else { &["?key=secret", "#secret"] });
         Ok(Self {
-            rig: Rig::single(rng)?,
+            cluster: fixtures::single(rng)?,
             rng: Rng::seeded(rng.u64()),
             is_discovery,
             url: format!("https://user:secret@idp.test/a{suffix}"),
@@ -68,7 +70,7 @@ impl Story {
     fn set_method(&mut self) -> Result<CallId, String> {
         let (url, ca) = self.settings();
         let config = json!({ "JWTSupportedAlgs": ["EdDSA"], url: self.url, ca: self.ca_pem });
-        self.rig.send([as_root(AuthChange::SetMethod(method("m", &config)))])
+        Ok(self.cluster.send(0, as_root(AuthChange::SetMethod(method("m", &config)))))
     }
 
     fn login(&self, key: u64, id: &str, extra: Option<(&str, &str)>) -> Call {
@@ -82,19 +84,21 @@ impl Story {
 
     fn log_in(&mut self, key: u64, id: &str) -> Result<CallId, String> {
         let call = self.login(key, id, None);
-        self.rig.send([call])
+        Ok(self.cluster.send(0, call))
     }
 
     /// Checks that a call has received the expected reply, and that the agent has not started a new key fetch.
     fn answered(&mut self, id: CallId, what: &str, verdict: Verdict<'_>) -> CheckOutcome {
-        let reply = self.rig.reply(id, what)?;
+        let reply = self.cluster.reply(id, what)?;
         verdict.check(RULE, what, &reply)?;
-        same(RULE, format_args!("the fetches after {what}"), &self.rig.fetches, &Vec::new())
+        same!(RULE, self.cluster.fetches, Vec::new(), "the fetches after {what}");
+        Ok(())
     }
 
     /// Checks that the server has produced no reply, fetch or warning since the last check.
     fn quiet(&self, what: &str) -> CheckOutcome {
-        let Rig { replies, fetches, warnings, .. } = &self.rig;
+        let Cluster { replies, fetches, notices, .. } = &self.cluster;
+        let warnings: Vec<_> = notices.iter().filter(|(.., it)| matches!(it, Notice::KeyFetchFailed { .. })).collect();
         let is_quiet = replies.is_empty() && fetches.is_empty() && warnings.is_empty();
         require!(is_quiet, RULE, "{what}: expected no output, but got {replies:?}, {fetches:?}, {warnings:?}");
         Ok(())
@@ -102,18 +106,18 @@ impl Story {
 
     /// Checks that the agent has started exactly one new fetch, for `url`, and has produced no other output.
     fn fetched(&mut self, what: &str, url: &str) -> CheckOutcome {
-        let fetches = std::mem::take(&mut self.rig.fetches);
+        let fetches = std::mem::take(&mut self.cluster.fetches);
         let found: Vec<_> =
             fetches.iter().map(|it| (&*it.url, &it.ca_pem, it.limit, it.timeout, self.ids.contains(&it.id))).collect();
         let expected = vec![(url, &self.ca_pem, 1 << 20, TIMEOUT, false)];
-        same(RULE, format_args!("the fetches for {what}"), &found, &expected)?;
+        same!(RULE, found, expected, "the fetches for {what}");
         self.ids.push(fetches[0].id);
         self.quiet(what)
     }
 
     /// Checks that an attempt to fetch the keys has just started.
     fn began(&mut self, what: &str) -> CheckOutcome {
-        self.started = self.rig.now;
+        self.started = self.cluster.now;
         let document = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
         let url = if self.is_discovery { document } else { self.url.clone() };
         self.fetched(what, &url)
@@ -122,11 +126,11 @@ impl Story {
     /// Advances the clock to one nanosecond before `self.started + delay`, where `started` is the start of the last
     /// fetch attempt. Checks that the server produces no reply, fetch or warning in that time.
     fn approach(&mut self, delay: Duration) -> CheckOutcome {
-        let wait = (self.started + delay).since(self.rig.now).saturating_sub(NANOSECOND);
+        let wait = (self.started + delay).since(self.cluster.now).saturating_sub(NANOSECOND);
         if wait > TIMEOUT {
-            self.rig.skip(wait)?;
+            self.cluster.skip(wait);
         } else {
-            self.rig.wait(wait)?;
+            self.cluster.run(wait);
         }
         self.quiet("before a deadline")
     }
@@ -135,15 +139,17 @@ impl Story {
     /// server produces no reply, fetch or warning before the deadline.
     fn reach(&mut self, delay: Duration) -> CheckOutcome {
         self.approach(delay)?;
-        self.rig.wait(NANOSECOND)
+        self.cluster.run(NANOSECOND);
+        Ok(())
     }
 
     /// Answers the newest fetch after a short delay.
     fn respond(&mut self, result: Result<String, &str>) -> CheckOutcome {
-        self.rig.wait(self.rng.duration(NANOSECOND, PAUSE / 4))?;
+        self.cluster.run(self.rng.duration(NANOSECOND, PAUSE / 4));
         self.quiet("during a fetch")?;
         let (id, result) = (self.ids[self.ids.len() - 1], result.map(Into::into).map_err(str::to_owned));
-        self.rig.feed(0, vec![Input::Fetched { id, result }])
+        self.cluster.feed(0, Input::Fetched { id, result });
+        Ok(())
     }
 
     fn discover(&mut self) -> CheckOutcome {
@@ -186,7 +192,7 @@ impl Story {
                 "no response within 4 s".to_owned()
             }
         };
-        let warnings = std::mem::take(&mut self.rig.warnings);
+        let warnings = take_warnings(&mut self.cluster);
         let is_right = |(url, logged): &(String, String)| {
             url.trim_end_matches('/') == "https://idp.test/a" && logged.ends_with(&reason)
         };
@@ -200,12 +206,12 @@ impl Story {
     fn create(&mut self) -> CheckOutcome {
         for number in 0..3 {
             let id = self.set_method()?;
-            if number > 0 && self.rig.now < self.started + PAUSE {
+            if number > 0 && self.cluster.now < self.started + PAUSE {
                 self.reach(PAUSE)?;
             }
             self.began("a new method")?;
             if let [.., earlier, _] = self.ids[..] {
-                self.rig.feed(0, vec![Input::Fetched { id: earlier, result: Ok(key_set(9, "a").into()) }])?;
+                self.cluster.feed(0, Input::Fetched { id: earlier, result: Ok(key_set(9, "a").into()) });
                 self.quiet("a late response")?;
             }
             if number == 2 {
@@ -225,11 +231,11 @@ impl Story {
         let verdicts = if self.is_discovery { [issuer, UNBOUND] } else { [UNBOUND, audience] };
         for (claim, verdict) in ["iss", "aud"].into_iter().zip(verdicts) {
             let call = self.login(0, "a", Some((claim, "other")));
-            let id = self.rig.send([call])?;
+            let id = self.cluster.send(0, call);
             self.answered(id, "a login with another issuer or audience", verdict)?;
         }
         let call = self.login(0, "a", Some(("iss", self.url.trim_start_matches("https://"))));
-        let id = self.rig.send([call])?;
+        let id = self.cluster.send(0, call);
         self.answered(id, "an issuer without its scheme", UNBOUND)
     }
 
@@ -241,7 +247,7 @@ impl Story {
         self.answered(id, "a wrong signature just after a fetch", NO_KEY)?;
         let first = self.log_in(1, "b")?;
         self.quiet("a new key ID just after a fetch")?;
-        self.rig.wait(NANOSECOND)?;
+        self.cluster.run(NANOSECOND);
         self.began("a new key ID")?;
         let (second, cached) = (self.log_in(1, "b")?, self.log_in(0, "a")?);
         self.answered(cached, "a cached key during a fetch", UNBOUND)?;
@@ -263,7 +269,7 @@ impl Story {
         self.approach(RENEW_AFTER)?;
         let id = self.log_in(2, "b")?;
         self.answered(id, "a key that is almost too old", UNBOUND)?;
-        self.rig.wait(NANOSECOND)?;
+        self.cluster.run(NANOSECOND);
         let id = self.log_in(2, "b")?;
         self.began("old keys")?;
         self.serve(3, "c")?;
@@ -274,12 +280,12 @@ impl Story {
         self.began("old keys")?;
         self.fail(true, true)?;
         self.answered(id, "an old key after a failed fetch", UNBOUND)?;
-        self.rig.wait(PAUSE)?;
+        self.cluster.run(PAUSE);
         let id = self.log_in(3, "c")?;
-        let reply = self.rig.reply(id, "an old key during an outage")?;
+        let reply = self.cluster.reply(id, "an old key during an outage")?;
         UNBOUND.check(RULE, "an old key during an outage", &reply)?;
         self.began("old keys during an outage")?;
-        self.rig.wait(NANOSECOND)?;
+        self.cluster.run(NANOSECOND);
         let id = self.log_in(4, "d")?;
         self.fail(true, false)?;
         let problem = format!("error fetching keys from {}", self.settings().0);
@@ -293,7 +299,7 @@ impl Story {
         self.began("expired keys")?;
         let reason = self.fail(true, false)?;
         self.answered(id, "an expired key during an outage", Verdict::Invalid(&reason))?;
-        self.rig.wait(PAUSE)?;
+        self.cluster.run(PAUSE);
         let id = self.log_in(3, "c")?;
         self.began("the end of an outage")?;
         self.serve(3, "c")?;
@@ -305,24 +311,24 @@ impl Story {
         self.discover()?;
         let keys = *self.rng.pick(&["[]", "null", r#"[{"kty": "oct"}]"#]);
         self.respond(Ok(format!(r#"{{"keys": {keys}}}"#)))?;
-        same(RULE, "the warnings about an empty key set", &std::mem::take(&mut self.rig.warnings).len(), &1)?;
+        same!(RULE, take_warnings(&mut self.cluster).len(), 1, "the warnings about an empty key set");
         self.answered(id, "the last key after its withdrawal", Verdict::Invalid("no usable key"))
     }
 
     /// Checks the limit on the number of logins that wait for a key fetch. Auth method writes are exempt from the
     /// limit, and finished logins no longer count towards it.
     fn crowd(&mut self) -> CheckOutcome {
-        self.rig.wait(PAUSE)?;
+        self.cluster.run(PAUSE);
         let call = self.login(4, "d", None);
-        let last = self.rig.send(vec![call; 513])?;
-        let reply = self.rig.reply(last, "a login beyond the limit on waiting logins")?;
+        let last = self.cluster.send_batch(0, vec![call; 513]);
+        let reply = self.cluster.reply(last, "a login beyond the limit on waiting logins")?;
         require!(matches!(reply, Err(Error::Busy { .. })), RULE, "the 513th waiting login got {reply:?}");
         self.set_method()?;
         self.began("many logins")?;
         self.fail(false, false)?;
-        let replies = std::mem::take(&mut self.rig.replies);
-        let failed = replies.values().filter(|reply| matches!(reply, Err(Error::Invalid(_)))).count();
-        same(RULE, "the requests that a failed fetch ends", &failed, &513)?;
+        let replies = std::mem::take(&mut self.cluster.replies);
+        let failed = replies.values().filter(|(_, reply)| matches!(reply, Err(Error::Invalid(_)))).count();
+        same!(RULE, failed, 513, "the requests that a failed fetch ends");
         let id = self.log_in(4, "d")?;
         self.reach(PAUSE)?;
         self.began("a login after the crowd")?;
@@ -335,15 +341,15 @@ impl Story {
     fn displace(&mut self) -> CheckOutcome {
         let again = [(0, 0), (255, 1), (2, 0), (1, 1)];
         for (number, warnings) in (0..255).map(|number| (number, 1)).chain(again) {
-            self.rig.wait(PAUSE / 200)?;
+            self.cluster.run(PAUSE / 200);
             let config = json!({ "JWKSURL": format!("http://idp.test/{}", 999 - number) });
-            let call = self.rig.send([as_root(AuthChange::SetMethod(method("other", &config)))])?;
-            for fetch in std::mem::take(&mut self.rig.fetches) {
-                self.rig.feed(0, vec![Input::Fetched { id: fetch.id, result: Err("refused".to_owned()) }])?;
+            let call = self.cluster.send(0, as_root(AuthChange::SetMethod(method("other", &config))));
+            for fetch in std::mem::take(&mut self.cluster.fetches) {
+                self.cluster.feed(0, Input::Fetched { id: fetch.id, result: Err("refused".to_owned()) });
             }
             self.answered(call, "an unreachable URL", Verdict::Invalid("error checking JWKSURL: refused"))?;
-            let found = std::mem::take(&mut self.rig.warnings).len();
-            same(RULE, format_args!("the warnings about URL number {number}"), &found, &warnings)?;
+            let found = take_warnings(&mut self.cluster).len();
+            same!(RULE, found, warnings, "the warnings about URL number {number}");
         }
         let id = self.log_in(4, "d")?;
         self.answered(id, "a cached key in a full cache", UNBOUND)
@@ -364,4 +370,11 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
         }
     }
     Ok(())
+}
+
+/// Drains the notices, and returns the URL and the reason of each failed fetch.
+fn take_warnings(cluster: &mut Cluster) -> Vec<(String, String)> {
+    let warning =
+        |(_, _, notice)| if let Notice::KeyFetchFailed { url, reason } = notice { Some((url, reason)) } else { None };
+    cluster.notices.drain(..).filter_map(warning).collect()
 }

@@ -3,18 +3,18 @@
 mod bindings;
 mod claims;
 mod fetches;
+mod fixtures;
 mod formats;
 mod provider;
 mod rates;
 mod records;
-mod rig;
 mod secondary;
 
 tests! {
     bindings: run;
     claims: run;
     fetches: run;
-    formats: run;
+    formats: key_sizes * 4, edge_cases;
     rates: run;
     records: run;
     secondary: run;

@@ -7,11 +7,11 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde_json::json;
 
-use super::provider;
-use super::rig::{
-    NANOSECOND, NO_KEY, Rig, SECOND, UNBOUND, Verdict, log_in, method, rule, same, sign, static_keys, timeless,
-    with_token,
+use super::fixtures::{
+    self, NANOSECOND, NO_KEY, SECOND, UNBOUND, Verdict, log_in, method, rule, sign, static_keys, timeless, with_token,
 };
+use super::provider;
+use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/limits";
@@ -23,16 +23,16 @@ const CHECK: Duration = Duration::from_nanos(1_000_000_000 / 256);
 /// the rate limit's burst.
 const PENALTY: Duration = Duration::from_secs(2);
 
-fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
+fn check_rate(rng: &mut Rng, cluster: &mut Cluster, jwt: &str) -> CheckOutcome {
     // A login costs one check per key. The test stays fast: the first key matches, or the signature is too short.
     let (costs, pem) = ([64, rng.between(33, 63) as u32, rng.between(1, 32) as u32], provider::pem(0));
     for cost in costs {
         let mut config = static_keys();
         config["JWTValidationPubKeys"] = json!(vec![&pem; cost as usize]);
-        rig.write(AuthChange::SetMethod(method(&cost.to_string(), &config)))?;
+        cluster.must(0, AuthChange::SetMethod(method(&cost.to_string(), &config)))?;
     }
     // Only the first method grants anything.
-    rig.write(AuthChange::SetRule(rule(&costs[0].to_string(), "service", "web")))?;
+    cluster.must(0, AuthChange::SetRule(rule(&costs[0].to_string(), "service", "web")))?;
     let forged = format!("{}.AAAA", jwt.rsplit_once('.').unwrap_or_default().0);
     // The credit is the number of available checks, multiplied by `CHECK`.
     let (mut credit, mut penalty_ends) = (CHECK * 512, [Instant::ZERO; 3]);
@@ -40,7 +40,7 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
         let number = *rng.pick(&[0, 0, 1, 1, 2]);
         let (cost, penalty_end) = (CHECK * costs[number], penalty_ends[number]);
         let needed = |now: Instant| cost + if now < penalty_end { CHECK * 256 } else { Duration::ZERO };
-        let (until_enough, until_pardon) = (needed(rig.now).saturating_sub(credit), penalty_end.since(rig.now));
+        let (until_enough, until_pardon) = (needed(cluster.now).saturating_sub(credit), penalty_end.since(cluster.now));
         let wait = match rng.below(8) {
             0 => until_enough,
             1 => until_enough.saturating_sub(NANOSECOND),
@@ -48,13 +48,13 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
             5 => rng.duration(Duration::ZERO, SECOND / 2),
             _ => Duration::ZERO,
         };
-        rig.skip(wait)?;
+        cluster.skip(wait);
         credit = (credit + wait).min(CHECK * 512);
         let is_forged = rng.one_in(6);
-        let reply = rig.ask(log_in(&costs[number].to_string(), if is_forged { &forged } else { jwt }))?;
-        let what = format!("a login that needs {:?} of the credit {credit:?}", needed(rig.now));
-        if credit < needed(rig.now) {
-            same(RULE, &what, &reply, &Err(Error::Busy { what: Busy::Logins, limit: 256 }))?;
+        let reply = cluster.call(0, log_in(&costs[number].to_string(), if is_forged { &forged } else { jwt }))?;
+        let what = format!("a login that needs {:?} of the credit {credit:?}", needed(cluster.now));
+        if credit < needed(cluster.now) {
+            same!(RULE, reply, Err(Error::Busy { what: Busy::Logins, limit: 256 }), "{what}");
             continue;
         }
         credit -= cost;
@@ -66,7 +66,7 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
             UNBOUND
         };
         if verdict != Verdict::Accepted {
-            penalty_ends[number] = rig.now + PENALTY;
+            penalty_ends[number] = cluster.now + PENALTY;
         }
         verdict.check(RULE, &what, &reply)?;
     }
@@ -75,7 +75,7 @@ fn check_rate(rng: &mut Rng, rig: &mut Rig, jwt: &str) -> CheckOutcome {
 
 /// Checks the size limits of a login request. Each request names a nonexistent auth method. This ensures that a size
 /// error comes from the validation that runs before the request is forwarded.
-fn check_sizes(rig: &mut Rig, jwt: &str) -> CheckOutcome {
+fn check_sizes(cluster: &mut Cluster, jwt: &str) -> CheckOutcome {
     let missing = Verdict::Denied("auth method \"missing\" not found");
     for (jwt_bytes, meta_bytes, verdict) in [
         (16_384, 4_096, missing),
@@ -84,14 +84,14 @@ fn check_sizes(rig: &mut Rig, jwt: &str) -> CheckOutcome {
     ] {
         let mut login = Login::new("missing", format!("{jwt}{}\n", "=".repeat(jwt_bytes - jwt.len())));
         login.meta.insert("a".to_owned(), "x".repeat(meta_bytes - r#"{"a":""}"#.len()));
-        let reply = rig.ask(with_token("", AuthChange::Login(login)))?;
+        let reply = cluster.call(0, with_token("", AuthChange::Login(login)))?;
         verdict.check(RULE, format_args!("a JWT of {jwt_bytes} bytes with {meta_bytes} bytes of Meta"), &reply)?;
     }
     Ok(())
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let (mut rig, jwt) = (Rig::single(rng)?, sign(0, "", &timeless()));
-    check_rate(rng, &mut rig, &jwt)?;
-    check_sizes(&mut rig, &jwt)
+    let (mut cluster, jwt) = (fixtures::single(rng)?, sign(0, "", &timeless()));
+    check_rate(rng, &mut cluster, &jwt)?;
+    check_sizes(&mut cluster, &jwt)
 }

@@ -1,7 +1,4 @@
-//! Writes valid and invalid auth methods and binding rules, and compares the stored records with a model.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Writes valid and invalid auth methods and binding rules, and checks the stored records.
 
 use lictor_core::api::acl::{self, AuthChange, AuthMethod, BindingRule, Query, Records};
 use lictor_core::api::{ReadOptions, Reply};
@@ -11,7 +8,8 @@ use lictor_core::store::Contents;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::rig::{NANOSECOND, Rig, SECOND, Verdict, as_root, method, query, records, rule, same, static_keys};
+use super::fixtures::{self, NANOSECOND, SECOND, Verdict, as_root, method, query, records, rule, static_keys};
+use crate::harness::cluster::Cluster;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "login/records";
@@ -101,126 +99,87 @@ fn edge_rules() -> Vec<(BindingRule, Option<&'static str>)> {
     cases.into_iter().map(build).chain([(unparsable, Some("Selector is invalid"))]).collect()
 }
 
-fn write(rig: &mut Rig, change: &AuthChange, problem: Option<&str>) -> Result<Reply, String> {
-    let reply = rig.ask(as_root(change.clone()))?;
+fn write(cluster: &mut Cluster, change: &AuthChange, problem: Option<&str>) -> Result<Reply, String> {
+    let reply = cluster.call(0, as_root(change.clone()))?;
     problem.map_or(Verdict::Accepted, Verdict::Invalid).check(RULE, format_args!("{change:?}"), &reply)?;
     Ok(reply)
 }
 
-fn check_validation(rig: &mut Rig) -> CheckOutcome {
+fn check_validation(cluster: &mut Cluster) -> CheckOutcome {
     for (method, problem) in edge_methods() {
-        same(RULE, format_args!("the validity of {method:?}"), &method.check().is_ok(), &problem.is_none())?;
-        write(rig, &AuthChange::SetMethod(method), problem).map(drop)?;
+        same!(RULE, method.check().is_ok(), problem.is_none(), "the validity of {method:?}");
+        write(cluster, &AuthChange::SetMethod(method), problem).map(drop)?;
     }
     for (ttl, problem) in [(SECOND * 2 - NANOSECOND, Some("cannot be less than 2s")), (SECOND * 2, None)] {
         let mut method = method("edge", &config());
         method.max_token_ttl = ttl;
-        write(rig, &AuthChange::SetMethod(method), problem).map(drop)?;
+        write(cluster, &AuthChange::SetMethod(method), problem).map(drop)?;
     }
-    edge_rules().into_iter().try_for_each(|(rule, problem)| write(rig, &AuthChange::SetRule(rule), problem).map(drop))
+    edge_rules()
+        .into_iter()
+        .try_for_each(|(rule, problem)| write(cluster, &AuthChange::SetRule(rule), problem).map(drop))
 }
 
-/// The records that the server must hold.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Model {
-    methods: BTreeMap<String, Arc<AuthMethod>>,
-    rules: BTreeMap<Uuid, Arc<BindingRule>>,
-}
-
-impl Model {
-    /// Makes a random change to an auth method or a binding rule. A valid change is stored at the log index `index`.
-    fn change(&mut self, rng: &mut Rng, rig: &mut Rig, index: Index) -> CheckOutcome {
-        let name = *rng.pick(&NAMES);
-        let ids: Vec<Uuid> = self.rules.keys().copied().chain([rng.uuid()]).collect();
-        let id = *rng.pick(&ids);
-        match rng.below(12) {
-            0..3 => return self.set_method(rng, rig, name, index),
-            3..7 => return self.set_rule(rng, rig, (Uuid::nil(), name), index),
-            7..10 => return self.set_rule(rng, rig, (id, name), index),
-            10 => {
-                rig.write(AuthChange::DeleteRule(id))?;
-                self.rules.remove(&id);
+/// Draws a change of the `stored` records. An invalid change comes with a substring of the expected error.
+fn draw_change(rng: &mut Rng, stored: &Contents) -> (AuthChange, Option<&'static str>) {
+    let name = *rng.pick(&NAMES);
+    let exists = stored.auth_methods.iter().any(|method| method.name == name);
+    let old = stored.binding_rules.get(rng.below(3) as usize);
+    let mut rule = rule(rng.pick::<&str>(&["", name, name]), "service", &format!("s{}", rng.u64()));
+    let problem = match (rng.below(12), old) {
+        (0..3, _) => {
+            let mut method = method(name, &config());
+            if exists && rng.one_in(2) {
+                method.kind.clear();
             }
-            _ => {
-                rig.write(AuthChange::DeleteMethod(name.to_owned()))?;
-                self.methods.remove(name);
-                self.rules.retain(|_, rule| rule.auth_method != name);
-            }
+            return (AuthChange::SetMethod(method), None);
         }
-        Ok(())
-    }
-
-    fn set_method(&mut self, rng: &mut Rng, rig: &mut Rig, name: &str, index: Index) -> CheckOutcome {
-        let (mut stored, before) = (method(name, &config()), self.methods.get(name));
-        stored.description = rng.u64().to_string();
-        let mut sent = stored.clone();
-        if before.is_some() && rng.one_in(2) {
-            sent.kind.clear();
+        (3, _) => return (AuthChange::DeleteMethod(name.to_owned()), None),
+        (4, _) => return (AuthChange::DeleteRule(old.map_or(rng.uuid(), |old| old.id)), None),
+        (5..8, Some(old)) => {
+            rule.id = old.id;
+            (!rule.auth_method.is_empty() && name != old.auth_method).then_some("is immutable")
         }
-        (stored.create_index, stored.modify_index) = (before.map_or(index, |before| before.create_index), index);
-        let (stored, reply) = (Arc::new(stored), write(rig, &AuthChange::SetMethod(sent), None)?);
-        self.methods.insert(name.to_owned(), Arc::clone(&stored));
-        same(RULE, "the written method", &records(reply)?.value, &Records::AuthMethods(vec![stored]))
-    }
-
-    fn set_rule(&mut self, rng: &mut Rng, rig: &mut Rig, (id, name): (Uuid, &str), index: Index) -> CheckOutcome {
-        let before = self.rules.get(&id);
-        let owner = before.map_or(name, |before| before.auth_method.as_str());
-        let named = *rng.pick(&["", name, owner, owner]);
-        let mut sent = rule(named, "service", &format!("s{}", rng.below(100)));
-        sent.id = id;
-        let problem = match before {
-            Some(_) => (!named.is_empty() && named != owner).then_some("is immutable"),
-            None if !id.is_nil() => Some("cannot find binding rule"),
-            None if named.is_empty() => Some("no AuthMethod"),
-            None => (!self.methods.contains_key(named)).then_some("cannot find auth method"),
-        };
-        let reply = write(rig, &AuthChange::SetRule(sent.clone()), problem)?;
-        if problem.is_some() {
-            return Ok(());
+        (5, None) => {
+            rule.id = rng.uuid();
+            Some("cannot find binding rule")
         }
-        let (found, mut stored) = (records(reply)?.value, sent);
-        if let (Records::BindingRules(rules), None) = (&found, before) {
-            stored.id = rules.iter().map(|rule| rule.id).find(|id| !id.is_nil()).unwrap_or(Uuid::max());
-        }
-        stored.auth_method = owner.to_owned();
-        (stored.create_index, stored.modify_index) = (before.map_or(index, |before| before.create_index), index);
-        let stored = Arc::new(stored);
-        self.rules.insert(stored.id, Arc::clone(&stored));
-        same(RULE, "the written rule", &found, &Records::BindingRules(vec![stored]))
-    }
-
-    /// Lists the auth methods and binding rules, and compares both lists with the model. Returns the index reported for
-    /// the auth methods.
-    fn check(&self, rng: &mut Rng, rig: &mut Rig) -> Result<Index, String> {
-        let method = *rng.pick(&["", "", NAMES[0], NAMES[1]]);
-        let rules = self.rules.values().filter(|rule| method.is_empty() || rule.auth_method == method);
-        let found = records(rig.ask(as_root(query(Query::BindingRules { method: method.to_owned() })))?)?;
-        same(RULE, "the list of rules", &found.value, &Records::BindingRules(rules.cloned().collect()))?;
-        let found = records(rig.ask(as_root(query(Query::AuthMethods)))?)?;
-        same(
-            RULE,
-            "the list of methods",
-            &found.value,
-            &Records::AuthMethods(self.methods.values().cloned().collect()),
-        )?;
-        Ok(found.meta.index)
-    }
+        _ if rule.auth_method.is_empty() => Some("no AuthMethod"),
+        _ => (!exists).then_some("cannot find auth method"),
+    };
+    (AuthChange::SetRule(rule), problem)
 }
 
-/// Makes random changes to auth methods and binding rules while a blocking query watches. The query must wake up if and
-/// only if a record actually changes.
-fn check_changes(rng: &mut Rng, rig: &mut Rig) -> CheckOutcome {
-    let mut model = Model::default();
+/// Makes random changes while a blocking query watches. A change must take effect if and only if it is valid, and the
+/// query must wake up if and only if a record changes.
+fn check_changes(rng: &mut Rng, cluster: &mut Cluster) -> CheckOutcome {
     for _ in 0..30 {
-        let (before, index) = (model.clone(), model.check(rng, rig)?);
-        let read = ReadOptions { index, ..ReadOptions::default() };
-        let watch = rig.send([as_root(acl::Request::Query { query: Query::AuthMethods, read })])?;
-        let next = Index(rig.store(0).index().0 + 1);
-        model.change(rng, rig, next)?;
-        rig.wait(SECOND / 10)?;
-        let woken = rig.replies.remove(&watch).map(records).transpose()?.map(|read| read.meta.index);
-        same(RULE, "the index that ends a blocking query", &woken, &(model != before).then_some(next))?;
+        let before = cluster.agents[0].store().contents();
+        let listed = records(cluster.ask(0, query(Query::BindingRules { method: NAMES[0].to_owned() }))?)?;
+        let own = before.binding_rules.iter().filter(|rule| rule.auth_method == NAMES[0]);
+        same!(RULE, listed.value, Records::BindingRules(own.cloned().map(Into::into).collect()), "a method's rules");
+        let read = ReadOptions { index: listed.meta.index, ..ReadOptions::default() };
+        let watch = cluster.send(0, as_root(acl::Request::Query { query: Query::AuthMethods, read }));
+        let (change, problem) = draw_change(rng, &before);
+        write(cluster, &change, problem).map(drop)?;
+        let Contents { index, auth_methods: methods, binding_rules: rules, .. } = cluster.agents[0].store().contents();
+        let find = |name: &str| methods.iter().find(|method| method.name == name);
+        let has_changed = methods != before.auth_methods || rules != before.binding_rules;
+        let is_right = match &change {
+            AuthChange::SetMethod(sent) => {
+                find(&sent.name).is_some_and(|it| it.kind == "jwt" && it.modify_index == index)
+            }
+            AuthChange::SetRule(sent) if problem.is_none() => {
+                rules.iter().any(|it| it.bind_name == sent.bind_name && (it.create_index == index) == sent.id.is_nil())
+            }
+            AuthChange::DeleteMethod(name) => find(name).is_none(),
+            AuthChange::DeleteRule(id) => rules.iter().all(|it| it.id != *id),
+            _ => !has_changed,
+        };
+        let has_orphan = rules.iter().any(|rule| find(&rule.auth_method).is_none());
+        require!(is_right && !has_orphan, RULE, "{change:?} left {methods:?} and {rules:?}");
+        cluster.run(SECOND / 10);
+        same!(RULE, cluster.take(watch).is_some(), has_changed, "whether {change:?} ends a blocking query");
     }
     Ok(())
 }
@@ -252,29 +211,30 @@ fn check_import(rng: &mut Rng) -> CheckOutcome {
     methods.sort_by(|a, b| a.name.cmp(&b.name));
     rules.sort_by_key(|rule| rule.id);
     let expected = (flaw > 6).then(|| (methods.to_vec(), rules.to_vec()));
-    same(RULE, format_args!("imported tables with flaw {flaw}"), &found, &expected)
+    same!(RULE, found, expected, "imported tables with flaw {flaw}");
+    Ok(())
 }
 
 /// Creates the maximum number of auth methods and binding rules. Checks that additional records are rejected, and that
 /// existing records can still be updated.
-fn check_capacity(rig: &mut Rig) -> CheckOutcome {
+fn check_capacity(cluster: &mut Cluster) -> CheckOutcome {
     let config = static_keys();
     for n in (0..=128).chain([0]) {
         let change = AuthChange::SetMethod(method(&format!("m{n}"), &config));
-        write(rig, &change, (n == 128).then_some("the limit of 128")).map(drop)?;
+        write(cluster, &change, (n == 128).then_some("the limit of 128")).map(drop)?;
     }
     let change = AuthChange::SetRule(rule("m0", "service", "web"));
-    rig.send(vec![as_root(change.clone()); 1_023])?;
-    write(rig, &change, None).map(drop)?;
-    write(rig, &change, Some("the limit of 1024")).map(drop)?;
-    let stored = rig.store(0).binding_rules("m0").next().map(|rule| BindingRule::clone(rule));
-    write(rig, &AuthChange::SetRule(stored.unwrap_or_default()), None).map(drop)
+    cluster.send_batch(0, vec![as_root(change.clone()); 1_023]);
+    write(cluster, &change, None).map(drop)?;
+    write(cluster, &change, Some("the limit of 1024")).map(drop)?;
+    let stored = cluster.agents[0].store().binding_rules("m0").next().map(|rule| BindingRule::clone(rule));
+    write(cluster, &AuthChange::SetRule(stored.unwrap_or_default()), None).map(drop)
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    check_validation(&mut Rig::single(rng)?)?;
+    check_validation(&mut fixtures::single(rng)?)?;
     (0..16).try_for_each(|_| check_import(rng))?;
-    let mut rig = Rig::single(rng)?;
-    check_changes(rng, &mut rig)?;
-    if rng.one_in(4) { check_capacity(&mut Rig::single(rng)?) } else { Ok(()) }
+    let mut cluster = fixtures::single(rng)?;
+    check_changes(rng, &mut cluster)?;
+    if rng.one_in(4) { check_capacity(&mut fixtures::single(rng)?) } else { Ok(()) }
 }

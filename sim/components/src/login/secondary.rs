@@ -17,11 +17,12 @@ use lictor_core::store::image::{Decoder, Encoder};
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-use super::rig::{
-    ROOT, Rig, SECOND, Verdict, as_root, change, ip, log_in, method, query, records, rule, same, server, sign,
-    static_keys, timeless, token, tokens, with_token,
+use super::fixtures::{
+    self, ROOT, SECOND, Verdict, as_root, change, log_in, method, query, records, rule, server, sign, static_keys,
+    timeless, token, tokens, with_token,
 };
-use crate::harness::{CheckOutcome, RngExt as _};
+use crate::harness::cluster::Cluster;
+use crate::harness::{CheckOutcome, RngExt as _, address};
 
 const RULE: &str = "login/token-location";
 
@@ -37,10 +38,10 @@ fn config(agent: usize) -> Config {
     let mut config = server(agent, DATACENTERS[agent]);
     if agent == CLIENT {
         (config.server, config.bootstrap) = (false, None);
-        config.gossip.retry_join = vec![format!("{}:8301", ip(REPLICA))];
+        config.gossip.retry_join = vec![format!("{}:8301", address(REPLICA).ip())];
     } else {
-        let mut wan = Wan::new(SocketAddr::new(ip(agent), 8302));
-        wan.retry.join = (0..agent).map(|other| format!("{}:8302", ip(other))).collect();
+        let mut wan = Wan::new(SocketAddr::new(address(agent).ip(), 8302));
+        wan.retry.join = (0..agent).map(|other| format!("{}:8302", address(other).ip())).collect();
         config.wan = Some(wan);
     }
     config.acl.master_token.take_if(|_| agent != PRIMARY);
@@ -59,7 +60,9 @@ struct Created {
 }
 
 struct Story {
-    rig: Rig,
+    cluster: Cluster,
+    /// The agent that receives calls.
+    entry: usize,
     rng: Rng,
     tokens: Vec<Created>,
 }
@@ -99,43 +102,49 @@ fn without_datacenter_names(pieces: &[Bytes]) -> Option<Vec<Bytes>> {
 impl Story {
     /// Sends a call to `datacenter` through a random agent.
     fn ask(&mut self, datacenter: usize, call: Call) -> Result<Reply, String> {
-        self.rig.entry = self.rng.below(4) as usize;
+        self.entry = self.rng.below(4) as usize;
         self.ask_entry(datacenter, call)
     }
 
-    /// Sends a call to `datacenter` through the currently selected agent, `rig.entry`.
+    fn must(&mut self, request: Request) -> CheckOutcome {
+        Verdict::Accepted.check(RULE, "a valid request", &self.cluster.call(self.entry, as_root(request))?)
+    }
+
+    /// Sends a call to `datacenter` through the currently selected agent, `entry`.
     fn ask_entry(&mut self, datacenter: usize, mut call: Call) -> Result<Reply, String> {
         let name = DATACENTERS[datacenter];
-        call.datacenter = (DATACENTERS[self.rig.entry] != name || self.rng.one_in(3)).then(|| name.to_owned());
-        self.rig.ask(call)
+        call.datacenter = (DATACENTERS[self.entry] != name || self.rng.one_in(3)).then(|| name.to_owned());
+        self.cluster.call(self.entry, call)
     }
 
     /// Sends a request to `agent`, using the management token. The request targets that agent's own datacenter.
     fn at(&mut self, agent: usize, request: impl Into<Request>) -> Result<Reply, String> {
-        self.rig.entry = agent;
-        self.rig.ask(as_root(request))
+        self.entry = agent;
+        self.cluster.call(self.entry, as_root(request))
     }
 
     fn has(&self, agent: usize, token: &Token) -> bool {
-        self.rig.store(agent).token(&token.id).is_some()
+        self.cluster.agents[agent].store().token(&token.id).is_some()
     }
 
     fn await_replica(&mut self, token: &Token) -> CheckOutcome {
-        self.rig.wait_until("dc2 has replicated a token", |rig| rig.store(REPLICA).token(&token.id).is_some())
+        self.cluster.wait_until("dc2 has replicated a token", |cluster| {
+            cluster.agents[REPLICA].store().token(&token.id).is_some()
+        })
     }
 
     fn create(&mut self, datacenter: usize) -> CheckOutcome {
         let (local_to, name) = ((!self.rng.one_in(3)).then_some(datacenter), DATACENTERS[datacenter]);
-        self.rig.entry = self.rng.below(4) as usize;
+        self.entry = self.rng.below(4) as usize;
         // An empty name stands for the agent's own datacenter.
-        let is_implied = DATACENTERS[self.rig.entry] == name && self.rng.one_in(2);
+        let is_implied = DATACENTERS[self.entry] == name && self.rng.one_in(2);
         let written = local_to.map(|_| if is_implied { "" } else { name });
         let token = token(self.ask_entry(datacenter, as_root(new_token("app", written, None)))?)?;
         let home = if local_to == Some(REPLICA) { REPLICA } else { PRIMARY };
         let scope = token.details.as_ref().and_then(|details| details.local_to.as_deref());
         let found = (scope, token.is_stored_locally(), self.has(home, &token), self.has(PRIMARY, &token));
-        let what = format_args!("a token for {name} that was requested at agent {}", self.rig.entry);
-        same(RULE, what, &found, &(local_to.map(|_| name), home == REPLICA, true, home == PRIMARY))?;
+        let what = format_args!("a token for {name} that was requested at agent {}", self.entry);
+        same!(RULE, found, (local_to.map(|_| name), home == REPLICA, true, home == PRIMARY), "{what}");
         self.tokens.push(Created { token, home, local_to });
         Ok(())
     }
@@ -148,7 +157,7 @@ impl Story {
         let is_found = home == PRIMARY || home == datacenter;
         // The agents of `dc2` find its tokens even if a request names the primary datacenter. That is not a promise.
         let agents: &[usize] = if is_found || datacenter == PLAIN { &[0, 1, 2, 3] } else { &[PRIMARY, PLAIN] };
-        self.rig.entry = *self.rng.pick(agents);
+        self.entry = *self.rng.pick(agents);
         let what = |action: &str, agent: usize| {
             let (name, home) = (DATACENTERS[datacenter], DATACENTERS[home]);
             format!("{action} in {name} through agent {agent}, for a token from {home} that is local to {local_to:?}")
@@ -156,24 +165,28 @@ impl Story {
         match self.rng.below(5) {
             0 | 1 => {
                 let found = tokens(self.ask_entry(datacenter, as_root(query(Query::Token(token.accessor()))))?)?;
-                same(RULE, what("a read", self.rig.entry), &found, &Vec::from_iter(is_found.then_some(token)))
+                same!(RULE, found, Vec::from_iter(is_found.then_some(token)), "{}", what("a read", self.entry));
+                Ok(())
             }
             2 | 3 => {
-                self.rig.entry = if datacenter == REPLICA && self.rng.one_in(2) { CLIENT } else { datacenter };
-                let reply = self.rig.ask(with_token(&token.id, put()))?;
+                self.entry = if datacenter == REPLICA && self.rng.one_in(2) { CLIENT } else { datacenter };
+                let reply = self.cluster.call(self.entry, with_token(&token.id, put()))?;
                 let is_valid = local_to.is_none_or(|only| only == datacenter);
-                same(
+                same!(
                     RULE,
-                    what(&format!("a write with the reply {reply:?}"), self.rig.entry),
-                    &reply.is_ok(),
-                    &is_valid,
-                )
+                    reply.is_ok(),
+                    is_valid,
+                    "{}",
+                    what(&format!("a write with the reply {reply:?}"), self.entry)
+                );
+                Ok(())
             }
             _ => {
                 let reply = self.ask_entry(datacenter, as_root(change(Change::DeleteToken(token.accessor()))))?;
-                let what = what(&format!("a deletion with the reply {reply:?}"), self.rig.entry);
+                let what = what(&format!("a deletion with the reply {reply:?}"), self.entry);
                 self.tokens.retain(|other| !is_found || other.token.id != token.id);
-                same(RULE, what, &self.has(home, &token), &!is_found)
+                same!(RULE, self.has(home, &token), !is_found, "{what}");
+                Ok(())
             }
         }
     }
@@ -184,8 +197,9 @@ impl Story {
         let listed = tokens(self.ask(datacenter, as_root(query(Query::Tokens { policy: None, role: None })))?)?;
         let found: BTreeSet<Uuid> = listed.iter().filter(|it| it.is_stored_locally()).map(Token::accessor).collect();
         let own = self.tokens.iter().filter(|it| it.home == REPLICA && datacenter == REPLICA);
-        let what = format_args!("the local tokens that agent {} lists for {}", self.rig.entry, DATACENTERS[datacenter]);
-        same(RULE, what, &found, &own.map(|it| it.token.accessor()).collect())
+        let what = format_args!("the local tokens that agent {} lists for {}", self.entry, DATACENTERS[datacenter]);
+        same!(RULE, found, own.map(|it| it.token.accessor()).collect::<BTreeSet<_>>(), "{what}");
+        Ok(())
     }
 
     /// Creates the auth method `m` in both `dc1` (the primary) and `dc2`. Checks that deleting the method in `dc2` does
@@ -213,7 +227,7 @@ impl Story {
         let saved = self.at(REPLICA, snapshot::Request::Save { read: ReadOptions::default() })?;
         Verdict::Accepted.check(RULE, "deleting a method", &self.ask(REPLICA, as_root(delete))?)?;
         let found = (self.has(REPLICA, &own), self.has(REPLICA, &foreign));
-        same(RULE, "the tokens in dc2 after the deletion of its method", &found, &(false, true))?;
+        same!(RULE, found, (false, true), "the tokens in dc2 after the deletion of its method");
         self.check_restore(saved, &own, &foreign)
     }
 
@@ -224,12 +238,12 @@ impl Story {
         };
         let mut pieces: Vec<Bytes> = image.value.pieces().collect();
         let text = String::from_utf8_lossy(&pieces.concat()).into_owned();
-        same(
+        same!(
             RULE,
-            "the secrets in a snapshot",
-            &(text.contains(&deleted.id), text.contains(&global.id)),
-            &(true, false),
-        )?;
+            (text.contains(&deleted.id), text.contains(&global.id)),
+            (true, false),
+            "the secrets in a snapshot"
+        );
         if self.rng.one_in(2) {
             let rewritten = without_datacenter_names(&pieces);
             pieces = rewritten.ok_or_else(|| violation!(RULE, "the snapshot of dc2 cannot be loaded"))?;
@@ -237,20 +251,30 @@ impl Story {
         let newer = token(self.at(REPLICA, new_token("app", Some(""), None))?)?;
         let (id, finish) = (self.rng.uuid(), Step::Finish { pieces: pieces.len() as u32 });
         for step in pieces.into_iter().zip(0..).map(|(bytes, number)| Step::Piece { number, bytes }).chain([finish]) {
-            self.rig.write(snapshot::Request::Restore { id, step })?;
+            self.must(snapshot::Request::Restore { id, step }.into())?;
         }
         let found = [deleted, global, &newer].map(|token| self.has(REPLICA, token));
-        same(RULE, "the saved, the replicated and the newer token after a restore", &found, &[true, true, false])?;
-        self.rig.entry = CLIENT;
-        Verdict::Accepted.check(RULE, "a restored token", &self.rig.ask(with_token(&deleted.id, put()))?)?;
+        same!(RULE, found, [true, true, false], "the saved, the replicated and the newer token after a restore");
+        self.entry = CLIENT;
+        Verdict::Accepted.check(
+            RULE,
+            "a restored token",
+            &self.cluster.call(self.entry, with_token(&deleted.id, put()))?,
+        )?;
         let request = acl::Request::Resolve { id: deleted.id.clone(), known: None, read: ReadOptions::default() };
         let reply = self.at(REPLICA, request)?;
         let scope = match &reply {
             Ok(Response::Tokens(read)) => read.value.first().and_then(|token| token.details.clone()?.local_to),
             _ => None,
         };
-        same(RULE, format_args!("the datacenter in {reply:?}"), &scope.as_deref(), &Some("dc2"))?;
-        same(RULE, "the method after a restore", &self.rig.store(REPLICA).auth_method("m").is_some(), &true)
+        same!(RULE, scope.as_deref(), Some("dc2"), "the datacenter in {reply:?}");
+        same!(
+            RULE,
+            self.cluster.agents[REPLICA].store().auth_method("m").is_some(),
+            true,
+            "the method after a restore"
+        );
+        Ok(())
     }
 
     /// Checks that `dc2` deletes its own tokens when they expire, and that a deletion ends a blocking query.
@@ -260,14 +284,20 @@ impl Story {
         let subject = Query::Token(watched.accessor());
         let index = records(self.at(REPLICA, query(subject.clone()))?)?.meta.index;
         let read = ReadOptions { index, ..ReadOptions::default() };
-        let watch = self.rig.send([as_root(acl::Request::Query { query: subject, read })])?;
-        self.rig.write(change(Change::DeleteToken(watched.accessor())))?;
+        let watch = self.cluster.send(self.entry, as_root(acl::Request::Query { query: subject, read }));
+        self.must(change(Change::DeleteToken(watched.accessor())).into())?;
         let margin = SECOND / 100;
-        self.rig.wait(SECOND * 3 - margin)?;
-        same(RULE, "a watch on a deleted token", &tokens(self.rig.reply(watch, "a watch on a token")?)?, &Vec::new())?;
-        same(RULE, "a token just before its expiry", &self.has(REPLICA, &expiring), &true)?;
-        self.rig.wait(margin * 2)?;
-        same(RULE, "a token just after its expiry", &self.has(REPLICA, &expiring), &false)
+        self.cluster.run(SECOND * 3 - margin);
+        same!(
+            RULE,
+            tokens(self.cluster.reply(watch, "a watch on a token")?)?,
+            Vec::new(),
+            "a watch on a deleted token"
+        );
+        same!(RULE, self.has(REPLICA, &expiring), true, "a token just before its expiry");
+        self.cluster.run(margin * 2);
+        same!(RULE, self.has(REPLICA, &expiring), false, "a token just after its expiry");
+        Ok(())
     }
 
     /// Partitions `dc2` from the primary datacenter. Checks that each datacenter can still manage its own tokens
@@ -277,29 +307,32 @@ impl Story {
             Verdict::Accepted.check(RULE, "a new policy", &self.at(PRIMARY, policy(name))?)?;
         }
         token(self.at(REPLICA, new_token("second", Some(""), None))?)?;
-        self.rig.cut_off = Some(REPLICA);
+        self.cluster.cut_off = Some(REPLICA);
         let agent = *self.rng.pick(&[REPLICA, CLIENT]);
         let own = token(self.at(agent, new_token("app", Some(""), None))?)?;
         self.at(agent, change(Change::DeleteToken(own.accessor()))).map(drop)?;
-        same(RULE, "a deleted token in a datacenter that is cut off", &self.has(REPLICA, &own), &false)?;
-        self.rig.entry = PRIMARY;
+        same!(RULE, self.has(REPLICA, &own), false, "a deleted token in a datacenter that is cut off");
+        self.entry = PRIMARY;
         let delete = match self.rng.below(2) {
             0 => change(Change::DeleteToken(global.accessor())),
             _ => acl::Request::Destroy { id: global.id.clone() },
         };
-        self.rig.ask(Call { datacenter: Some("dc2".to_owned()), ..as_root(delete) }).map(drop)?;
-        same(RULE, "a global token that was deleted with ?dc=dc2", &self.has(PRIMARY, global), &false)
+        self.cluster.call(self.entry, Call { datacenter: Some("dc2".to_owned()), ..as_root(delete) }).map(drop)?;
+        same!(RULE, self.has(PRIMARY, global), false, "a global token that was deleted with ?dc=dc2");
+        Ok(())
     }
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let rig = Rig::start(rng, (0..DATACENTERS.len()).map(config).collect())?;
-    let mut story = Story { rig, rng: Rng::seeded(rng.u64()), tokens: Vec::new() };
-    story.rig.write(policy("app"))?;
+    let cluster = fixtures::start(rng, (0..DATACENTERS.len()).map(config).collect())?;
+    let mut story = Story { cluster, entry: PRIMARY, rng: Rng::seeded(rng.u64()), tokens: Vec::new() };
+    story.cluster.must(0, policy("app"))?;
     let global = token(story.at(PRIMARY, new_token("app", None, None))?)?;
     story.await_replica(&global)?;
-    story.rig.wait_until("every datacenter has a leader", |rig| (0..3).all(|n| rig.agent(n).raft().is_leader()))?;
-    story.rig.wait(SECOND * 5)?;
+    story
+        .cluster
+        .wait_until("every datacenter has a leader", |cluster| (0..3).all(|n| cluster.agents[n].raft().is_leader()))?;
+    story.cluster.run(SECOND * 5);
     for _ in 0..40 {
         let datacenter = *rng.pick(&[PRIMARY, REPLICA, REPLICA, PLAIN]);
         match rng.below(8) {
@@ -307,7 +340,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
             1..6 if !story.tokens.is_empty() => story.touch(datacenter)?,
             _ => story.create(datacenter)?,
         }
-        story.rig.wait(rng.duration(Duration::ZERO, SECOND / 4))?;
+        story.cluster.run(rng.duration(Duration::ZERO, SECOND / 4));
     }
     story.check_methods()?;
     story.check_expiry()?;

@@ -9,22 +9,23 @@ use lictor_core::io::{Input, Notice, ServerEvent};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use super::site::{self, Site, address, peer, secs};
-use super::{CheckOutcome, RngExt as _, holds, ms, same};
-use crate::gossip::rig;
+use crate::harness::cluster::{Cluster, millis};
+use crate::harness::peers::{self, address, peer, secs};
+use crate::harness::pool;
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "autopilot/replacement";
-const HEARTBEAT: Duration = ms(100);
+const HEARTBEAT: Duration = millis(100);
 const DEAD_AFTER: Duration = secs(4);
 const STABLE_AFTER: Duration = secs(2);
 /// The interval between two health checks, which is a quarter of the stabilization time.
-const PAUSE: Duration = ms(500);
+const PAUSE: Duration = millis(500);
 /// The number of the server that joins later.
 const NEWCOMER: usize = 20;
 
 /// A cluster in which one voter has stopped.
 struct Outage {
-    site: Site,
+    cluster: Cluster,
     leader: usize,
     victim: usize,
     since: Instant,
@@ -38,19 +39,16 @@ impl Outage {
     /// Compares the leader's health report with the state of the servers.
     fn check_health(&mut self) -> CheckOutcome {
         const RULE: &str = "autopilot/health";
-        let Some(Ok(Response::Health(health))) = self.site.call(self.leader, operator::Request::AutopilotHealth) else {
-            return holds(RULE, false, "the leader did not report the health of the servers");
+        let Some(Ok(Response::Health(health))) = self.cluster.try_call(self.leader, operator::Request::AutopilotHealth)
+        else {
+            return Err(violation!(RULE, "the leader did not report the health of the servers"));
         };
-        let (raft, elapsed) = (self.site.agents[&self.leader].raft(), self.site.now.since(self.since));
+        let (raft, elapsed) = (self.cluster.agents[self.leader].raft(), self.cluster.now.since(self.since));
         let (mut healthy_voters, mut are_healthy) = (0, true);
         for server in &health.servers {
-            let (number, contact) = (site::number_at(server.address), server.last_contact);
+            let (number, contact) = (peers::host_at(server.address), server.last_contact);
             let silence = if number == self.victim { elapsed } else { Duration::ZERO };
-            holds(
-                RULE,
-                (silence..=silence + HEARTBEAT).contains(&contact),
-                format_args!("the contact is wrong in {server:?}"),
-            )?;
+            require!((silence..=silence + HEARTBEAT).contains(&contact), RULE, "the contact is wrong in {server:?}");
             let is_silent = contact > self.silent_after;
             let is_dead = contact >= DEAD_AFTER || self.has_failed && is_silent;
             let actual =
@@ -59,7 +57,7 @@ impl Outage {
             let expected =
                 (name, number == self.leader, is_voter, !is_silent, is_dead, is_silent.then_some(Problem::Silent));
             // A silent server is also behind, but only the first problem is reported.
-            same(RULE, format_args!("the health of n{number} after {elapsed:?}"), &actual, &expected)?;
+            same!(RULE, actual, expected, "the health of n{number} after {elapsed:?}");
             let changed = if is_silent { contact - self.silent_after } else { elapsed };
             let is_timed = match number {
                 _ if is_silent || number == NEWCOMER => {
@@ -69,20 +67,21 @@ impl Outage {
             };
             let last = raft.log().last();
             let is_current = number == self.victim || (server.last_index, server.last_term) == (last.index, last.term);
-            holds(RULE, is_timed && is_current, format_args!("after {elapsed:?}, the leader reports {server:?}"))?;
+            require!(is_timed && is_current, RULE, "after {elapsed:?}, the leader reports {server:?}");
             healthy_voters += usize::from(is_voter && !is_silent);
             are_healthy &= !is_silent;
         }
         let tolerance = healthy_voters - raft.members().voter_count() / 2 - 1;
         let actual = (health.servers.len(), health.healthy, health.failure_tolerance);
-        same(RULE, "the summary", &actual, &(raft.members().servers.len(), are_healthy, tolerance))
+        same!(RULE, actual, (raft.members().servers.len(), are_healthy, tolerance), "the summary");
+        Ok(())
     }
 
     /// Finds the first server event that satisfies `matches`, and returns its time relative to the start of the outage.
     fn first(&self, matches: impl Fn(&ServerEvent) -> bool) -> Option<Duration> {
         let found =
-            self.site.notices.iter().find(|(_, notice)| matches!(notice, Notice::Servers(event) if matches(event)));
-        found.map(|(at, _)| at.since(self.since))
+            self.cluster.notices.iter().find(|(.., notice)| matches!(notice, Notice::Servers(event) if matches(event)));
+        found.map(|(at, ..)| at.since(self.since))
     }
 }
 
@@ -92,55 +91,56 @@ pub(super) fn replacement(rng: &mut Rng) -> CheckOutcome {
     let (expect, has_newcomer, has_failed) = (*rng.pick(&[0, 3]), !rng.one_in(3), rng.one_in(2));
     let settings = Autopilot {
         cleanup_dead_servers: !rng.one_in(4),
-        last_contact_threshold: ms(*rng.pick(&[200, 700])),
+        last_contact_threshold: millis(*rng.pick(&[200, 700])),
         server_stabilization_time: STABLE_AFTER,
         ..Autopilot::default()
     };
     // Each server has its own initial settings, so the stored settings show which leader wrote them.
     let settings_of = |number: usize| Autopilot { max_trailing_logs: 300 + number as u64, ..settings.clone() };
     let config = |number: usize, contact: usize| {
-        let mut config = Config { autopilot: Some(settings_of(number)), ..site::server(number) };
+        let mut config = Config { autopilot: Some(settings_of(number)), ..peers::server(number) };
         config.gossip.retry_join = vec![address(contact, false).to_string()];
         config.limits.dead_after = DEAD_AFTER;
         if number != NEWCOMER {
-            (config.bootstrap, config.gossip.bootstrap_expect) = (Some(site::voters(&servers)), expect);
+            (config.bootstrap, config.gossip.bootstrap_expect) = (Some(peers::voters(&servers)), expect);
         }
         config
     };
-    let mut site = Site::new(&config(10, 10), rng);
+    let mut cluster = Cluster::single(&config(10, 10), rng);
     for (number, contact) in servers[1..].iter().zip(&servers) {
-        site.start(&config(*number, *contact), rng);
+        cluster.start_agent(&config(*number, *contact), rng);
     }
-    site.wait(secs(3));
-    let leader_of =
-        |site: &Site| site.agents.iter().find(|(_, agent)| agent.raft().is_leader()).map(|(number, _)| *number);
-    let Some(founder) = leader_of(&site) else { return holds(RULE, false, "the servers elected no leader") };
-    site.call(founder, operator::Request::TransferLeader { to: None });
-    site.wait(DEAD_AFTER + ms(1_050));
-    let leader = leader_of(&site).unwrap_or(founder);
-    let stored = site.agents[&leader].store().autopilot().clone();
+    cluster.run(secs(3));
+    let leader_of = |cluster: &Cluster| {
+        cluster.agents.iter().find(|(_, agent)| agent.raft().is_leader()).map(|(number, _)| *number)
+    };
+    let Some(founder) = leader_of(&cluster) else { return Err(violation!(RULE, "the servers elected no leader")) };
+    cluster.try_call(founder, operator::Request::TransferLeader { to: None });
+    cluster.run(DEAD_AFTER + millis(1_050));
+    let leader = leader_of(&cluster).unwrap_or(founder);
+    let stored = cluster.agents[leader].store().autopilot().clone();
     // The default settings count as created at index 1.
     let (create_index, modify_index) = (Index(1), stored.modify_index.max(Index(2)));
-    same(RULE, "the first settings", &stored, &Autopilot { create_index, modify_index, ..settings_of(founder) })?;
+    same!(RULE, stored, Autopilot { create_index, modify_index, ..settings_of(founder) }, "the first settings");
 
     let victim = if leader == 10 { 11 } else { 10 };
-    site.agents.remove(&victim);
-    site.notices.clear();
+    cluster.agents.remove(&victim);
+    cluster.notices.clear();
     if has_failed {
         let name = format!("n{victim}");
-        let incarnation = site.agents[&leader].gossip().member(&name).map_or(0, |member| member.incarnation.0);
-        let bytes = rig::pack(&rig::quiet(), &[site::dead(&name, incarnation + 9)]);
-        site.feed(leader, Input::Datagram { from: address(9, false), bytes });
+        let incarnation = cluster.agents[leader].gossip().member(&name).map_or(0, |member| member.incarnation.0);
+        let bytes = pool::pack(&pool::quiet(), &[peers::dead(&name, incarnation + 9)]);
+        cluster.feed(leader, Input::Datagram { from: address(9, false), bytes });
     }
     if has_newcomer {
-        site.start(&config(NEWCOMER, leader), rng);
+        cluster.start_agent(&config(NEWCOMER, leader), rng);
     }
-    let (since, silent_after) = (site.now, settings.last_contact_threshold.max(HEARTBEAT * 3));
-    let mut outage = Outage { site, leader, victim, since, silent_after, has_failed };
+    let (since, silent_after) = (cluster.now, settings.last_contact_threshold.max(HEARTBEAT * 3));
+    let mut outage = Outage { cluster, leader, victim, since, silent_after, has_failed };
     let is_removal =
         |event: &ServerEvent| matches!(event, ServerEvent::RemovedDead { name, .. } if *name == format!("n{victim}"));
     for _ in 0..24 {
-        outage.site.wait(ms(250));
+        outage.cluster.run(millis(250));
         if outage.first(is_removal).is_none() {
             outage.check_health()?;
         }
@@ -158,7 +158,7 @@ pub(super) fn replacement(rng: &mut Rng) -> CheckOutcome {
             (Some(actual), Some(due)) => (due - HEARTBEAT..=due + PAUSE * 3).contains(&actual),
             _ => actual == due,
         };
-        holds(RULE, is_on_time, format_args!("the {change} came after {actual:?}, but was due after {due:?}"))?;
+        require!(is_on_time, RULE, "the {change} came after {actual:?}, but was due after {due:?}");
     }
     Ok(())
 }

@@ -14,8 +14,9 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-use super::site::{self, Site, US, address, peer, secs};
-use super::{CheckOutcome, RngExt as _, ms, same};
+use crate::harness::cluster::{Cluster, millis};
+use crate::harness::peers::{self, US, address, peer, secs};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "wan/datacenter-names";
 /// The LAN gossip tag that says which datacenter ID owns the name `dc2`. A server sets this tag only if several
@@ -112,30 +113,30 @@ impl Name {
 
 /// Restarts the agent. Sometimes corrupts its state files first. Sometimes also adds LAN servers that tell the agent
 /// which datacenter ID a name is bound to.
-fn restart(rng: &mut Rng, site: &mut Site, config: &Config, model: &mut Name) -> CheckOutcome {
+fn restart(rng: &mut Rng, cluster: &mut Cluster, config: &Config, model: &mut Name) -> CheckOutcome {
     let corrupt: Vec<&str> =
         ["agent/datacenters", "agent/wan", "agent/datacenter"].into_iter().filter(|_| rng.one_in(4)).collect();
-    site.files.extend(corrupt.iter().map(|file| ((*file).to_owned(), b"garbage".to_vec())));
-    site.files.remove("agent/members");
-    site.start(config, rng);
-    site.files.retain(|_, content| content != b"garbage");
+    cluster.files.extend(corrupt.iter().map(|file| ((*file).to_owned(), b"garbage".to_vec())));
+    cluster.files.remove("agent/members");
+    cluster.start_agent(config, rng);
+    cluster.files.retain(|_, content| content != b"garbage");
     let file = |event| if let PoolEvent::Unreadable { file, .. } = event { Some(file) } else { None };
-    let notices = site.notices.clone();
-    let mut unreadable: Vec<String> = site.take_pool_events(true).into_iter().filter_map(file).collect();
-    site.notices = notices;
-    unreadable.extend(site.take_pool_events(false).into_iter().filter_map(file));
-    same(RULE, "the unreadable files", &unreadable.iter().map(String::as_str).collect(), &corrupt)?;
+    let notices = cluster.notices.clone();
+    let mut unreadable: Vec<String> = cluster.take_pool_events(true).into_iter().filter_map(file).collect();
+    cluster.notices = notices;
+    unreadable.extend(cluster.take_pool_events(false).into_iter().filter_map(file));
+    same!(RULE, unreadable.iter().map(String::as_str).collect::<Vec<_>>(), corrupt, "the unreadable files");
     let binding = model.binding.take().filter(|_| !corrupt.contains(&"agent/datacenters"));
     let mut told: Vec<Uuid> =
         (0..2).filter_map(|_| *rng.pick(&[None, None, None, Some(1), Some(2)])).map(Uuid::from_u128).collect();
     for (number, id) in (20..).zip(&told) {
-        let mut identity = site::server(number).identity();
+        let mut identity = peers::server(number).identity();
         identity.tags.insert(SHARED_TAG.to_owned(), id.to_string());
-        site.gossip(number, false, &[site::alive(identity, 1)]);
+        cluster.gossip(number, false, &[peers::alive(identity, 1)]);
     }
     told.dedup();
     // A change in the LAN pool moves the periodic check of the bindings to 100 ms after the change.
-    site.wait(ms(if told.is_empty() { 0 } else { 100 }));
+    cluster.run(millis(if told.is_empty() { 0 } else { 100 }));
     let grace = if binding.is_some() { 60 } else { 0 };
     *model = Name { binding, shared: told.first().copied().filter(|_| told.len() == 1), grace, ..Name::default() };
     Ok(())
@@ -144,71 +145,72 @@ fn restart(rng: &mut Rng, site: &mut Site, config: &Config, model: &mut Name) ->
 /// Tests servers that claim the same datacenter name but have different datacenter IDs.
 pub(super) fn names(rng: &mut Rng) -> CheckOutcome {
     let own = Uuid::from_u128(9);
-    let config = Config { datacenter_id: Some(own), ..site::wan_server(US, "dc1") };
-    let (mut site, mut model) = (Site::new(&config, rng), Name::default());
-    restart(rng, &mut site, &config, &mut model)?;
+    let config = Config { datacenter_id: Some(own), ..peers::wan_server(US, "dc1") };
+    let (mut cluster, mut model) = (Cluster::single(&config, rng), Name::default());
+    restart(rng, &mut cluster, &config, &mut model)?;
     let first = *rng.pick(&[10, 11, 12]);
     for incarnation in 1..20 {
         let (server, step) = (rng.between(first, 13) as usize, rng.below(12));
         let name = format!("n{server}.dc2");
         match (step, model.pool.get_mut(&server)) {
-            (0, _) => restart(rng, &mut site, &config, &mut model)?,
+            (0, _) => restart(rng, &mut cluster, &config, &mut model)?,
             (1..4, _) => {
-                site.wait(secs(30));
+                cluster.run(secs(30));
                 model.pool.values_mut().for_each(|it| it.age += 30);
                 model.grace = model.grace.saturating_sub(30);
             }
             (4..8, Some(it)) if it.status == Status::Alive => {
                 let (status, claim): (_, fn(&str, u64) -> Message) =
-                    if step < 6 { (Status::Failed, site::dead) } else { (Status::Left, site::left) };
+                    if step < 6 { (Status::Failed, peers::dead) } else { (Status::Left, peers::left) };
                 it.status = status;
-                site.gossip(server, true, &[claim(&name, incarnation)]);
+                cluster.gossip(server, true, &[claim(&name, incarnation)]);
             }
             (_, known) => {
                 let id = rng.pick(&[None, Some(1), Some(2)]).map(Uuid::from_u128);
                 let age = known.filter(|it| it.status == Status::Alive).map_or(0, |it| it.age);
                 model.pool.insert(server, Claimant { id, status: Status::Alive, age });
-                let mut identity = site::wan_identity(server, "dc2");
+                let mut identity = peers::wan_identity(server, "dc2");
                 identity.tags.extend(id.map(|id| (DATACENTER_ID_TAG.to_owned(), id.to_string())));
                 identity.tags.extend(IN_MEMORY.contains(&server).then(|| (IN_MEMORY_TAG.to_owned(), "1".to_owned())));
-                site.gossip(server, true, &[site::alive(identity, incarnation)]);
+                cluster.gossip(server, true, &[peers::alive(identity, incarnation)]);
             }
         }
         let (notices, contested) = model.update();
         let routes: BTreeSet<PeerId> =
             model.live().filter(|(it, _)| model.accepts(*it)).map(|(it, _)| peer(it)).collect();
         let bound: Vec<Uuid> = model.binding.iter().map(|(id, _)| *id).collect();
-        let events = site.take_pool_events(true);
-        let us = site.us();
+        let events = cluster.take_pool_events(true);
+        let us = cluster.us();
         let actual =
             (events, us.servers_of("dc2").into_iter().collect(), us.datacenter_ids().map(|(_, id)| id).collect());
-        same(RULE, format_args!("the notices, routes and bindings for {model:?}"), &actual, &(notices, routes, bound))?;
+        same!(RULE, actual, (notices, routes, bound), "the notices, routes and bindings for {model:?}");
         let tag = |tag: &str| us.gossip().member("n5")?.tags.get(tag)?.parse::<Uuid>().ok();
-        same(RULE, "the shared IDs", &[DATACENTER_ID_TAG, SHARED_TAG].map(tag), &[Some(own), contested])?;
+        same!(RULE, [DATACENTER_ID_TAG, SHARED_TAG].map(tag), [Some(own), contested], "the shared IDs");
     }
-    site.wait(secs(0));
-    let Some(Ok(Response::Members(members))) = site.call(US, agent::Request::Members { wan: true }) else {
-        return super::holds(RULE, false, "the agent did not list the WAN members");
+    cluster.run(secs(0));
+    let Some(Ok(Response::Members(members))) = cluster.try_call(US, agent::Request::Members { wan: true }) else {
+        return Err(violation!(RULE, "the agent did not list the WAN members"));
     };
     let marked = members.into_iter().filter(|it| it.tags.contains_key(OTHER_DATACENTER_TAG)).map(|it| it.name);
     let expected: Vec<String> = model.reported.iter().map(|server| format!("n{server}.dc2")).collect();
-    same(RULE, "the members that are marked as outsiders", &marked.collect(), &expected)
+    same!(RULE, marked.collect::<Vec<_>>(), expected, "the members that are marked as outsiders");
+    Ok(())
 }
 
 /// Checks that a server orders datacenters by the median distance to their servers. Also checks that the server forgets
 /// all other datacenters after losing a name or ID conflict in the WAN pool.
 pub(super) fn order(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "wan/datacenter-order";
-    let mut config = site::wan_server(US, "dc3");
+    let mut config = peers::wan_server(US, "dc3");
     config.wan.iter_mut().for_each(|wan| wan.options.probe_interval = secs(1));
-    let mut site = Site::new(&config, rng);
+    let mut cluster = Cluster::single(&config, rng);
     let servers: BTreeMap<usize, &str> =
         (0..8).map(|_| (rng.between(10, 200) as usize, *rng.pick(&["dc1", "dc2", "dc4"]))).collect();
     let known: Vec<_> =
-        servers.iter().map(|(number, name)| site::alive(site::wan_identity(*number, name), 1)).collect();
-    site.gossip(10, true, &known);
-    site.wait(secs(*rng.pick(&[4, 10, 10])));
-    let wan = site.us().wan().expect("the server should be in the WAN pool");
+        servers.iter().map(|(number, name)| peers::alive(peers::wan_identity(*number, name), 1)).collect();
+    cluster.gossip(10, true, &known);
+    cluster.run(secs(*rng.pick(&[4, 10, 10])));
+    let wan = cluster.us().wan().expect("the server should be in the WAN pool");
     let mut distances: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
     for (number, name) in &servers {
         let place = wan.coordinate_of(&format!("n{number}.{name}"));
@@ -218,36 +220,37 @@ pub(super) fn order(rng: &mut Rng) -> CheckOutcome {
     distances.values_mut().for_each(|all| all.sort_unstable());
     names.sort_by_key(|name| distances[name.as_str()][distances[name.as_str()].len() / 2]);
     names.insert(0, "dc3".to_owned());
-    same(
+    same!(
         RULE,
-        "the datacenters",
-        &site.call(US, catalog::Request::Datacenters),
-        &Some(Ok(Response::Datacenters(names))),
-    )?;
+        cluster.try_call(US, catalog::Request::Datacenters),
+        Some(Ok(Response::Datacenters(names))),
+        "the datacenters"
+    );
 
-    let (mut rival, holder, has_our_name) = (site::wan_identity(US, "dc3"), address(250, true), rng.one_in(2));
+    let (mut rival, holder, has_our_name) = (peers::wan_identity(US, "dc3"), address(250, true), rng.one_in(2));
     rival.address = holder;
     let expected = if has_our_name {
-        rival.tags = site::wan_identity(250, "dc3").tags;
+        rival.tags = peers::wan_identity(250, "dc3").tags;
         PoolEvent::NameLost { name: rival.name.clone(), holder }
     } else {
         "copy.dc3".clone_into(&mut rival.name);
         PoolEvent::IdLost { holder: rival.name.clone(), at: holder }
     };
-    site.gossip(10, true, &[site::alive(rival, 1)]);
-    for (to, message) in std::mem::take(&mut site.packets) {
+    cluster.gossip(10, true, &[peers::alive(rival, 1)]);
+    for (to, message) in std::mem::take(&mut cluster.packets) {
         if let Message::WhoIs { seq, .. } = message {
-            site.gossip(site::number_at(to), true, &[Message::Known { seq, address: Some(holder) }]);
+            cluster.gossip(peers::host_at(to), true, &[Message::Known { seq, address: Some(holder) }]);
         }
     }
-    site.wait(secs(2));
-    same(RULE, "the notice of a lost conflict", &site.take_pool_events(true).pop(), &Some(expected))?;
-    let routes: usize = distances.keys().map(|name| site.us().servers_of(name).len()).sum();
+    cluster.run(secs(2));
+    same!(RULE, cluster.take_pool_events(true).pop(), Some(expected), "the notice of a lost conflict");
+    let routes: usize = distances.keys().map(|name| cluster.us().servers_of(name).len()).sum();
     let alone = Some(Ok(Response::Datacenters(vec!["dc3".to_owned()])));
-    same(
+    same!(
         RULE,
-        "the datacenters after a lost conflict",
-        &(site.call(US, catalog::Request::Datacenters), routes),
-        &(alone, 0),
-    )
+        (cluster.try_call(US, catalog::Request::Datacenters), routes),
+        (alone, 0),
+        "the datacenters after a lost conflict"
+    );
+    Ok(())
 }

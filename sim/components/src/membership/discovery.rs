@@ -12,8 +12,9 @@ use lictor_core::io::{Input, PoolEvent};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::site::{self, Site, US, address, ip, secs};
-use super::{CheckOutcome, RngExt as _, ms, same};
+use crate::harness::cluster::{Cluster, millis};
+use crate::harness::peers::{self, US, address, ip, secs};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "join/retries";
 const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
@@ -47,7 +48,8 @@ fn draw_command(rng: &mut Rng) -> (String, String) {
 /// Checks the error messages of random commands.
 pub(super) fn messages(rng: &mut Rng) -> CheckOutcome {
     let (command, start) = draw_command(rng);
-    same("join/command-errors", &command, &discovery::failure(&command, "failed"), &format!("{start} failed"))
+    same!("join/command-errors", discovery::failure(&command, "failed"), format!("{start} failed"), "{command}");
+    Ok(())
 }
 
 /// The expected results of one join attempt: the contacted addresses, the errors and the duration.
@@ -149,42 +151,42 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
     let mut join: Vec<String> = commands.iter().map(|(command, _)| format!(" exec= {command} ")).collect();
     join.extend(has_host.then(|| HOST.to_owned()));
     let (interval, max) = (secs(*rng.pick(&[1, 3, 9])), *rng.pick(&[0, 0, 0, 1, 3]));
-    let mut config = site::wan_server(US, "dc1");
-    config.bootstrap = has_leader.then(|| site::voters(&[US]));
+    let mut config = peers::wan_server(US, "dc1");
+    config.bootstrap = has_leader.then(|| peers::voters(&[US]));
     match &mut config.wan {
         Some(pool) if wan => pool.retry = Retry { join, interval, max },
         _ => (config.gossip.retry_join, config.gossip.retry_interval, config.gossip.retry_max) = (join, interval, max),
     }
-    let mut site = Site::new(&config, rng);
+    let mut cluster = Cluster::single(&config, rng);
     let lookups: Vec<String> =
         commands.iter().map(|(command, _)| command.clone()).chain(has_host.then(|| HOST.to_owned())).collect();
     let lookups = BTreeSet::from_iter(lookups);
     let (mut failures, mut was_joined) = (0, false);
     for _ in 0..6 {
-        same(RULE, "the lookups of an attempt", &site.lookups.drain(..).collect(), &lookups)?;
+        same!(RULE, cluster.lookups.drain(..).collect::<BTreeSet<_>>(), lookups, "the lookups of an attempt");
         let mut attempt = Attempt::default();
-        site.feed(US, Input::Discovered { command: "unknown".to_owned(), output: Ok(ip(98).to_string().into()) });
+        cluster.feed(US, Input::Discovered { command: "unknown".to_owned(), output: Ok(ip(98).to_string().into()) });
         for (command, start) in &commands {
             if let Some(output) = attempt.draw_output(rng, wan, start) {
-                site.feed(US, Input::Discovered { command: command.clone(), output });
+                cluster.feed(US, Input::Discovered { command: command.clone(), output });
             }
         }
         if let Some(input) = has_host.then(|| attempt.draw_lookup(rng, wan)).flatten() {
-            site.feed(US, input);
+            cluster.feed(US, input);
         }
-        let (joins, succeeds) = (site.take_joins(), rng.one_in(3));
-        same(RULE, "the contacted addresses", &joins.keys().copied().collect(), &attempt.contacted)?;
+        let (joins, succeeds) = (cluster.take_joins(), rng.one_in(3));
+        same!(RULE, joins.keys().copied().collect::<BTreeSet<_>>(), attempt.contacted, "the contacted addresses");
         let mut joined = 0;
         for (to, seq) in joins {
             let answers = succeeds && !rng.one_in(3);
-            site.end_join(wan, (to, seq), answers);
+            cluster.end_join(wan, (to, seq), answers);
             joined += usize::from(answers);
             attempt.errors.extend((!answers).then(|| format!("Failed to join {}: dial tcp {to}: refused", to.ip())));
         }
         if !attempt.lasts.is_zero() {
-            site.wait(attempt.lasts - ms(1));
-            same(RULE, "the notices before a timeout", &site.take_pool_events(wan), &Vec::new())?;
-            site.wait(ms(1));
+            cluster.run(attempt.lasts - millis(1));
+            same!(RULE, cluster.take_pool_events(wan), Vec::new(), "the notices before a timeout");
+            cluster.run(millis(1));
         }
         let errors = [attempt.command_errors.clone(), attempt.errors].concat();
         let (mut expected, mut again_in) = (Vec::new(), interval);
@@ -207,42 +209,43 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
         let gives_up = matches!(expected[..], [PoolEvent::GaveUp { .. }]);
         let texts =
             |events: Vec<PoolEvent>| events.into_iter().map(|it| sorted(it).to_string()).collect::<BTreeSet<_>>();
-        same(RULE, "the notices of an attempt", &texts(site.take_pool_events(wan)), &texts(expected))?;
-        site.wait(if gives_up { interval * 2 } else { again_in - ms(1) });
-        same(RULE, "the lookups before the next attempt", &site.lookups, &Vec::new())?;
+        same!(RULE, texts(cluster.take_pool_events(wan)), texts(expected), "the notices of an attempt");
+        cluster.run(if gives_up { interval * 2 } else { again_in - millis(1) });
+        same!(RULE, cluster.lookups, Vec::<String>::new(), "the lookups before the next attempt");
         if gives_up {
             return Ok(());
         }
-        site.wait(ms(1));
+        cluster.run(millis(1));
     }
     let request = agent::Request::Join { addresses: vec!["exec=list".to_owned()], wan };
     let refusal = Some(Err(Error::JoinFailed(vec![COMMAND_REFUSED.to_owned()])));
-    same(RULE, "the reply to a join with a command", &site.call(US, request), &refusal)
+    same!(RULE, cluster.try_call(US, request), refusal, "the reply to a join with a command");
+    Ok(())
 }
 
 /// Checks when `retry_join` runs again after a successful join. The agent may join again only while its gossip pool
 /// lacks a required member.
 pub(super) fn completeness(rng: &mut Rng) -> CheckOutcome {
     let (wan, has_leader, interval) = (rng.one_in(2), !rng.one_in(3), secs(2));
-    let (mut config, join) = (site::wan_server(US, "dc1"), vec!["exec=list".to_owned()]);
-    config.bootstrap = has_leader.then(|| site::voters(&[US]));
+    let (mut config, join) = (peers::wan_server(US, "dc1"), vec!["exec=list".to_owned()]);
+    config.bootstrap = has_leader.then(|| peers::voters(&[US]));
     match &mut config.wan {
         Some(pool) if wan => pool.retry = Retry { join, interval, max: 0 },
         _ => (config.gossip.retry_join, config.gossip.retry_interval) = (join, interval),
     }
-    let mut site = Site::new(&config, rng);
+    let mut cluster = Cluster::single(&config, rng);
     // Each member is unknown (0), alive (1), failed (2) or has left (3).
     let mut members = [(10, "dc1", 0), (11, "dc2", 0), (12, "dc2", 0), (13, "dc3", 0)];
     for incarnation in 1..12 {
-        if site.lookups.drain(..).count() > 0 {
-            site.feed(US, Input::Discovered { command: "list".to_owned(), output: Ok(ip(US).to_string().into()) });
+        if cluster.lookups.drain(..).count() > 0 {
+            cluster.feed(US, Input::Discovered { command: "list".to_owned(), output: Ok(ip(US).to_string().into()) });
         }
         let (number, datacenter, state) = &mut members[if wan { rng.below(4) as usize } else { 0 }];
         *state = *rng.pick(&[1, 1, 2, 3]);
-        let identity = if wan { site::wan_identity(*number, datacenter) } else { site::client(*number).identity() };
-        let ends = [site::dead(&identity.name, incarnation), site::left(&identity.name, incarnation)];
-        site.gossip(*number, wan, &[site::alive(identity, incarnation)]);
-        site.gossip(*number, wan, &ends[..*state - 1]);
+        let identity = if wan { peers::wan_identity(*number, datacenter) } else { peers::client(*number).identity() };
+        let ends = [peers::dead(&identity.name, incarnation), peers::left(&identity.name, incarnation)];
+        cluster.gossip(*number, wan, &[peers::alive(identity, incarnation)]);
+        cluster.gossip(*number, wan, &ends[..*state - 1]);
         let has =
             |name: &str, wanted| members.iter().any(|(_, datacenter, state)| *datacenter == name && *state == wanted);
         let is_complete = if wan {
@@ -250,13 +253,8 @@ pub(super) fn completeness(rng: &mut Rng) -> CheckOutcome {
         } else {
             has_leader && has("dc1", 1)
         };
-        site.wait(interval);
-        same(
-            RULE,
-            format_args!("the attempts with the members {members:?}"),
-            &site.lookups.len(),
-            &usize::from(!is_complete),
-        )?;
+        cluster.run(interval);
+        same!(RULE, cluster.lookups.len(), usize::from(!is_complete), "the attempts with the members {members:?}");
     }
     Ok(())
 }

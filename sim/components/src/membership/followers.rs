@@ -18,8 +18,9 @@ use lictor_core::wire;
 
 use super::leader_timers::{config, put};
 use super::member_nodes::{check, register, registration};
-use super::site::{self, Site, US, ip, peer, secs};
-use super::{CheckOutcome, RngExt as _, holds, ms, same};
+use crate::harness::cluster::{Cluster, millis};
+use crate::harness::peers::{self, US, ip, peer, secs};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "leader/followers";
 /// The number of the first follower.
@@ -39,7 +40,7 @@ enum Mode {
 }
 
 struct Group {
-    site: Site,
+    cluster: Cluster,
     modes: Vec<Mode>,
     /// The protocol version of the first follower.
     protocol: Protocol,
@@ -50,29 +51,29 @@ struct Group {
 impl Group {
     /// Starts a server, and returns at the moment of its election.
     fn elect(mut config: Config, modes: &[Mode], protocol: Protocol, rng: &mut Rng) -> Result<Self, String> {
-        config.bootstrap = Some(site::voters(&(FIRST..FIRST + modes.len()).chain([US]).collect::<Vec<_>>()));
-        let site = Site::new(&config, rng);
-        let end = site.now + config.raft.election_timeout * 5;
-        let mut group = Self { origin: site.now, site, modes: modes.to_vec(), protocol };
+        config.bootstrap = Some(peers::voters(&(FIRST..FIRST + modes.len()).chain([US]).collect::<Vec<_>>()));
+        let cluster = Cluster::single(&config, rng);
+        let end = cluster.now + config.raft.election_timeout * 5;
+        let mut group = Self { origin: cluster.now, cluster, modes: modes.to_vec(), protocol };
         group.answer();
-        while !group.site.us().raft().is_leader() {
-            holds(RULE, group.site.now < end, "the server was not elected")?;
+        while !group.cluster.us().raft().is_leader() {
+            require!(group.cluster.now < end, RULE, "the server was not elected");
             group.step(end);
         }
-        group.origin = group.site.now;
+        group.origin = group.cluster.now;
         Ok(group)
     }
 
     /// Adds a follower to the gossip pool.
     fn announce(&mut self, number: usize) {
-        self.site.gossip(number, false, &[site::alive(site::server(number).identity(), 1)]);
+        self.cluster.gossip(number, false, &[peers::alive(peers::server(number).identity(), 1)]);
         self.answer();
     }
 
     /// Answers all of the leader's raft messages.
     fn answer(&mut self) {
-        while !self.site.messages.is_empty() {
-            let (number, Body::Raft(Message { term, kind })) = self.site.messages.remove(0) else { continue };
+        while !self.cluster.messages.is_empty() {
+            let (number, Body::Raft(Message { term, kind })) = self.cluster.messages.remove(0) else { continue };
             let mode = self.modes.get(number - FIRST).copied().unwrap_or(Mode::Silent);
             let kind = match kind {
                 _ if mode == Mode::Silent => continue,
@@ -92,28 +93,33 @@ impl Group {
                 (mode == Mode::Full).then_some(Body::NoSpace).into_iter().chain([Body::Raft(Message { term, kind })])
             {
                 let envelope = Envelope { from, to: peer(US), address, cluster, body, knows, reads: knows };
-                self.site.feed(US, Input::Message(envelope));
+                self.cluster.feed(US, Input::Message(envelope));
             }
         }
     }
 
     fn step(&mut self, end: Instant) {
-        let due = self.site.us().poll_timeout().map_or(end, |due| due.clamp(self.site.now, end));
-        self.site.wait(due.since(self.site.now));
+        let due = self.cluster.us().poll_timeout().map_or(end, |due| due.clamp(self.cluster.now, end));
+        self.cluster.run(due.since(self.cluster.now));
         self.answer();
     }
 
     /// Runs the group until `elapsed` after the origin.
     fn run_to(&mut self, elapsed: Duration) {
         self.answer();
-        while self.site.now < self.origin + elapsed {
+        while self.cluster.now < self.origin + elapsed {
             self.step(self.origin + elapsed);
         }
     }
 
     /// Returns the times of the matching notices, relative to the origin.
     fn times_of(&self, matches: &dyn Fn(&Notice) -> bool) -> Vec<Duration> {
-        self.site.notices.iter().filter(|(_, notice)| matches(notice)).map(|(at, _)| at.since(self.origin)).collect()
+        self.cluster
+            .notices
+            .iter()
+            .filter(|(.., notice)| matches(notice))
+            .map(|(at, ..)| at.since(self.origin))
+            .collect()
     }
 }
 
@@ -123,17 +129,17 @@ pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
     let mut modes = vec![Mode::Healthy; *rng.pick(&[2, 2, 4])];
     let mut group = Group::elect(Config { autopilot, ..config() }, &modes, Protocol::V10, rng)?;
     (FIRST..FIRST + modes.len()).for_each(|number| group.announce(number));
-    group.run_to(ms(rng.between(500, 1_500)));
+    group.run_to(millis(rng.between(500, 1_500)));
     modes.fill_with(|| *rng.pick(&[Mode::Healthy, Mode::Slow, Mode::Stuck, Mode::Stuck, Mode::Full, Mode::Full]));
     if rng.one_in(3) {
         modes[0] = Mode::Silent;
     }
-    (group.origin, group.modes) = (group.site.now, modes.clone());
-    group.site.notices.clear();
+    (group.origin, group.modes) = (group.cluster.now, modes.clone());
+    group.cluster.notices.clear();
     let writes = rng.between(3, 4) as usize;
-    let (first, mut reply) = (group.site.begin(Call::new(put(0, PutMode::Set))), None);
+    let (first, mut reply) = (group.cluster.send(US, Call::new(put(0, PutMode::Set))), None);
     for key in 1..writes {
-        group.site.call(US, put(key, PutMode::Set));
+        group.cluster.try_call(US, put(key, PutMode::Set));
     }
     let names = |wanted: &[Mode]| -> Vec<String> {
         (FIRST..)
@@ -146,7 +152,7 @@ pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
     let (commits, mut failure) = (behind.len() <= tolerated, None);
     // A silent follower stops counting after one second. A stall is reported after two thirds of seven seconds.
     for time in [450, 850, 1_150, 1_950, 3_050, 4_650, 4_800] {
-        group.run_to(ms(time));
+        group.run_to(millis(time));
         let unusable = names(if time > 1_000 { &[Mode::Full, Mode::Silent] } else { &[Mode::Full] });
         let expected = if unusable.len() > tolerated {
             Some(CommitFailure::NoSpace(names(&[Mode::Full])))
@@ -162,46 +168,46 @@ pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
             Mode::Full => Some(Problem::DiskFull),
             Mode::Silent => Some(Problem::Silent),
         }));
-        let health = group.site.us().server_health();
+        let health = group.cluster.us().server_health();
         let actual = health.map(|it| (it.servers.iter().map(|server| server.problem).collect(), it.write_failure));
-        same(
-            RULE,
-            format_args!("the health of {modes:?} after {time} ms"),
-            &actual,
-            &Some((problems, expected.clone())),
-        )?;
+        same!(RULE, actual, Some((problems, expected.clone())), "the health of {modes:?} after {time} ms");
         // The reports of full disks arrive one by one, so the cause may be updated once.
-        let mut events = group.site.take_server_events();
+        let mut events = group.cluster.take_server_events();
         let event = expected.clone().filter(|_| expected != failure).map(|cause| ServerEvent::CannotCommit { cause });
-        same(RULE, "the last event", &events.pop(), &event)?;
-        holds(RULE, events.len() < tolerated, format_args!("the leader also reported {events:?}"))?;
+        same!(RULE, events.pop(), event, "the last event");
+        require!(events.len() < tolerated, RULE, "the leader also reported {events:?}");
         // A write in the log fails only after it has waited for an election timeout.
-        reply = reply.or_else(|| group.site.take_reply(first));
+        reply = reply.or_else(|| group.cluster.take_reply(first));
         let error =
             expected.clone().filter(|_| time > 1_000).map(|cause| Error::CannotCommit { cause, is_in_log: true });
-        same(
+        same!(
             RULE,
-            "the reply to a write",
-            &reply,
-            &if commits { Some(Ok(Response::Done(true))) } else { error.map(Err) },
-        )?;
+            reply,
+            if commits { Some(Ok(Response::Done(true))) } else { error.map(Err) },
+            "the reply to a write"
+        );
         failure = expected;
     }
     group.modes.fill(Mode::Healthy);
     group.run_to(secs(8));
-    same(RULE, "the last event", &group.site.take_server_events().pop(), &failure.map(|_| ServerEvent::CommitsAgain))?;
-    holds(RULE, group.site.us().server_health().is_some_and(|health| health.healthy), "the servers did not recover")
+    same!(RULE, group.cluster.take_server_events().pop(), failure.map(|_| ServerEvent::CommitsAgain), "the last event");
+    require!(
+        group.cluster.us().server_health().is_some_and(|health| health.healthy),
+        RULE,
+        "the servers did not recover"
+    );
+    Ok(())
 }
 
 /// Checks that a new leader steps down only if full disks block its first entry and the followers can elect a successor.
 pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
     let other = *rng.pick(&[Mode::Full, Mode::Full, Mode::Silent, Mode::Stuck, Mode::Healthy]);
     let mut group = Group::elect(config(), &[Mode::Full, other], Protocol::V10, rng)?;
-    let term = group.site.us().raft().status().term;
+    let term = group.cluster.us().raft().status().term;
     for (time, expected) in [(999, true), (1_200, other != Mode::Full), (5_000, other != Mode::Full)] {
-        group.run_to(ms(time));
-        let leads = group.site.us().raft().is_leader() && group.site.us().raft().status().term == term;
-        same(RULE, format_args!("the leadership after {time} ms, with a {other:?} follower"), &leads, &expected)?;
+        group.run_to(millis(time));
+        let leads = group.cluster.us().raft().is_leader() && group.cluster.us().raft().status().term == term;
+        same!(RULE, leads, expected, "the leadership after {time} millis, with a {other:?} follower");
     }
     Ok(())
 }
@@ -214,27 +220,29 @@ pub(super) fn versions(rng: &mut Rng) -> CheckOutcome {
     let (needed, other) = (*rng.pick(&[base, Protocol::V9, Protocol::V10]), *rng.pick(&[Mode::Healthy, Mode::Silent]));
     let mut group = Group::elect(config, &[Mode::Healthy, other], needed, rng)?;
     group.announce(FIRST);
-    group.run_to(ms(500));
+    group.run_to(millis(500));
     // The leader warns about the missing management token when it becomes ready.
     let ready = group.times_of(&|notice| matches!(notice, Notice::NoManagementToken { .. }));
-    let (delay, active) = if other == Mode::Silent && needed > base { (ms(300), base) } else { (ms(0), needed) };
-    same(RULE, "the start of service", &(ready, group.site.us().store().protocol()), &(vec![delay], active))?;
+    let (delay, active) =
+        if other == Mode::Silent && needed > base { (millis(300), base) } else { (millis(0), needed) };
+    same!(RULE, (ready, group.cluster.us().store().protocol()), (vec![delay], active), "the start of service");
     group.modes.fill(Mode::Healthy);
     group.run_to(secs(1));
-    same(RULE, "the active protocol", &group.site.us().store().protocol(), &needed)?;
-    group.site.notices.clear();
+    same!(RULE, group.cluster.us().store().protocol(), needed, "the active protocol");
+    group.cluster.notices.clear();
     for (step, knows) in (1..).zip([base, needed, base]) {
         group.protocol = knows;
-        group.run_to(secs(1) + ms(300 * step));
+        group.run_to(secs(1) + millis(300 * step));
         let event = (knows < needed).then(|| ServerEvent::TooOld { name: "n10".to_owned(), knows, needed });
-        same(RULE, "the events", &group.site.take_server_events(), &Vec::from_iter(event))?;
+        same!(RULE, group.cluster.take_server_events(), Vec::from_iter(event), "the events");
     }
     Ok(())
 }
 
 /// Checks whether and when a new leader removes a voter that never responds.
 pub(super) fn dead_voter(rng: &mut Rng) -> CheckOutcome {
-    let (stable_after, dead_after) = (ms(*rng.pick(&[200, 1_320, 2_000, 6_000])), ms(rng.between(2_000, 3_000)));
+    let (stable_after, dead_after) =
+        (millis(*rng.pick(&[200, 1_320, 2_000, 6_000])), millis(rng.between(2_000, 3_000)));
     let autopilot = Some(Autopilot { server_stabilization_time: stable_after, ..Autopilot::default() });
     let (mut config, voters, expect) = (Config { autopilot, ..config() }, rng.between(3, 5), *rng.pick(&[0, 3, 5]));
     (config.limits.dead_after, config.gossip.bootstrap_expect) = (dead_after, expect);
@@ -245,16 +253,17 @@ pub(super) fn dead_voter(rng: &mut Rng) -> CheckOutcome {
     let mut group = Group::elect(config, &modes, Protocol::V10, rng)?;
     group.announce(FIRST);
     if has_failed {
-        group.site.gossip(FIRST, false, &[site::dead("n10", 1)]);
+        group.cluster.gossip(FIRST, false, &[peers::dead("n10", 1)]);
     }
     group.run_to(secs(4));
     // The remaining three or four voters have a healthy quorum if at most one of them is slow.
     let is_removed = slow <= 1 && (voters == 4 || (voters, expect) == (5, 3));
     let due = if has_failed { stable_after.min(dead_after) } else { dead_after };
-    let mut checks = (0..30).map(|number| secs(1) + (stable_after / 4).clamp(ms(100), secs(1)) * number);
+    let mut checks = (0..30).map(|number| secs(1) + (stable_after / 4).clamp(millis(100), secs(1)) * number);
     let expected = Vec::from_iter(checks.find(|time| is_removed && *time >= due));
     let actual = group.times_of(&|notice| matches!(notice, Notice::Servers(ServerEvent::RemovedDead { .. })));
-    same(RULE, format_args!("the removals from {modes:?}"), &actual, &expected)
+    same!(RULE, actual, expected, "the removals from {modes:?}");
+    Ok(())
 }
 
 /// Checks that the leader trusts a follower's responses more than the gossip pool. A responsive follower keeps its
@@ -266,25 +275,25 @@ pub(super) fn outdated_pool(rng: &mut Rng) -> CheckOutcome {
     let mut group = Group::elect(config, &[Mode::Healthy; 2], Protocol::V10, rng)?;
     group.announce(FIRST + 1);
     if is_listed {
-        let mut moved = site::server(FIRST).identity();
+        let mut moved = peers::server(FIRST).identity();
         moved.address.set_ip(ip(99));
-        group.site.gossip(99, false, &[site::alive(moved, 1)]);
+        group.cluster.gossip(99, false, &[peers::alive(moved, 1)]);
     }
     let mut orphan = registration("orphan", 30);
     orphan.checks.push(check("orphan", SERF_CHECK_ID));
-    group.site.call(US, register(orphan));
+    group.cluster.try_call(US, register(orphan));
     group.modes[0] = mode;
     group.run_to(secs(181));
-    let address = |group: &Group| group.site.us().raft().members().address(peer(FIRST)).map(site::number_at);
-    let actual = (group.site.us().store().node("orphan").is_some(), address(&group));
+    let address = |group: &Group| group.cluster.us().raft().members().address(peer(FIRST)).map(peers::host_at);
+    let actual = (group.cluster.us().store().node("orphan").is_some(), address(&group));
     let expected =
         (mode == Mode::Healthy && !is_listed, Some(if mode == Mode::Silent && is_listed { 99 } else { FIRST }));
-    same(RULE, format_args!("the orphan, and the address of a {mode:?} follower"), &actual, &expected)?;
+    same!(RULE, actual, expected, "the orphan, and the address of a {mode:?} follower");
     if is_listed {
-        group.site.gossip(99, false, &[site::dead("n10", 1)]);
-        group.site.call(US, agent::Request::ForceLeave { node: "n10".to_owned(), prune: true });
+        group.cluster.gossip(99, false, &[peers::dead("n10", 1)]);
+        group.cluster.try_call(US, agent::Request::ForceLeave { node: "n10".to_owned(), prune: true });
         group.run_to(secs(182));
-        same(RULE, "the address of a pruned server", &address(&group), &None)?;
+        same!(RULE, address(&group), None, "the address of a pruned server");
     }
     Ok(())
 }

@@ -6,9 +6,10 @@ use lictor_core::api::{Error, Request, agent};
 use lictor_core::rng::Rng;
 
 use super::leader_timers::{config, must, set_space, start, writes_after, writes_within};
-use super::site::{self, Site, US, ip, peer, secs};
-use super::{CheckOutcome, RngExt as _, holds, same};
-use crate::gossip::rig::START;
+use crate::harness::cluster::Cluster;
+use crate::harness::peers::{self, US, ip, peer, secs};
+use crate::harness::pool::START;
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "leader/member-nodes";
 
@@ -33,44 +34,46 @@ pub(super) fn check(node: &str, id: &str) -> Check {
 }
 
 /// Checks a node's gossip health check. `is_live` is `None` if the check must not exist.
-fn check_status(site: &Site, node: &str, is_live: Option<bool>) -> CheckOutcome {
-    let actual = site.us().store().check(node, SERF_CHECK_ID).map(|it| (&*it.name, (&*it.status, &*it.output)));
+fn check_status(cluster: &Cluster, node: &str, is_live: Option<bool>) -> CheckOutcome {
+    let actual = cluster.us().store().check(node, SERF_CHECK_ID).map(|it| (&*it.name, (&*it.status, &*it.output)));
     let state = |is_live| if is_live { (PASSING, SERF_ALIVE) } else { (CRITICAL, SERF_FAILED) };
-    same(RULE, format_args!("the check of {node}"), &actual, &is_live.map(|it| (SERF_CHECK_NAME, state(it))))
+    same!(RULE, actual, is_live.map(|it| (SERF_CHECK_NAME, state(it))), "the check of {node}");
+    Ok(())
 }
 
 /// Registers a node under the name or the ID of a member that is alive, has failed or has left.
 pub(super) fn registrations(rng: &mut Rng) -> CheckOutcome {
-    let mut site = start(&config(), rng);
-    site.gossip(10, false, &[site::alive(site::client(10).identity(), 1)]);
+    let mut cluster = start(&config(), rng);
+    cluster.gossip(10, false, &[peers::alive(peers::client(10).identity(), 1)]);
     let (is_live, has_same_id) = (*rng.pick(&[Some(true), Some(false), None]), rng.one_in(2));
     if is_live != Some(true) {
-        site.gossip(10, false, &[if is_live.is_some() { site::dead("n10", 1) } else { site::left("n10", 1) }]);
+        cluster.gossip(10, false, &[if is_live.is_some() { peers::dead("n10", 1) } else { peers::left("n10", 1) }]);
     }
-    check_status(&site, "n10", is_live)?;
+    check_status(&cluster, "n10", is_live)?;
     let removal = Deregistration { node: "n10".to_owned(), ..Deregistration::default() };
-    must(&mut site, catalog::Request::Deregister(removal).into())?;
+    must(&mut cluster, catalog::Request::Deregister(removal).into())?;
     if is_live == Some(true) {
-        let reply = site.call(US, register(registration("clone", 10)));
+        let reply = cluster.try_call(US, register(registration("clone", 10)));
         let is_rejected =
             matches!(&reply, Some(Err(Error::BadDefinition(why))) if why.contains(&peer(10).0.to_string()));
-        holds(RULE, is_rejected, format_args!("a registration with a live agent's ID returned {reply:?}"))?;
+        require!(is_rejected, RULE, "a registration with a live agent's ID returned {reply:?}");
     }
     let mut node = registration("n10", if has_same_id { 10 } else { 11 });
     let check_id = *rng.pick(&[None, Some("other"), Some(SERF_CHECK_ID)]);
     node.checks.extend(check_id.map(|id| check("n10", id)));
-    must(&mut site, register(node))?;
+    must(&mut cluster, register(node))?;
     let has_own_check = check_id == Some(SERF_CHECK_ID);
-    check_status(&site, "n10", if has_own_check { Some(true) } else { is_live.filter(|_| has_same_id) })?;
+    check_status(&cluster, "n10", if has_own_check { Some(true) } else { is_live.filter(|_| has_same_id) })?;
     // A late registration of a departed agent is undone. An external node may reuse the name.
     let is_late = is_live.is_none() && (has_same_id || has_own_check);
-    writes_after(&mut site, "a late registration", secs(5), u64::from(is_late))?;
-    same(RULE, "whether the node was removed", &site.us().store().node("n10").is_none(), &is_late)
+    writes_after(&mut cluster, "a late registration", secs(5), u64::from(is_late))?;
+    same!(RULE, cluster.us().store().node("n10").is_none(), is_late, "whether the node was removed");
+    Ok(())
 }
 
 /// Damages one field of the leader's node. The next full pass must repair that field and keep the node's metadata.
 pub(super) fn repairs(rng: &mut Rng) -> CheckOutcome {
-    let mut site = start(&config(), rng);
+    let mut cluster = start(&config(), rng);
     let (mut damaged, damage) = (registration("n5", US), rng.below(5));
     damaged.node.meta.insert("rack".to_owned(), "7".to_owned());
     let intact = damaged.node.clone();
@@ -81,33 +84,38 @@ pub(super) fn repairs(rng: &mut Rng) -> CheckOutcome {
         3 => damaged.checks.push(Check { output: String::new(), ..check("n5", SERF_CHECK_ID) }),
         _ => damaged.checks.push(Check { status: CRITICAL.to_owned(), ..check("n5", SERF_CHECK_ID) }),
     }
-    must(&mut site, register(damaged))?;
-    let mut delay = (START + secs(60)).since(site.now);
+    must(&mut cluster, register(damaged))?;
+    let mut delay = (START + secs(60)).since(cluster.now);
     if rng.one_in(3) {
-        set_space(&mut site, false);
-        site.wait(std::mem::replace(&mut delay, secs(5)));
-        set_space(&mut site, true);
+        set_space(&mut cluster, false);
+        cluster.run(std::mem::replace(&mut delay, secs(5)));
+        set_space(&mut cluster, true);
     }
-    writes_after(&mut site, "a repair", delay, u64::from(damage > 0))?;
-    let store = site.us().store();
+    writes_after(&mut cluster, "a repair", delay, u64::from(damage > 0))?;
+    let store = cluster.us().store();
     let node = store.node("n5").map(|node| (&node.id, &node.address, &node.meta));
-    same(RULE, "the repaired node", &node, &Some((&intact.id, &intact.address, &intact.meta)))?;
-    same(RULE, "the service ports", &store.services_of("n5").map(|service| service.port).collect(), &vec![8300])?;
-    check_status(&site, "n5", Some(true))
+    same!(RULE, node, Some((&intact.id, &intact.address, &intact.meta)), "the repaired node");
+    same!(
+        RULE,
+        store.services_of("n5").map(|service| service.port).collect::<Vec<_>>(),
+        vec![8300],
+        "the service ports"
+    );
+    check_status(&cluster, "n5", Some(true))
 }
 
 /// Replaces a failed member with one whose name differs only in case. Their shared node must follow the live member.
 pub(super) fn namesakes(rng: &mut Rng) -> CheckOutcome {
-    let mut site = start(&config(), rng);
-    site.gossip(10, false, &[site::alive(site::client(10).identity(), 1)]);
-    site.gossip(10, false, &[site::dead("n10", 1)]);
-    let mut successor = site::client(*rng.pick(&[10, 11])).identity();
+    let mut cluster = start(&config(), rng);
+    cluster.gossip(10, false, &[peers::alive(peers::client(10).identity(), 1)]);
+    cluster.gossip(10, false, &[peers::dead("n10", 1)]);
+    let mut successor = peers::client(*rng.pick(&[10, 11])).identity();
     "N10".clone_into(&mut successor.name);
-    site.gossip(11, false, &[site::alive(successor, 2)]);
-    check_status(&site, "N10", Some(true))?;
-    writes_within(&mut site, "a live member's node", secs(60), 0)?;
-    site.gossip(11, false, &[site::dead("N10", 2)]);
-    check_status(&site, "N10", Some(false))?;
-    site.call(US, agent::Request::ForceLeave { node: "n10".to_owned(), prune: rng.one_in(2) });
-    check_status(&site, "N10", None)
+    cluster.gossip(11, false, &[peers::alive(successor, 2)]);
+    check_status(&cluster, "N10", Some(true))?;
+    writes_within(&mut cluster, "a live member's node", secs(60), 0)?;
+    cluster.gossip(11, false, &[peers::dead("N10", 2)]);
+    check_status(&cluster, "N10", Some(false))?;
+    cluster.try_call(US, agent::Request::ForceLeave { node: "n10".to_owned(), prune: rng.one_in(2) });
+    check_status(&cluster, "N10", None)
 }

@@ -16,11 +16,7 @@ mod pool_reports;
 mod reconcile;
 mod restarts;
 mod routes;
-mod site;
 mod token_warnings;
-
-use crate::gossip::rig::ms;
-use crate::harness::{CheckOutcome, RngExt, holds, same};
 
 tests! {
     automatic_joins: local_servers, remote_servers, returned_members * 2, client_retries * 2;

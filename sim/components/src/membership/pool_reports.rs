@@ -11,77 +11,82 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use uuid::Uuid;
 
-use super::site::{self, Site, US, address, secs};
-use super::{CheckOutcome, RngExt as _, holds, ms, routes, same};
+use super::routes;
+use crate::harness::cluster::{Cluster, millis};
+use crate::harness::peers::{self, US, address, secs};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "status/pools";
 
-fn check_statistic(site: &mut Site, wan: bool, name: &str, expected: &dyn ToString) -> CheckOutcome {
+fn check_statistic(cluster: &mut Cluster, wan: bool, name: &str, expected: &dyn ToString) -> CheckOutcome {
     let section = if wan { "serf_wan" } else { "serf_lan" };
-    let actual = match site.call(US, agent::Request::AgentInfo) {
+    let actual = match cluster.try_call(US, agent::Request::AgentInfo) {
         Some(Ok(Response::AgentInfo(info))) => info.stats.get(section).and_then(|rows| rows.get(name)).cloned(),
         _ => None,
     };
-    same(RULE, format_args!("{section}.{name}"), &actual, &Some(expected.to_string()))
+    same!(RULE, actual, Some(expected.to_string()), "{section}.{name}");
+    Ok(())
 }
 
 /// Checks that a pool's statistics follow its members immediately, and follow its clock within a second.
 pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
-    let (mut site, wan) = (Site::new(&site::wan_server(US, "dc1"), rng), rng.one_in(2));
+    let (mut cluster, wan) = (Cluster::single(&peers::wan_server(US, "dc1"), rng), rng.one_in(2));
     // The numbers of live members, failed members and members that have left.
     let mut counts = [1, 0, 0];
     for number in 10..15 {
-        let identity = if wan { site::wan_identity(number, "dc2") } else { site::client(number).identity() };
-        let claims = [site::alive(identity.clone(), 1), site::dead(&identity.name, 1), site::left(&identity.name, 1)];
+        let identity = if wan { peers::wan_identity(number, "dc2") } else { peers::client(number).identity() };
+        let claims =
+            [peers::alive(identity.clone(), 1), peers::dead(&identity.name, 1), peers::left(&identity.name, 1)];
         let state = rng.below(3) as usize;
-        site.gossip(9, wan, &claims[..=state]);
+        cluster.gossip(9, wan, &claims[..=state]);
         counts[state] += 1;
     }
     // The first tick of the LAN pool's event clock is skipped.
     let event_time = if wan { 1 } else { 2 };
     for (name, value) in [("members", 6), ("failed", counts[1]), ("left", counts[2]), ("event_time", event_time)] {
-        check_statistic(&mut site, wan, name, &value)?;
+        check_statistic(&mut cluster, wan, name, &value)?;
     }
     let (name, time) = (if wan { "n10.dc2" } else { "n10" }, rng.between(2, 50));
     let intent = Intent { time: LamportTime(time), kind: IntentKind::Stay, incarnation: Incarnation(1) };
-    site.gossip(9, wan, &[Message::Intent { name: Name::from(name), intent }]);
-    site.wait(secs(1));
+    cluster.gossip(9, wan, &[Message::Intent { name: Name::from(name), intent }]);
+    cluster.run(secs(1));
     // An idle agent refreshes its statistics with its next input.
-    site.call(US, agent::Request::Members { wan });
-    check_statistic(&mut site, wan, "member_time", &(time + 1))?;
+    cluster.try_call(US, agent::Request::Members { wan });
+    check_statistic(&mut cluster, wan, "member_time", &(time + 1))?;
 
-    site.gossip(9, true, &[site::alive(site::wan_identity(20, "dc1"), 1), site::dead("n20.dc1", 1)]);
+    cluster.gossip(9, true, &[peers::alive(peers::wan_identity(20, "dc1"), 1), peers::dead("n20.dc1", 1)]);
     for (node, succeeds) in [(name, true), ("n20", true), ("n5", true), ("x", false)] {
-        let reply = site.call(US, agent::Request::ForceLeave { node: node.to_owned(), prune: true });
+        let reply = cluster.try_call(US, agent::Request::ForceLeave { node: node.to_owned(), prune: true });
         let is_right = match &reply {
             Some(Err(Error::Invalid(text))) => !succeeds && text.contains("'x'"),
             reply => succeeds && *reply == Some(Ok(Response::Done(true))),
         };
-        holds(RULE, is_right, format_args!("the reply to pruning {node} is {reply:?}"))?;
+        require!(is_right, RULE, "the reply to pruning {node} is {reply:?}");
     }
     Ok(())
 }
 
 /// Checks that a single server describes the WAN pool in the same way, whether or not the server has a WAN pool.
 pub(super) fn single_server(rng: &mut Rng) -> CheckOutcome {
-    let mut config = if rng.one_in(2) { site::wan_server(US, "dc1") } else { site::server(US) };
+    let mut config = if rng.one_in(2) { peers::wan_server(US, "dc1") } else { peers::server(US) };
     let encryption = &mut config.gossip.encryption;
     (encryption.key, encryption.verify_outgoing) = (Key::new(&[1; 16]).ok().filter(|_| !rng.one_in(3)), !rng.one_in(3));
     let is_encrypted = encryption.key.is_some() && encryption.verify_outgoing;
-    let mut site = Site::new(&config, rng);
-    let members = match site.call(US, agent::Request::Members { wan: true }) {
+    let mut cluster = Cluster::single(&config, rng);
+    let members = match cluster.try_call(US, agent::Request::Members { wan: true }) {
         Some(Ok(Response::Members(members))) => members.into_iter().map(|it| (it.name, it.port)).collect(),
         _ => Vec::new(),
     };
-    same(RULE, "the WAN members", &members, &vec![("n5.dc1".to_owned(), 8302)])?;
-    check_statistic(&mut site, true, "members", &1)?;
-    check_statistic(&mut site, true, "encrypted", &is_encrypted)?;
+    same!(RULE, members, vec![("n5.dc1".to_owned(), 8302)], "the WAN members");
+    check_statistic(&mut cluster, true, "members", &1)?;
+    check_statistic(&mut cluster, true, "encrypted", &is_encrypted)?;
     let own = coordinate::NodeCoordinate { node: "n5".to_owned(), coordinate: Default::default() };
     let expected =
         Response::DatacenterCoordinates(vec![coordinate::Datacenter { name: "dc1".to_owned(), places: vec![own] }]);
-    same(RULE, "the WAN coordinates", &site.call(US, coordinate::Request::Datacenters), &Some(Ok(expected)))?;
-    let reply = site.call(US, agent::Request::ForceLeave { node: "n5".to_owned(), prune: true });
-    same(RULE, "the reply to pruning the agent itself", &reply, &Some(Ok(Response::Done(true))))
+    same!(RULE, cluster.try_call(US, coordinate::Request::Datacenters), Some(Ok(expected)), "the WAN coordinates");
+    let reply = cluster.try_call(US, agent::Request::ForceLeave { node: "n5".to_owned(), prune: true });
+    same!(RULE, reply, Some(Ok(Response::Done(true))), "the reply to pruning the agent itself");
+    Ok(())
 }
 
 /// Checks the warning about a server that claims this datacenter's name without being in the LAN pool. The warning is
@@ -89,45 +94,41 @@ pub(super) fn single_server(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn same_name(rng: &mut Rng) -> CheckOutcome {
     let own = rng.one_in(2).then(|| Uuid::from_u128(1));
     let (other, is_local) = (rng.pick(&[None, Some(1), Some(2)]).map(Uuid::from_u128), rng.one_in(4));
-    let mut site = Site::new(&Config { datacenter_id: own, ..site::wan_server(US, "dc1") }, rng);
+    let mut cluster = Cluster::single(&Config { datacenter_id: own, ..peers::wan_server(US, "dc1") }, rng);
     if is_local {
-        site.gossip(9, false, &[site::alive(site::server(10).identity(), 1)]);
+        cluster.gossip(9, false, &[peers::alive(peers::server(10).identity(), 1)]);
     }
-    let mut identity = site::wan_identity(10, "dc1");
+    let mut identity = peers::wan_identity(10, "dc1");
     identity.tags.extend(other.map(|id| (DATACENTER_ID_TAG.to_owned(), id.to_string())));
-    site.gossip(9, true, &[site::alive(identity, 1)]);
+    cluster.gossip(9, true, &[peers::alive(identity, 1)]);
     let has_both = own.is_some() && other.is_some();
     for (delay, warns) in [(0, has_both && own != other), (59_999, false), (1, !has_both), (5_000, false)] {
-        site.wait(ms(delay));
+        cluster.run(millis(delay));
         let warning = PoolEvent::SameDatacenter { name: "n10.dc1".to_owned(), address: address(10, true) };
-        let expected = (warns && !is_local).then_some(warning).into_iter().collect();
-        same(
-            RULE,
-            format_args!("the warnings for the IDs {own:?} and {other:?}"),
-            &site.take_pool_events(true),
-            &expected,
-        )?;
+        let expected = (warns && !is_local).then_some(warning).into_iter().collect::<Vec<_>>();
+        same!(RULE, cluster.take_pool_events(true), expected, "the warnings for the IDs {own:?} and {other:?}");
     }
     Ok(())
 }
 
 /// Checks that the error for a request that needs an upgrade names exactly the old servers and the failed servers.
 pub(super) fn upgrade_blockers(rng: &mut Rng) -> CheckOutcome {
-    let mut site = Site::new(&site::client(US), rng);
+    let mut cluster = Cluster::single(&peers::client(US), rng);
     let mut expected = Vec::new();
     for number in 10..16 {
         // Server 10 is the leader. The other servers are alive (0), have failed (1) or have left (2).
         let (is_old, state) = if number == 10 { (true, 0) } else { (rng.one_in(2), rng.below(3) as usize) };
-        let config = Config { protocol: if is_old { Protocol::V9 } else { Protocol::V10 }, ..site::server(number) };
-        let claims = [site::alive(config.identity(), 1), site::dead(&config.name, 1), site::left(&config.name, 1)];
-        site.gossip(9, false, &claims[..=state]);
+        let config = Config { protocol: if is_old { Protocol::V9 } else { Protocol::V10 }, ..peers::server(number) };
+        let claims = [peers::alive(config.identity(), 1), peers::dead(&config.name, 1), peers::left(&config.name, 1)];
+        cluster.gossip(9, false, &claims[..=state]);
         if state == 1 || state == 0 && is_old {
             expected.push((config.name, if is_old { "version 9" } else { "not responding" }));
         }
     }
-    routes::report(&mut site, 10, Some((10, 1)));
-    let reply = site.call(US, kv::Request::GetWithTtl { key: "k".into(), read: ReadOptions::default() });
+    routes::report(&mut cluster, 10, Some((10, 1)));
+    let reply = cluster.try_call(US, kv::Request::GetWithTtl { key: "k".into(), read: ReadOptions::default() });
     let is_right = matches!(&reply, Some(Err(Error::NotYet { behind })) if behind.len() == expected.len()
         && behind.iter().zip(&expected).all(|(text, (name, cause))| text.contains(name) && text.contains(cause)));
-    holds(RULE, is_right, format_args!("the reply is {reply:?}, but should name {expected:?}"))
+    require!(is_right, RULE, "the reply is {reply:?}, but should name {expected:?}");
+    Ok(())
 }

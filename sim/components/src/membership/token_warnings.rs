@@ -12,8 +12,9 @@ use lictor_core::store::Contents;
 use lictor_core::store::image::Encoder;
 use uuid::Uuid;
 
-use super::site::{self, Site, US, secs};
-use super::{CheckOutcome, RngExt as _, holds, same};
+use crate::harness::cluster::Cluster;
+use crate::harness::peers::{self, US, secs};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "acl/token-warnings";
 
@@ -53,45 +54,46 @@ fn flaw(token: &Token) -> Option<Flaw> {
 }
 
 /// Restores a snapshot that contains only `tokens`.
-fn restore(site: &mut Site, id: Uuid, tokens: Vec<Token>) -> CheckOutcome {
+fn restore(cluster: &mut Cluster, id: Uuid, tokens: Vec<Token>) -> CheckOutcome {
     let contents = Contents { index: Index(5), tokens, ..Contents::default() };
     let store = contents.into_store().expect("the drawn tokens should be consistent");
     let bytes = Encoder::new(Bytes::new(), store, 1 << 20).collect::<Vec<_>>().concat().into();
     for step in [Step::Piece { number: 0, bytes }, Step::Finish { pieces: 1 }] {
-        let reply = site.call(US, snapshot::Request::Restore { id, step });
-        holds(RULE, matches!(reply, Some(Ok(_))), format_args!("a step of a restore returned {reply:?}"))?;
+        let reply = cluster.try_call(US, snapshot::Request::Restore { id, step });
+        require!(matches!(reply, Some(Ok(_))), RULE, "a step of a restore returned {reply:?}");
     }
     Ok(())
 }
 
 /// Waits for the leader to create the built-in tokens, and checks the warnings since the previous call.
-fn check(site: &mut Site, is_recreated: bool, flaws: &[Flaw]) -> CheckOutcome {
-    site.wait(secs(3));
+fn check(cluster: &mut Cluster, is_recreated: bool, flaws: &[Flaw]) -> CheckOutcome {
+    cluster.run(secs(3));
     // The leader reports a stored token in the next batch.
-    site.feed(US, Input::Timeout);
+    cluster.feed(US, Input::Timeout);
     for id in [ANONYMOUS, ROOT] {
-        holds(RULE, site.us().store().token(id).is_some(), format_args!("the built-in token {id:?} is missing"))?;
+        require!(cluster.us().store().token(id).is_some(), RULE, "the built-in token {id:?} is missing");
     }
     let (mut recreations, mut reported) = (0, Vec::new());
-    for (_, notice) in site.notices.drain(..) {
+    for (.., notice) in cluster.notices.drain(..) {
         match notice {
             Notice::Servers(ServerEvent::InitialTokenCreated) => recreations += 1,
             Notice::UselessToken { name, index, reason } => reported.push((name, index, reason)),
             _ => {}
         }
     }
-    same(RULE, "the warnings about a recreated management token", &recreations, &usize::from(is_recreated))?;
-    same(RULE, "the warnings about unparsable rules", &reported.as_slice(), &flaws)
+    same!(RULE, recreations, usize::from(is_recreated), "the warnings about a recreated management token");
+    same!(RULE, reported.as_slice(), flaws, "the warnings about unparsable rules");
+    Ok(())
 }
 
 /// Restores random snapshots. The server must warn once whenever it recreates the initial management token, and once
 /// for each new version of a token with unparsable rules. The first start must cause neither warning.
 pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
-    let mut config = Config { bootstrap: Some(site::voters(&[US])), ..site::server(US) };
+    let mut config = Config { bootstrap: Some(peers::voters(&[US])), ..peers::server(US) };
     (config.acl.datacenter, config.acl.refuses_openly) = (Some("dc1".to_owned()), rng.one_in(2));
     (config.acl.master_token, config.acl.token) = (Some(ROOT.to_owned()), Some(ROOT.to_owned()));
-    let mut site = Site::new(&config, rng);
-    check(&mut site, false, &[])?;
+    let mut cluster = Cluster::single(&config, rng);
+    check(&mut cluster, false, &[])?;
     let mut known: Vec<Flaw> = Vec::new();
     for number in 1..=4 {
         let tokens = draw_tokens(rng);
@@ -99,8 +101,8 @@ pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
         let flaws: Vec<Flaw> = tokens.iter().filter_map(flaw).collect();
         let mut unreported = flaws.clone();
         unreported.retain(|(name, index, _)| !known.iter().any(|old| old.0 == *name && old.1 == *index));
-        restore(&mut site, Uuid::from_u128(number), tokens)?;
-        check(&mut site, is_recreated, &unreported)?;
+        restore(&mut cluster, Uuid::from_u128(number), tokens)?;
+        check(&mut cluster, is_recreated, &unreported)?;
         known = flaws;
     }
     Ok(())

@@ -10,7 +10,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::{blocking, instances, reads_closed, registration, stale};
 use crate::harness::{CheckOutcome, RngExt as _, brief};
 
@@ -21,8 +21,8 @@ const CLOSED: Error = Error::Busy { what: Busy::ServerRate, limit: 0 };
 /// The result of a cached read: the age of the response on a hit, `None` on a miss, or an error.
 type Age = Result<Option<Duration>, Error>;
 
-fn look_up(lab: &mut Lab, host: usize, request: &Request, freshness: Freshness) -> Result<Age, String> {
-    match lab.ask(host, cached::Request::new(request.clone()).with_freshness(freshness))? {
+fn look_up(cluster: &mut Cluster, host: usize, request: &Request, freshness: Freshness) -> Result<Age, String> {
+    match cluster.ask(host, cached::Request::new(request.clone()).with_freshness(freshness))? {
         Ok(Response::Cached(answer)) => Ok(Ok(answer.age)),
         Ok(other) => Err(violation!("cache/used", "a cached read bypassed the cache: {}", brief(&other))),
         Err(error) => Ok(Err(error)),
@@ -36,10 +36,10 @@ fn freshness(max_age: Option<Duration>, stale_if_error: Duration) -> Freshness {
 }
 
 /// Creates a prepared query, and returns the request that executes it.
-fn create_query(lab: &mut Lab) -> Result<Request, String> {
+fn create_query(cluster: &mut Cluster) -> Result<Request, String> {
     let service = prepared::Service { service: "web".to_owned(), ..prepared::Service::default() };
     let query = prepared::Query { name: "q".to_owned(), service, ..prepared::Query::default() };
-    lab.must(0, prepared::Request::Create(Box::new(query)))?;
+    cluster.must(0, prepared::Request::Create(Box::new(query)))?;
     let (name, agent, read) = ("q".to_owned(), String::new(), ReadOptions::default());
     Ok(prepared::Request::Execute { name, limit: 0, near: None, agent, client: None, read }.into())
 }
@@ -79,78 +79,89 @@ impl Polled {
 /// Executes a prepared query through the cache of a client agent, while the server fails from time to time.
 pub(super) fn polled(rng: &mut Rng) -> CheckOutcome {
     let (ttl, period) = *rng.pick(&[(None, 5_000), (Some(200), 500), (Some(1_400), 700), (Some(6_000), 3_000)]);
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |config| config.acl.ttl = ttl.map(millis))?;
-    let (request, period) = (create_query(&mut lab)?, millis(period));
-    same!("cache/age", look_up(&mut lab, 1, &request, Freshness::default())?, Ok(None), "the first read");
-    let mut model = Polled { period, confirmed: lab.now, due: lab.now + period, is_failing: false, fetches: 1 };
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.acl.ttl = ttl.map(millis))?;
+    let (request, period) = (create_query(&mut cluster)?, millis(period));
+    same!("cache/age", look_up(&mut cluster, 1, &request, Freshness::default())?, Ok(None), "the first read");
+    let mut model = Polled { period, confirmed: cluster.now, due: cluster.now + period, is_failing: false, fetches: 1 };
     let mut fails = false;
     for _ in 0..40 {
         if rng.one_in(4) {
             fails = !fails;
-            lab.set_rates(0, reads_closed(fails))?;
+            cluster.set_rates(0, reads_closed(fails))?;
         }
-        let left = model.due.since(lab.now);
-        lab.run(*rng.pick(&[left, left - TICK, millis(300), millis(1_100)]));
-        while model.due <= lab.now {
+        let left = model.due.since(cluster.now);
+        cluster.run(*rng.pick(&[left, left - TICK, millis(300), millis(1_100)]));
+        while model.due <= cluster.now {
             model.fetch(model.due, fails);
         }
-        let age = lab.now.since(model.confirmed);
+        let age = cluster.now.since(model.confirmed);
         let limits = [Duration::ZERO, age, age + TICK];
         let freshness = freshness((!rng.one_in(4)).then(|| *rng.pick(&limits)), *rng.pick(&limits));
-        let expected = model.look_up(lab.now, freshness, fails);
-        same!("cache/age", look_up(&mut lab, 1, &request, freshness)?, expected, "a read with {freshness:?}");
-        same!("cache/refresh", lab.forwards().count(), model.fetches, "the number of calls to the server");
+        let expected = model.look_up(cluster.now, freshness, fails);
+        same!("cache/age", look_up(&mut cluster, 1, &request, freshness)?, expected, "a read with {freshness:?}");
+        same!("cache/refresh", cluster.forwards().count(), model.fetches, "the number of calls to the server");
     }
     Ok(())
 }
 
 /// Checks how a client agent uses blocking queries to refresh a cached list of service instances.
 pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |_| {})?;
-    let register = |lab: &mut Lab, id| {
-        lab.must(0, catalog::Request::Register(registration("external", "192.0.2.1", id)))
-            .map(|_| lab.agents[0].store().index())
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
+    let register = |cluster: &mut Cluster, id| {
+        cluster
+            .must(0, catalog::Request::Register(registration("external", "192.0.2.1", id)))
+            .map(|_| cluster.agents[0].store().index())
     };
     // Returns the start, the index and the wait time in whole seconds of each new call to the server.
     let mut known = BTreeSet::new();
-    let mut calls = |lab: &Lab| -> Vec<(Instant, Index, u64)> {
-        let new = lab.forwards().filter(|(_, forward)| known.insert(forward.id));
+    let mut calls = |cluster: &Cluster| -> Vec<(Instant, Index, u64)> {
+        let new = cluster.forwards().filter(|(_, forward)| known.insert(forward.id));
         let reads = new.filter_map(|(sent, forward)| Some((sent.at, forward.call.request.read_options()?)));
         // The jitter makes a wait time of 30 s up to 1.9 s longer.
         reads.map(|(at, read)| (at, read.index, read.wait.unwrap_or_default().as_secs().min(30))).collect()
     };
-    let (request, first, start) = (instances(None, stale()), register(&mut lab, "a")?, lab.now);
+    let (request, first, start) = (instances(None, stale()), register(&mut cluster, "a")?, cluster.now);
     let strict = freshness(Some(TICK), Duration::ZERO);
-    same!("cache/age", look_up(&mut lab, 1, &request, strict)?, Ok(None), "the first read");
-    lab.run(millis(rng.between(50, 99)));
-    let second = register(&mut lab, "b")?;
-    lab.run(millis(rng.between(100, 900)));
+    same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(None), "the first read");
+    cluster.run(millis(rng.between(50, 99)));
+    let second = register(&mut cluster, "b")?;
+    cluster.run(millis(rng.between(100, 900)));
     let expected = [(start, Index(0), 30), (start + millis(50), first, 30), (start + millis(100), second, 30)];
-    same!("cache/refresh", calls(&lab), expected, "the calls to the server");
-    same!("cache/age", look_up(&mut lab, 1, &request, strict)?, Ok(Some(Duration::ZERO)), "a watched response");
+    same!("cache/refresh", calls(&cluster), expected, "the calls to the server");
+    same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(Some(Duration::ZERO)), "a watched response");
 
     // A client that is ahead of the cache shortens the wait time of the refresh, but only while it is ahead.
     let query = |index| Call::new(cached::Request::new(blocking(request.clone(), index, Some(millis(400)))));
     for (index, is_ahead) in [(second, false), (second.next(), true)] {
-        let (start, id) = (lab.now, lab.send(1, query(index)));
-        same!("cache/refresh", calls(&lab), Vec::from_iter(is_ahead.then_some((start, second, 1))), "the new calls");
-        let (took, reply) = lab.wait(id)?;
+        let (start, id) = (cluster.now, cluster.send(1, query(index)));
+        same!(
+            "cache/refresh",
+            calls(&cluster),
+            Vec::from_iter(is_ahead.then_some((start, second, 1))),
+            "the new calls"
+        );
+        let (took, reply) = cluster.wait(id)?;
         let is_timely = (millis(400)..=millis(425)).contains(&took) && matches!(reply, Ok(Response::Cached(_)));
         same!("cache/blocks", is_timely, true, "whether a query ends on time, after {took:?} with {reply:?}");
     }
-    lab.run(millis(3_000));
-    same!("cache/refresh", calls(&lab).last().map(|(_, _, wait)| *wait), Some(30), "the wait time of the last call");
+    cluster.run(millis(3_000));
+    same!(
+        "cache/refresh",
+        calls(&cluster).last().map(|(_, _, wait)| *wait),
+        Some(30),
+        "the wait time of the last call"
+    );
 
     // While the refresh fails, the response ages, and the cache retries once per second.
-    lab.set_rates(0, reads_closed(true))?;
-    let (third, start, age) = (register(&mut lab, "c")?, lab.now, millis(rng.between(1_001, 1_999)));
-    lab.run(age);
-    same!("cache/age", look_up(&mut lab, 1, &request, strict)?, Ok(Some(age)), "a response during a failure");
-    lab.set_rates(0, reads_closed(false))?;
-    lab.run(millis(2_050) - age);
+    cluster.set_rates(0, reads_closed(true))?;
+    let (third, start, age) = (register(&mut cluster, "c")?, cluster.now, millis(rng.between(1_001, 1_999)));
+    cluster.run(age);
+    same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(Some(age)), "a response during a failure");
+    cluster.set_rates(0, reads_closed(false))?;
+    cluster.run(millis(2_050) - age);
     let expected = [(0, third), (1_000, Index(0)), (2_000, Index(0)), (2_050, third)];
-    same!("cache/refresh", calls(&lab), expected.map(|(at, index)| (start + millis(at), index, 30)), "the retries");
-    same!("cache/age", look_up(&mut lab, 1, &request, strict)?, Ok(Some(Duration::ZERO)), "a refreshed response");
+    same!("cache/refresh", calls(&cluster), expected.map(|(at, index)| (start + millis(at), index, 30)), "the retries");
+    same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(Some(Duration::ZERO)), "a refreshed response");
     Ok(())
 }
 
@@ -158,20 +169,20 @@ pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
 /// without use.
 pub(super) fn idle(rng: &mut Rng) -> CheckOutcome {
     let (refreshed, kept) = (Duration::from_secs(600), Duration::from_secs(72 * 3_600));
-    let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;
-    let (request, any) = (create_query(&mut lab)?, Freshness::default());
-    same!("cache/age", look_up(&mut lab, 0, &request, any)?, Ok(None), "the first read");
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
+    let (request, any) = (create_query(&mut cluster)?, Freshness::default());
+    same!("cache/age", look_up(&mut cluster, 0, &request, any)?, Ok(None), "the first read");
     for (pause, fails, expected) in [
         (refreshed - TICK, false, Ok(Some(Duration::ZERO))),
         (refreshed, false, Ok(None)),
         (kept - TICK, true, Ok(Some(kept - TICK))),
         (kept, true, Err(CLOSED)),
     ] {
-        lab.set_rates(0, reads_closed(fails))?;
+        cluster.set_rates(0, reads_closed(fails))?;
         let first = if rng.one_in(2) { pause.min(refreshed) } else { pause };
-        lab.skip(first);
-        lab.skip(pause - first);
-        same!("cache/idle", look_up(&mut lab, 0, &request, any)?, expected, "a read after {pause:?}");
+        cluster.skip(first);
+        cluster.skip(pause - first);
+        same!("cache/idle", look_up(&mut cluster, 0, &request, any)?, expected, "a read after {pause:?}");
     }
     Ok(())
 }
@@ -180,27 +191,27 @@ pub(super) fn idle(rng: &mut Rng) -> CheckOutcome {
 /// response share one large node record, so the test needs little memory.
 pub(super) fn full(rng: &mut Rng) -> CheckOutcome {
     const CAPACITY: usize = 64 << 20;
-    let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;
-    lab.must(0, catalog::Request::Register(registration("external", &"x".repeat(400_000), "0")))?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
+    cluster.must(0, catalog::Request::Register(registration("external", &"x".repeat(400_000), "0")))?;
     for number in 1..*rng.pick(&[20, 35, 50, 70, 90, 170]) {
-        lab.must(0, catalog::Request::RegisterKeepingNode(registration("external", "-", &number.to_string())))?;
+        cluster.must(0, catalog::Request::RegisterKeepingNode(registration("external", "-", &number.to_string())))?;
     }
     let request = |number: usize| instances(Some(format!("near-{number}")), stale());
     // No drawn size is so close to a boundary that the size of the request matters.
-    let room = CAPACITY / wire::size(&lab.must(0, request(0))?);
+    let room = CAPACITY / wire::size(&cluster.must(0, request(0))?);
     let mut recent: Vec<usize> = Vec::new();
     for _ in 0..30 {
-        lab.run(TICK);
+        cluster.run(TICK);
         let number = rng.below(room as u64 + 2) as usize;
         let expected = Ok(recent.contains(&number).then_some(Duration::ZERO));
-        let age = look_up(&mut lab, 0, &request(number), Freshness::default())?;
+        let age = look_up(&mut cluster, 0, &request(number), Freshness::default())?;
         same!("cache/capacity", age, expected, "read {number}, with room for {room} and the entries {recent:?}");
         recent.retain(|other| *other != number);
         recent.insert(0, number);
         recent.truncate(room);
     }
     let query = cached::Request::new(blocking(request(99), Index(1), None));
-    let is_cached = matches!(lab.must(0, query)?, Response::Cached(_));
+    let is_cached = matches!(cluster.must(0, query)?, Response::Cached(_));
     same!("cache/capacity", is_cached, room > 0, "whether the cache answers a blocking query, with room for {room}");
     Ok(())
 }

@@ -10,13 +10,13 @@ use lictor_core::rpc::Forward;
 use lictor_core::time::Duration;
 use lictor_core::wire;
 
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
+use crate::harness::interceptor::MockServer;
 use crate::harness::requests::{blocking, instances, registration};
-use crate::harness::server::MockServer;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 fn read(mock: &mut MockServer, request: &Request, index: u64) -> CallId {
-    mock.lab.send(1, Call::new(cached::Request::new(blocking(request.clone(), Index(index), None))))
+    mock.cluster.send(1, Call::new(cached::Request::new(blocking(request.clone(), Index(index), None))))
 }
 
 fn at(response: &Response, index: u64) -> Response {
@@ -34,7 +34,7 @@ fn cached_result(mock: &mut MockServer, id: CallId) -> Option<Response> {
 fn refresh(mock: &mut MockServer, index: u64, seconds: u64, clients: usize) -> Result<Forward, String> {
     let forward = mock.expect_call(&format!("a refresh at index {index}"))?;
     let read = forward.call.request.read_options().cloned().unwrap_or_default();
-    let (blocked, busy) = mock.lab.agents[1].open_calls();
+    let (blocked, busy) = mock.cluster.agents[1].open_calls();
     let actual = (read.index.0, read.wait.unwrap_or_default().as_secs().min(30), blocked + busy);
     same!("cache/refresh", actual, (index, seconds, clients + 1), "a refresh's index, wait time and open calls");
     Ok(forward)
@@ -50,11 +50,11 @@ pub(crate) fn refreshes(rng: &mut Rng) -> CheckOutcome {
             health::Request::Service { name: "web".to_owned(), tag: None, passing: false, filter, read: options }.into()
         }
     };
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |_| {})?;
-    let old = lab.must(1, request.clone())?;
-    lab.must(0, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
-    let new = lab.must(1, request.clone())?;
-    let (mock, pause) = (&mut MockServer::new(lab, 1, 0), millis(50));
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
+    let old = cluster.must(1, request.clone())?;
+    cluster.must(0, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
+    let new = cluster.must(1, request.clone())?;
+    let (mock, pause) = (&mut MockServer::new(cluster, 1, 0), millis(50));
 
     // A lagging server may refuse a valid request, so an ordinary read must confirm each refusal.
     for error in [Error::PermissionDenied, Error::UnknownToken, Error::RootToken, Error::NoSuchQuery, Error::NoLeader] {
@@ -77,7 +77,7 @@ pub(crate) fn refreshes(rng: &mut Rng) -> CheckOutcome {
         same!("cache/result", cached_result(mock, id), Some(at(&old, index)), "a read that shares a fetch");
     }
     for (response, step) in [(&old, 0), (&old, 1), (&old, 3), (&new, 1)] {
-        mock.lab.run(pause);
+        mock.cluster.run(pause);
         let watch = refresh(mock, index, 30, 1)?;
         index += step;
         mock.reply(&watch, Ok(at(response, index)));
@@ -88,28 +88,28 @@ pub(crate) fn refreshes(rng: &mut Rng) -> CheckOutcome {
     // A client that is ahead replaces a pending query, but does not shorten the pause between two queries.
     let is_pending = rng.one_in(2);
     if is_pending {
-        mock.lab.run(pause);
+        mock.cluster.run(pause);
         refresh(mock, index, 30, 0)?;
     }
     let ahead = [2, 2].map(|lead| read(mock, &request, index + lead));
     if !is_pending {
         mock.expect_no_call("a read during the pause")?;
-        mock.lab.run(pause);
+        mock.cluster.run(pause);
     }
     for seconds in [1, 1] {
         let watch = refresh(mock, index, seconds, 2)?;
         index += 1;
         mock.reply(&watch, Ok(at(&new, index)));
-        mock.lab.run(pause);
+        mock.cluster.run(pause);
     }
     refresh(mock, index, 30, 2)?;
 
     let mut freshness = Freshness::default();
     freshness.max_age = Some(Duration::ZERO);
     let strict = Call::new(cached::Request::new(request).with_freshness(freshness));
-    let (id, fetch) = (mock.lab.send(1, strict.clone()), refresh(mock, 0, 30, 3)?);
+    let (id, fetch) = (mock.cluster.send(1, strict.clone()), refresh(mock, 0, 30, 3)?);
     mock.reply(&fetch, Err(Error::NoLeader));
-    for id in [id, mock.lab.send(1, strict)] {
+    for id in [id, mock.cluster.send(1, strict)] {
         same!("cache/result", cached_result(mock, id), Some(at(&new, index)), "a read while the refresh fails");
     }
     same!("cache/blocks", ahead.map(|id| mock.result(id).is_some()), [false; 2], "whether a failure ends queries");
@@ -128,11 +128,11 @@ fn grown(template: &Response, size: usize) -> Response {
 /// Checks the exact capacity of the cache, and that an entry with a blocked client is never evicted.
 pub(crate) fn capacity(rng: &mut Rng) -> CheckOutcome {
     const CAPACITY: usize = 64 << 20;
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |_| {})?;
-    lab.must(0, catalog::Request::Register(registration("external", &"x".repeat(200_000), "web")))?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
+    cluster.must(0, catalog::Request::Register(registration("external", &"x".repeat(200_000), "web")))?;
     let requests = ["a", "b"].map(|near| instances(Some(near.to_owned()), ReadOptions::default()));
-    let template = lab.must(0, requests[0].clone())?;
-    let mock = &mut MockServer::new(lab, 1, 0);
+    let template = cluster.must(0, requests[0].clone())?;
+    let mock = &mut MockServer::new(cluster, 1, 0);
     let (first, excess) = (rng.between(1 << 20, 60 << 20) as usize, rng.below(2) as usize);
     let (second, is_watched) = (CAPACITY + excess - if rng.one_in(3) { 0 } else { first }, rng.one_in(2));
     for (request, size, index) in [(&requests[0], first, if is_watched { 5 } else { 0 }), (&requests[1], second, 0)] {

@@ -10,7 +10,7 @@ use lictor_core::api::{
 };
 use lictor_core::rng::Rng;
 
-use crate::harness::lab::{Lab, Shape};
+use crate::harness::cluster::{Cluster, Shape};
 use crate::harness::requests::{bytes, instances, list, op, put, registration, stale, transaction};
 use crate::harness::{CheckOutcome, RngExt as _, brief};
 
@@ -65,15 +65,15 @@ fn set_rows(response: &mut Response, count: usize) {
 /// Checks that a response is large from 4,096 rows or 1 MiB of values. For a change stream, the thresholds are 512 rows
 /// and 256 KiB.
 pub(super) fn thresholds(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE, |config| {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         (config.acl.datacenter, config.acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
     })?;
     let size: usize = *rng.pick(&[1, 1, 1_023, 1_024, 4_096]);
-    lab.must(0, catalog::Request::Register(registration("x", "192.0.2.1", "web")))?;
-    lab.must(0, session::Request::Create(session::NewSession::default()))?;
-    lab.must(0, history::Request::Enable { prefix: bytes("k"), settings: history::Settings::default() })?;
-    let from = lab.agents[0].store().visible_index();
-    lab.must(0, put("k", size))?;
+    cluster.must(0, catalog::Request::Register(registration("x", "192.0.2.1", "web")))?;
+    cluster.must(0, session::Request::Create(session::NewSession::default()))?;
+    cluster.must(0, history::Request::Enable { prefix: bytes("k"), settings: history::Settings::default() })?;
+    let from = cluster.agents[0].store().visible_index();
+    cluster.must(0, put("k", size))?;
 
     let (scope, page, filter) = (|| Scope::Key(bytes("k")), Page::default, catalog::Filter::default);
     let selection = Selection::new(vec![bytes("k")], Vec::new(), &[]).expect("one key is a valid selection");
@@ -118,7 +118,7 @@ pub(super) fn thresholds(rng: &mut Rng) -> CheckOutcome {
         (history::Request::Rollback { scope: scope(), to: from, cas: None }.into(), 4_096, false),
     ];
     for (request, threshold, is_shared) in cases {
-        let mut response = lab.must(0, request.clone())?;
+        let mut response = cluster.must(0, request.clone())?;
         same!("responses/shared", response.shares_rows(), is_shared, "whether {} shares rows", brief(&response));
         if let Response::Nodes(read) = &response {
             let copies = read.value.iter().map(|node| Arc::new(catalog::Node::clone(node))).collect();

@@ -14,7 +14,7 @@ use lictor_core::config::DefaultPolicy;
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::{
     blocking, get, index_of, instances, op, put, reads_closed, registration, stale, transaction,
 };
@@ -42,19 +42,19 @@ fn register(node: &str) -> catalog::Request {
 /// equal the reply from the agent's thread.
 pub(super) fn answers(rng: &mut Rng) -> CheckOutcome {
     let has_acl = rng.one_in(2);
-    let mut lab = Lab::start(rng, Shape::of(1, 1).with_remote(), |config| {
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
         let acl = &mut config.acl;
         (acl.datacenter, acl.by_default) = (has_acl.then(|| "dc1".to_owned()), DefaultPolicy::Deny);
         (acl.master_token, acl.token, acl.enforced.version_8) =
             (Some("root".to_owned()), Some("root".to_owned()), true);
     })?;
     for write in [put("k", 1), put("later", 1), register("x").into(), create_query("empty", "none", "").into()] {
-        lab.must(SERVER, write)?;
+        cluster.must(SERVER, write)?;
     }
-    lab.must(SERVER, create_query("q", "web", ""))?;
-    let created = lab.agents[SERVER].store().visible_index();
+    cluster.must(SERVER, create_query("q", "web", ""))?;
+    let created = cluster.agents[SERVER].store().visible_index();
     let (key, leader) = (|| get("k", stale()), || Request::from(status::Request::Leader));
-    let index = index_of(lab.must(SERVER, key())?);
+    let index = index_of(cluster.must(SERVER, key())?);
     let to = |name: &str, request: Request| Call { datacenter: Some(name.to_owned()), ..Call::new(request) };
     let with = |token: &str, request: Request| Call { token: Some(token.to_owned()), ..Call::new(request) };
     let own =
@@ -98,22 +98,22 @@ pub(super) fn answers(rng: &mut Rng) -> CheckOutcome {
         (REMOTE, Call::new(execute("missing")), !has_acl),
     ];
     for (host, call, is_answered) in cases {
-        let view = Arc::clone(lab.agents[host].view());
-        let reply = view.answer(lab.now, &call).or_else(|| view.execute(lab.now, &call, rng));
+        let view = Arc::clone(cluster.agents[host].view());
+        let reply = view.answer(cluster.now, &call).or_else(|| view.execute(cluster.now, &call, rng));
         same!("view/answers", reply.is_some(), is_answered, "whether the view of host {host} answers {call:?}");
         if let Some(Ok(Response::Executed(read))) = &reply {
             same!("view/query-index", read.meta.index, created, "the index of a prepared query's result");
         }
         // The statistics in a view may be outdated.
         if let Some(reply) = reply.filter(|reply| !matches!(reply, Ok(Response::AgentInfo(_)))) {
-            same!("view/same-reply", reply, lab.call(host, call.clone())?, "the reply of a view to {call:?}");
+            same!("view/same-reply", reply, cluster.call(host, call.clone())?, "the reply of a view to {call:?}");
             // The other hosts have not run at this instant, so their gossip statistics may be due for a refresh.
-            let is_kept = host != SERVER || Arc::ptr_eq(&view, lab.agents[host].view());
+            let is_kept = host != SERVER || Arc::ptr_eq(&view, cluster.agents[host].view());
             same!("view/reused", is_kept, true, "whether a read keeps the view");
         }
     }
-    lab.set_rates(SERVER, reads_closed(true))?;
-    let reply = lab.agents[SERVER].view().execute(lab.now, &Call::new(execute("q")), rng);
+    cluster.set_rates(SERVER, reads_closed(true))?;
+    let reply = cluster.agents[SERVER].view().execute(cluster.now, &Call::new(execute("q")), rng);
     same!("view/answers", reply.is_some(), false, "whether a view executes a query despite a rate limit");
     Ok(())
 }
@@ -121,14 +121,14 @@ pub(super) fn answers(rng: &mut Rng) -> CheckOutcome {
 /// Checks that a prepared query returns its instances in every possible order, and counts as expensive once it scans
 /// 256 instances or nodes.
 pub(super) fn prepared_queries(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE, |_| {})?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
     for (name, service, near) in [("all", "web", ""), ("near", "none", "_ip"), ("empty", "none", "")] {
-        lab.must(0, create_query(name, service, near))?;
+        cluster.must(0, create_query(name, service, near))?;
     }
     let reads = [execute("all"), instances(None, stale()), execute("near"), execute("empty"), execute("missing")];
     for count in 1..=if rng.one_in(3) { 256 } else { 3 } {
-        lab.must(0, register(&format!("x{count}")))?;
-        let view = lab.agents[0].view();
+        cluster.must(0, register(&format!("x{count}")))?;
+        let view = cluster.agents[0].view();
         // The server has a node too.
         let expected = [count == 256, count == 256, count >= 255, false, false];
         let found = reads.each_ref().map(|request| view.goes_through_much(request));
@@ -137,7 +137,7 @@ pub(super) fn prepared_queries(rng: &mut Rng) -> CheckOutcome {
             // The chance of missing an order is below 1e-11.
             let mut orders: BTreeSet<String> = BTreeSet::new();
             for _ in 0..150 {
-                if let Some(Ok(Response::Executed(read))) = view.execute(lab.now, &Call::new(execute("all")), rng) {
+                if let Some(Ok(Response::Executed(read))) = view.execute(cluster.now, &Call::new(execute("all")), rng) {
                     orders.insert(read.value.instances.iter().map(|it| it.node.name.as_str()).collect());
                 }
             }
@@ -149,10 +149,10 @@ pub(super) fn prepared_queries(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks that a follower repeats a read on the leader if and only if its last contact exceeds the staleness bound.
 pub(super) fn staleness(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::of(2, 0), |_| {})?;
-    let follower = 1 - lab.leader();
-    lab.must(lab.leader(), create_query("q", "consul", ""))?;
-    lab.run(millis(500));
+    let mut cluster = Cluster::start(rng, Shape::of(2, 0), |_| {})?;
+    let follower = 1 - cluster.leader();
+    cluster.must(cluster.leader(), create_query("q", "consul", ""))?;
+    cluster.run(millis(500));
     for (request, is_for_view) in [
         (get("k", ReadOptions::default()), true),
         (transaction([op(Verb::GetTree, "k", 0)]), true),
@@ -162,13 +162,13 @@ pub(super) fn staleness(rng: &mut Rng) -> CheckOutcome {
         (prepared::Request::Explain { name: "q".to_owned(), agent: String::new(), read: stale() }.into(), false),
     ] {
         for excess in [0, 1] {
-            lab.run(millis(rng.between(1, 20)));
-            let age = lab.now.since(lab.agents[follower].raft().last_contact());
+            cluster.run(millis(rng.between(1, 20)));
+            let age = cluster.now.since(cluster.agents[follower].raft().last_contact());
             let bound = age.saturating_sub(TICK * excess);
             let call = Call::new(refined::Request::new(request.clone()).with_max_stale(bound));
-            let is_answered = lab.agents[follower].view().answer(lab.now, &call).is_some();
+            let is_answered = cluster.agents[follower].view().answer(cluster.now, &call).is_some();
             same!("reads/max-stale", is_answered, is_for_view && age == bound, "whether a view answers {call:?}");
-            let is_repeated = matches!(lab.must(follower, call.request)?, Response::Refetched(_));
+            let is_repeated = matches!(cluster.must(follower, call.request)?, Response::Refetched(_));
             same!("reads/max-stale", is_repeated, age > bound, "whether {request:?} is repeated on the leader");
         }
     }
@@ -179,7 +179,7 @@ pub(super) fn staleness(rng: &mut Rng) -> CheckOutcome {
 /// A client agent must leave the filtering to the server.
 pub(super) fn filtered_waits(rng: &mut Rng) -> CheckOutcome {
     let threshold = *rng.pick(&[None, Some(1)]);
-    let mut lab = Lab::start(rng, Shape::of(1, 1), |config| config.limits.offload_rows = threshold)?;
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.limits.offload_rows = threshold)?;
     let node_meta = catalog::Meta::from([("rack".to_owned(), "a".to_owned())]);
     let (name, tag, any) = (|| "web".to_owned(), || Some("a".to_owned()), catalog::Filter::default);
     let rack = || catalog::Filter { node_meta: node_meta.clone(), near: None };
@@ -194,17 +194,18 @@ pub(super) fn filtered_waits(rng: &mut Rng) -> CheckOutcome {
         health::Request::State { state: "any".to_owned(), filter: rack(), read: stale() }.into(),
         refined::Request::new(instances(None, stale())).with_filter(criteria).into(),
     ];
-    let (index, host) = (lab.agents[0].store().visible_index(), lab.any_host(rng));
-    let calls: Vec<_> = reads.iter().map(|it| lab.send(host, Call::new(blocking(it.clone(), index, None)))).collect();
+    let (index, host) = (cluster.agents[0].store().visible_index(), cluster.any_host(rng));
+    let calls: Vec<_> =
+        reads.iter().map(|it| cluster.send(host, Call::new(blocking(it.clone(), index, None)))).collect();
     for (label, status) in [("b", "critical"), ("a", "passing")] {
         let mut what = registration(label, "192.0.2.1", "web");
         what.node.meta.insert("rack".to_owned(), label.to_owned());
         what.service.iter_mut().for_each(|service| service.tags = Some(vec![label.to_owned()]));
         what.checks.push(catalog::Check { name: "c".to_owned(), status: status.to_owned(), ..Default::default() });
-        lab.must(0, catalog::Request::Register(what))?;
-        lab.run(millis(100));
+        cluster.must(0, catalog::Request::Register(what))?;
+        cluster.run(millis(100));
         for (id, request) in calls.iter().zip(&reads) {
-            let outcome = lab.take(*id).map(|(_, reply)| reply.is_ok());
+            let outcome = cluster.take(*id).map(|(_, reply)| reply.is_ok());
             same!("blocking/filtered", outcome, (label == "a").then_some(true), "{request:?} after node {label}");
         }
     }

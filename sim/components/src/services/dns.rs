@@ -5,7 +5,7 @@ use lictor_core::dns::{self, Code, Kind, Lookup, Options, Query, Question};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use crate::harness::lab::{Lab, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "dns/lookup-steps";
@@ -45,7 +45,7 @@ const NAMES: [(&str, &[&str], Code); 25] = [
 
 /// Resolves each name against a server, and varies the reply at each step.
 pub(super) fn lookups(rng: &mut Rng) -> CheckOutcome {
-    let (mut lab, defaults) = (Lab::start(rng, Shape::LONE, |_| {})?, Options::default());
+    let (mut cluster, defaults) = (Cluster::start(rng, Shape::LONE, |_| {})?, Options::default());
     same!(RULE, defaults.max_stale, Duration::from_secs(10 * 365 * 86_400), "the default of `max_stale`");
     for (name, expected, code) in NAMES {
         let (allow_stale, max_stale) = (!rng.one_in(4), millis(rng.below(5_000)));
@@ -58,7 +58,7 @@ pub(super) fn lookups(rng: &mut Rng) -> CheckOutcome {
         {
             let call = query.call(&options);
             reads.push(describe(&call));
-            let reply = lab.call(0, call)?;
+            let reply = cluster.call(0, call)?;
             if let Ok(response) = &reply {
                 check_staleness(rng, &options, query, response.clone())?;
                 check_size(rng, &options, query, response.clone())?;

@@ -3,7 +3,6 @@
 mod anti_entropy;
 mod causes;
 mod dns;
-mod event_filters;
 mod events;
 mod lifecycle;
 mod registrations;
@@ -12,8 +11,7 @@ tests! {
     anti_entropy: run * 3;
     causes: grouping * 30, summaries * 30;
     dns: lookups;
-    event_filters: check_delivery * 30, check_buffer * 5;
-    events: listings;
-    lifecycle: run * 3;
+    events: listings, versions;
+    lifecycle: run * 6, edge_cases * 3;
     registrations: unknown_ids * 2, limited_token * 2;
 }

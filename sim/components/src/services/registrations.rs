@@ -12,7 +12,7 @@ use lictor_core::io::{Input, JobOutcome, Output};
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "registrations/replies";
@@ -20,16 +20,16 @@ const DONE: Reply = Ok(Response::Done(true));
 /// The secret of a token that may write the service `web`, and nothing else.
 const WEB: &str = "web-token";
 
-fn start(rng: &mut Rng, version_8: bool, refuses_openly: bool) -> Result<Lab, String> {
-    let mut lab = Lab::start(rng, Shape::LONE, |config| {
+fn start(rng: &mut Rng, version_8: bool, refuses_openly: bool) -> Result<Cluster, String> {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         let acl = &mut config.acl;
         (acl.datacenter, acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
         (acl.by_default, acl.enforced.version_8, acl.refuses_openly) = (DefaultPolicy::Deny, version_8, refuses_openly);
         (config.local.script_checks, config.local.api_scripts) = (true, ApiScripts::Allowed);
     })?;
     let [id, kind, rules] = [WEB, "client", r#"service "web" { policy = "write" }"#].map(str::to_owned);
-    lab.must(0, acl::Request::Set(NewToken { id, kind, rules, ..NewToken::default() }))?;
-    Ok(lab)
+    cluster.must(0, acl::Request::Set(NewToken { id, kind, rules, ..NewToken::default() }))?;
+    Ok(cluster)
 }
 
 fn with_token(token: &str, request: Request) -> Call {
@@ -48,10 +48,10 @@ fn ttl_check(id: &str, status: &str) -> CheckDefinition {
 /// Checks the replies for IDs that are registered, unknown or empty.
 pub(super) fn unknown_ids(rng: &mut Rng) -> CheckOutcome {
     let (version_8, refuses_openly) = (rng.one_in(2), rng.one_in(2));
-    let mut lab = start(rng, version_8, refuses_openly)?;
-    lab.must(0, Request::RegisterService(service("a", "db", vec![ttl_check("a", "passing")])))?;
+    let mut cluster = start(rng, version_8, refuses_openly)?;
+    cluster.must(0, Request::RegisterService(service("a", "db", vec![ttl_check("a", "passing")])))?;
     let read = with_token(WEB, Request::ServicesNamed("db".to_owned()));
-    same!(RULE, lab.call(0, read)?.is_err(), version_8, "whether the read of another service is denied");
+    same!(RULE, cluster.call(0, read)?.is_err(), version_8, "whether the read of another service is denied");
     for (id, exists) in [("a", true), ("a", false), ("", false)] {
         for (request, kind, missing) in [
             (Request::DeregisterCheck { id: id.to_owned() }, "check", Error::MissingCheckId),
@@ -62,34 +62,34 @@ pub(super) fn unknown_ids(rng: &mut Rng) -> CheckOutcome {
                 "" => Err(missing),
                 _ => DONE,
             };
-            same!(RULE, lab.ask(0, request)?, expected, "the deregistration of the {kind} {id:?}");
+            same!(RULE, cluster.ask(0, request)?, expected, "the deregistration of the {kind} {id:?}");
         }
     }
-    same!(RULE, lab.must(0, Request::Checks)?, Response::LocalChecks(Vec::new()), "the remaining checks");
+    same!(RULE, cluster.must(0, Request::Checks)?, Response::LocalChecks(Vec::new()), "the remaining checks");
     for (status, error) in [("warning", Error::NoTtl("a".into())), ("fine", Error::BadCheckStatus("fine".into()))] {
         let update = Request::UpdateCheck { id: "a".to_owned(), status: status.to_owned(), output: String::new() };
-        same!(RULE, lab.ask(0, update)?.err(), Some(error), "the update of an unknown check");
+        same!(RULE, cluster.ask(0, update)?.err(), Some(error), "the update of an unknown check");
     }
     Ok(())
 }
 
 /// Checks what a token with access to a single service can see and register.
 pub(super) fn limited_token(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = start(rng, true, true)?;
+    let mut cluster = start(rng, true, true)?;
     // An alias may refer to the service that is being registered. A TTL check ignores its alias.
     for (target, ttl, is_allowed) in [("i2", 0, false), ("i1", 0, true), ("i2", 60, true)] {
         let later = LaterKinds { alias_service: target.to_owned(), ..Default::default() };
         let check = CheckDefinition { later, ttl: millis(1_000) * ttl, ..ttl_check("own", "passing") };
-        let reply = lab.call(0, with_token(WEB, Request::RegisterService(service("i1", "web", vec![check]))))?;
+        let reply = cluster.call(0, with_token(WEB, Request::RegisterService(service("i1", "web", vec![check]))))?;
         let is_denied = matches!(reply, Err(Error::Lacks { .. }));
         require!(is_denied != is_allowed, RULE, "an alias of {target} with a TTL of {ttl} s got {reply:?}");
     }
-    lab.must(0, Request::ReplaceService(service("i1", "web", Vec::new())))?;
+    cluster.must(0, Request::ReplaceService(service("i1", "web", Vec::new())))?;
     for status in ["passing", "warning"] {
-        lab.must(0, Request::RegisterCheck(Box::new(ttl_check(status, status))))?;
+        cluster.must(0, Request::RegisterCheck(Box::new(ttl_check(status, status))))?;
     }
-    lab.must(0, Request::NodeMaintenance { enable: true, reason: "private".to_owned() })?;
-    let reply = lab.call(0, with_token(WEB, Request::ServicesNamed("web".to_owned())))?;
+    cluster.must(0, Request::NodeMaintenance { enable: true, reason: "private".to_owned() })?;
+    let reply = cluster.call(0, with_token(WEB, Request::ServicesNamed("web".to_owned())))?;
     let Ok(Response::LocalHealth(found)) = &reply else {
         return Err(violation!(RULE, "the read of a service's health got {reply:?}"));
     };
@@ -99,15 +99,15 @@ pub(super) fn limited_token(rng: &mut Rng) -> CheckOutcome {
     same!(RULE, shown, [["critical", "maintenance", "", ""], ["warning", "", "", ""]], "the redacted node checks");
     for (service, _) in found {
         let read = |known| with_token(WEB, Request::Service { id: "i1".to_owned(), known, wait: None });
-        same!(RULE, lab.call(0, read("outdated".to_owned()))?, reply, "a read with an outdated hash");
-        let blocked = lab.send(0, read(service.content_hash()));
-        require!(lab.take(blocked).is_none(), RULE, "a read with the current hash did not block");
+        same!(RULE, cluster.call(0, read("outdated".to_owned()))?, reply, "a read with an outdated hash");
+        let blocked = cluster.send(0, read(service.content_hash()));
+        require!(cluster.take(blocked).is_none(), RULE, "a read with the current hash did not block");
     }
-    check_script_after_restart(rng, lab)
+    check_script_after_restart(rng, cluster)
 }
 
 /// Checks that a restart with stricter settings keeps a script check only if its token had `agent:write`.
-fn check_script_after_restart(rng: &mut Rng, mut lab: Lab) -> CheckOutcome {
+fn check_script_after_restart(rng: &mut Rng, mut cluster: Cluster) -> CheckOutcome {
     let (id, args, token) = ("script".to_owned(), vec!["true".to_owned()], *rng.pick(&[WEB, "root"]));
     let script = CheckDefinition { name: id.clone(), id, args, interval: millis(1_000) * 60, ..Default::default() };
     let requests = match rng.one_in(2) {
@@ -117,13 +117,13 @@ fn check_script_after_restart(rng: &mut Rng, mut lab: Lab) -> CheckOutcome {
             Request::RegisterCheck(Box::new(CheckDefinition { service_id: "web2".to_owned(), ..script })),
         ],
     };
-    // The lab does not keep files, so this test collects the agent's writes itself.
-    let (agent, mut files) = (&mut lab.agents[0], BTreeMap::new());
+    // The cluster does not keep files, so this test collects the agent's writes itself.
+    let (agent, mut files) = (&mut cluster.agents[0], BTreeMap::new());
     let calls = requests.into_iter().zip(1_000..);
     let mut inputs =
         Vec::from_iter(calls.map(|(request, id)| Input::Call { id: CallId(id), call: with_token(token, request) }));
     while !inputs.is_empty() {
-        agent.handle_input(lab.now, inputs.remove(0));
+        agent.handle_input(cluster.now, inputs.remove(0));
         while let Some(output) = agent.poll_output() {
             let Output::Job(job) = output else { continue };
             inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done });
@@ -137,7 +137,7 @@ fn check_script_after_restart(rng: &mut Rng, mut lab: Lab) -> CheckOutcome {
     let mut config = Config::clone(agent.view().config());
     for (policy, is_kept) in [(ApiScripts::Allowed, true), (ApiScripts::NeedAgentWrite, token != WEB)] {
         config.local.api_scripts = policy;
-        let restored = Registrations::new(&config, &files, Rng::seeded(0), lab.now);
+        let restored = Registrations::new(&config, &files, Rng::seeded(0), cluster.now);
         same!(RULE, restored.check("script").is_some(), is_kept, "whether {policy:?} keeps the script of {token}");
     }
     Ok(())

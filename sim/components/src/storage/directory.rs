@@ -40,20 +40,7 @@ impl Directory {
     }
 
     pub(super) fn apply(&mut self, operations: &[FileOp]) {
-        for operation in operations {
-            let mut file = self.files.remove(operation.file()).unwrap_or_default();
-            match operation {
-                FileOp::Write { offset, bytes, .. } => {
-                    let (start, end) = (*offset as usize, *offset as usize + bytes.len());
-                    file.resize(file.len().max(end), 0);
-                    file[start..end].copy_from_slice(bytes);
-                    self.put(operation.file(), file);
-                }
-                FileOp::Truncate { size, .. } => self.put(operation.file(), &file[..*size as usize]),
-                FileOp::Rename { to, .. } => self.put(to, file),
-                FileOp::Remove { .. } => {}
-            }
-        }
+        crate::harness::apply(&mut self.files, operations);
     }
 
     fn operate(&mut self) -> Result<(), ()> {

@@ -8,7 +8,6 @@ mod history;
 mod leader_storage;
 mod log_damage;
 mod losses;
-mod preallocation;
 mod recovery;
 mod writer;
 

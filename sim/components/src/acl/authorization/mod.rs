@@ -14,7 +14,7 @@ use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::rng::Rng;
 
 use crate::harness::CheckOutcome;
-use crate::harness::lab::{Lab, Shape};
+use crate::harness::cluster::{Cluster, Shape};
 
 const RECOVERY_TOKEN: &str = "recovery";
 
@@ -29,14 +29,14 @@ fn with_token(secret: &str, request: Request) -> Call {
     Call { token: Some(secret.to_owned()), ..Call::new(request) }
 }
 
-fn change(lab: &mut Lab, change: Change) -> Result<Response, String> {
-    lab.must(0, acl::Request::Change(Box::new(change)))
+fn change(cluster: &mut Cluster, change: Change) -> Result<Response, String> {
+    cluster.must(0, acl::Request::Change(Box::new(change)))
 }
 
 /// Creates a policy with a random name.
-fn create_policy(lab: &mut Lab, rng: &mut Rng, text: &str) -> Result<Policy, String> {
+fn create_policy(cluster: &mut Cluster, rng: &mut Rng, text: &str) -> Result<Policy, String> {
     let rules = RuleSet { text: text.to_owned(), syntax: Syntax::for_policy(text), datacenters: Vec::new() };
-    match change(lab, Change::SetPolicy(Policy { name: rng.uuid().to_string(), rules, ..Policy::default() }))? {
+    match change(cluster, Change::SetPolicy(Policy { name: rng.uuid().to_string(), rules, ..Policy::default() }))? {
         Response::AclRecords(Read { value: Records::Policies(all), .. }) if all.len() == 1 => {
             Ok(Policy::clone(&all[0]))
         }
@@ -45,10 +45,10 @@ fn create_policy(lab: &mut Lab, rng: &mut Rng, text: &str) -> Result<Policy, Str
 }
 
 /// Creates a token whose only policy has these rules.
-fn create_token(lab: &mut Lab, rng: &mut Rng, rules: &str) -> Result<TokenSpec, String> {
-    let grants = Grants { policies: vec![Link::from(create_policy(lab, rng, rules)?.id)], ..Grants::default() };
+fn create_token(cluster: &mut Cluster, rng: &mut Rng, rules: &str) -> Result<TokenSpec, String> {
+    let grants = Grants { policies: vec![Link::from(create_policy(cluster, rng, rules)?.id)], ..Grants::default() };
     let token = TokenSpec { accessor: rng.uuid(), secret: rng.uuid().to_string(), grants, ..TokenSpec::default() };
-    change(lab, Change::CreateToken(token.clone()))?;
+    change(cluster, Change::CreateToken(token.clone()))?;
     Ok(token)
 }
 
@@ -71,10 +71,10 @@ fn register(node: &str, service: Option<&str>) -> Request {
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE, configure)?;
-    indexes::run(&mut lab, rng)?;
-    denials::run(&mut lab, rng)?;
-    unknown_rules::run(&mut lab, rng)?;
+    let mut cluster = Cluster::start(rng, Shape::LONE, configure)?;
+    indexes::run(&mut cluster, rng)?;
+    denials::run(&mut cluster, rng)?;
+    unknown_rules::run(&mut cluster, rng)?;
     long_reads::run(rng)?;
     (0..3).try_for_each(|_| replica::run(rng))
 }

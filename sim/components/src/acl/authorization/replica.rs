@@ -10,7 +10,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Instant;
 
 use crate::acl::tokens::{lookups, permit, set};
-use crate::harness::lab::{Lab, Shape, millis};
+use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const PRIMARY: usize = 0;
@@ -49,8 +49,8 @@ fn permission(reply: Reply) -> Result<Permission, Error> {
     }
 }
 
-fn replicated_index(lab: &Lab) -> Index {
-    lab.agents[SECONDARY].store().replica_cursor().map_or(Index(0), |cursor| cursor.tokens)
+fn replicated_index(cluster: &Cluster) -> Index {
+    cluster.agents[SECONDARY].store().replica_cursor().map_or(Index(0), |cursor| cursor.tokens)
 }
 
 impl Token {
@@ -59,29 +59,29 @@ impl Token {
     }
 
     /// Creates, updates or deletes the token. A deleted token stays deleted.
-    fn change(&mut self, lab: &mut Lab, rng: &mut Rng) -> CheckOutcome {
+    fn change(&mut self, cluster: &mut Cluster, rng: &mut Rng) -> CheckOutcome {
         let next = match self.versions.last() {
             None => Some(true),
             Some((_, last)) => last.filter(|_| !rng.one_in(5)).map(|may_write| !may_write),
         };
         let destroy = acl::Request::Destroy { id: self.secret.to_owned() };
-        lab.must(PRIMARY, next.map_or(destroy, |may_write| set(self.secret, may_write)))?;
-        self.versions.push((lab.agents[PRIMARY].store().visible_index(), next));
+        cluster.must(PRIMARY, next.map_or(destroy, |may_write| set(self.secret, may_write)))?;
+        self.versions.push((cluster.agents[PRIMARY].store().visible_index(), next));
         Ok(())
     }
 
     /// Uses the token in the secondary datacenter.
-    fn authorize(&mut self, lab: &mut Lab) -> CheckOutcome {
-        let replica = lab.agents[SECONDARY].store();
+    fn authorize(&mut self, cluster: &mut Cluster) -> CheckOutcome {
+        let replica = cluster.agents[SECONDARY].store();
         let now = Lookup {
-            at: lab.now,
-            primary_index: lab.agents[PRIMARY].store().visible_index(),
+            at: cluster.now,
+            primary_index: cluster.agents[PRIMARY].store().visible_index(),
             copy: replica.token(self.secret).map(|token| (token.create_index, token.modify_index)),
             replicated_policies: replica.contents().policies.len(),
         };
-        lab.sent.clear();
-        let found = permission(lab.call(SECONDARY, permit(self.secret))?);
-        let has_asked = !lookups(lab, self.secret).is_empty();
+        cluster.sent.clear();
+        let found = permission(cluster.call(SECONDARY, permit(self.secret))?);
+        let has_asked = !lookups(cluster, self.secret).is_empty();
         // A token that is absent at both times may have been replicated and deleted in between.
         if let Some(last) = self.last_lookup
             && self.at(last.primary_index).is_some()
@@ -104,31 +104,31 @@ impl Token {
 }
 
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let mut lab = Lab::start(rng, Shape::LONE.with_remote(), |config| {
+    let mut cluster = Cluster::start(rng, Shape::LONE.with_remote(), |config| {
         super::configure(config);
         config.acl.replication_token = Some("root".to_owned());
         (config.acl.ttl, config.acl.when_down) = (Some(millis(TTL_MS)), DownPolicy::ExtendCache);
     })?;
-    lab.wait_until("tokens are replicated", |lab| replicated_index(lab) > Index(0))?;
+    cluster.wait_until("tokens are replicated", |cluster| replicated_index(cluster) > Index(0))?;
     let mut tokens = ["a", "b", "c", "d"].map(|secret| Token { secret, ..Token::default() });
     for _ in 0..rng.between(5, 50) {
         let token = &mut tokens[rng.below(4) as usize];
         match rng.below(12) {
-            0 => drop(super::create_policy(&mut lab, rng, "")?),
-            1..4 => lab.run(millis(*rng.pick(&[2, 150]))),
-            4..7 => token.change(&mut lab, rng)?,
-            7 => token.change(&mut lab, rng).and_then(|()| token.authorize(&mut lab))?,
-            _ => token.authorize(&mut lab)?,
+            0 => drop(super::create_policy(&mut cluster, rng, "")?),
+            1..4 => cluster.run(millis(*rng.pick(&[2, 150]))),
+            4..7 => token.change(&mut cluster, rng)?,
+            7 => token.change(&mut cluster, rng).and_then(|()| token.authorize(&mut cluster))?,
+            _ => token.authorize(&mut cluster)?,
         }
     }
     // A page that has already arrived is still committed, and may be older than the latest lookups.
-    lab.silent = Some(PRIMARY);
-    lab.run(millis(TTL_MS + 1));
-    let replicated = replicated_index(&lab);
-    let calls = tokens.each_ref().map(|token| lab.send(SECONDARY, permit(token.secret)));
-    lab.run(millis(8_000));
+    cluster.silent = Some(PRIMARY);
+    cluster.run(millis(TTL_MS + 1));
+    let replicated = replicated_index(&cluster);
+    let calls = tokens.each_ref().map(|token| cluster.send(SECONDARY, permit(token.secret)));
+    cluster.run(millis(8_000));
     for (token, id) in tokens.iter().zip(calls) {
-        let found = lab.take(id).map(|(_, reply)| permission(reply));
+        let found = cluster.take(id).map(|(_, reply)| permission(reply));
         let expected = Some(Ok(token.at(replicated.max(token.cached_index()))));
         same!("tokens/replica", found, expected, "{token:?} in an outage, with a replica at index {replicated}");
     }

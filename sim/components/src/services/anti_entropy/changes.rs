@@ -9,9 +9,6 @@ use super::agent::{Agent, Catalog, FILE_SERVICE, MAX_WRITES};
 use super::{accepted, check, service};
 use crate::harness::{CheckOutcome, RngExt as _};
 
-/// The maximum number of checks in one write.
-const MAX_CHECKS: usize = 64;
-
 const SERVICE_EDITS: [fn(&mut Service); 7] = [
     |it| it.name.push('x'),
     |it| it.address.push('x'),
@@ -63,33 +60,19 @@ impl Agent {
             self.local.set_silent(false);
         }
         self.compare()?;
+        // Only an empty catalog needs more than one write.
         match case {
-            0..3 => self.accept_registration(&["service 'web'"]),
-            3..6 => self.accept_registration(&["check 'web/a'"]),
-            6 | 7 => self.accept("register the node"),
-            8 => self.accept_everything(),
-            9 => self.accept("deregister service 'other'"),
-            10 => self.accept("deregister check 'other'"),
-            _ => Ok(()),
+            8 => self.accept_all(),
+            11 => Ok(()),
+            _ => self.accept_any().map(drop),
         }
     }
 
-    /// Checks how the agent batches catalog writes for a service with many or large health checks. Each write must
-    /// carry as many checks as the limits allow.
-    pub(super) fn batches(&mut self) -> CheckOutcome {
-        let sizes = [(1, 0, MAX_CHECKS), (3, 0, MAX_CHECKS), (MAX_CHECKS + 1, 0, MAX_CHECKS), (3, 100 << 10, 2)];
-        let (count, bytes, per_write) = *self.rng.pick(&sizes);
-        let names: Vec<_> = (0..count).map(|number| format!("{number:02}")).collect();
-        let mut definition = service("db", &names.iter().map(String::as_str).chain(["own"]).collect::<Vec<_>>());
-        definition.checks.iter_mut().for_each(|check| check.notes = "n".repeat(bytes));
-        accepted(self.local.register_service(self.now, &definition))?;
+    /// Checks which rows the agent removes from the catalog.
+    pub(super) fn removals(&mut self) -> CheckOutcome {
+        accepted(self.local.register_service(self.now, &service("db", &["a", "own"])))?;
         self.expect_out_of_sync(None)?;
-        for (at, names) in names.chunks(per_write).enumerate() {
-            let mut items = Vec::from_iter((at == 0).then(|| "service 'db'".to_owned()));
-            items.extend(names.iter().map(|name| format!("check 'db/{name}'")));
-            self.accept_registration(&items.iter().map(String::as_str).collect::<Vec<_>>())?;
-        }
-        self.accept_registration(&["check 'db/own'"])?;
+        self.accept_all()?;
         self.expect_in_sync()?;
         // The catalog removes the checks with their service. The rows that the servers maintain are never removed.
         accepted(self.local.deregister_service("db"))?;

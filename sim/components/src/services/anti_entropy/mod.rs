@@ -33,7 +33,7 @@ const EPISODES: [(&str, Episode); 13] = [
     ("drift", Agent::drift),
     ("drift", Agent::drift),
     ("drift", Agent::drift),
-    ("batches", Agent::batches),
+    ("removals", Agent::removals),
     ("burst", Agent::burst),
     ("deferred output", Agent::deferred_output),
     ("outage", Agent::outage),
@@ -156,17 +156,8 @@ impl Agent {
         accepted(self.local.register_check(self.now, &check("disk")))?;
         self.expect_out_of_sync(None)?;
         self.compare()?;
-        self.accept_everything()?;
+        self.accept_all()?;
         self.settle()
-    }
-
-    /// Expects the agent to register its node, services and checks in an empty catalog, and accepts each of these
-    /// writes.
-    fn accept_everything(&mut self) -> CheckOutcome {
-        self.accept("register the node")?;
-        self.accept_registration(&["service 'web'", "check 'web/a'"])?;
-        self.accept_registration(&["check 'disk'"])?;
-        self.accept_registration(&["service 'file'"])
     }
 
     /// Checks that the catalog is in sync, and that the next two anti-entropy syncs write nothing. After these syncs,

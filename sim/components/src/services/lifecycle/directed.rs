@@ -1,4 +1,4 @@
-//! Tests cases that the model's random steps do not reach: slow disks, queued runs, chains of aliases and defaults.
+//! Tests cases that random steps do not reach: slow disks, queued runs, chains of aliases and defaults.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,6 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
 use super::draw::{NODE, shortened};
-use super::same;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const START: Instant = Instant::ZERO;
@@ -20,8 +19,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The maximum number of state files in one batch.
 const BATCH: usize = 64;
 
-pub(super) fn run(rng: &mut Rng, mut config: Config) -> CheckOutcome {
-    config.local = Default::default();
+pub(crate) fn edge_cases(rng: &mut Rng) -> CheckOutcome {
+    let mut config = crate::harness::config(0);
+    config.acl.datacenter = rng.one_in(2).then(|| "dc1".to_owned());
     (config.local.sync_interval, config.local.script_checks) = (Duration::ZERO, true);
     slow_disk(rng, config.clone())?;
     queued_runs(rng, config.clone())?;
@@ -65,7 +65,7 @@ fn slow_disk(rng: &mut Rng, config: Config) -> CheckOutcome {
             RegistrationsOutput::PersistStates(changes) => Some(changes.len()),
             _ => None,
         });
-        same("local/state-files", "the sizes of the batches are", &sizes.collect(), &expected)?;
+        same!("local/state-files", sizes.collect::<Vec<_>>(), expected, "the sizes of the batches are");
     }
     Ok(())
 }
@@ -98,11 +98,11 @@ fn queued_runs(rng: &mut Rng, mut config: Config) -> CheckOutcome {
     let (mut local, now) = (start(rng, config, (0..8).map(define).collect()), START + interval);
     local.handle_timeout(now);
     let rare = CheckDefinition { tcp: "target".to_owned(), interval: SECOND * 100_000_000, ..named("7") };
-    same("local/reply", "the error of a valid registration is", &local.register_check(now, &rare).err(), &None)?;
+    same!("local/reply", local.register_check(now, &rare).err(), None, "the error of a valid registration is");
     let (mut running, mut timeouts) = (Vec::new(), Vec::new());
     for remaining in (0..=7).rev() {
         running.extend(started_runs(&mut local, now));
-        same("local/runs", "the number of concurrent runs is", &running.len(), &slots.min(remaining))?;
+        same!("local/runs", running.len(), slots.min(remaining), "the number of concurrent runs is");
         if let Some(run) = running.pop() {
             timeouts.push(run.timeout);
             local.handle_check_result(now, run.id, CheckResult::TimedOut);
@@ -110,7 +110,8 @@ fn queued_runs(rng: &mut Rng, mut config: Config) -> CheckOutcome {
     }
     timeouts.sort_unstable();
     let expected = [vec![interval.min(SECOND * 10); 5], vec![SECOND * 30; 2]].concat();
-    same("local/runs", "the default timeouts are", &timeouts, &expected)
+    same!("local/runs", timeouts, expected, "the default timeouts are");
+    Ok(())
 }
 
 /// Checks that a status passes through a chain of aliases in one batch, and that a cycle does not preserve a failure.
@@ -159,7 +160,7 @@ fn shared_watches(rng: &mut Rng, mut config: Config) -> CheckOutcome {
             }
         }
         queries.sort();
-        same("alias/queries", "the new queries are", &queries, &expected)?;
+        same!("alias/queries", queries, expected, "the new queries are");
     }
     Ok(())
 }

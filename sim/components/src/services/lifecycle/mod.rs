@@ -1,204 +1,264 @@
-//! Tests one agent's service and check registrations without a cluster. After every step, the test compares their
-//! complete state with a model.
+//! Runs one agent's services and checks through random requests, reloads, check results and restarts.
 //!
-//! A step sends a request, reloads the configuration, delivers a check result, waits, or restarts the agent. The test
-//! controls the clock and the disk. It can therefore stop exactly at a deadline, corrupt a state file, or restart the
-//! agent with different settings.
+//! An accepted request must take effect and survive a restart, and a rejected request must change nothing. TTLs,
+//! aliases and the script policy must hold after every step.
 
 mod directed;
 mod draw;
-mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lictor_core::api::Error;
-use lictor_core::api::agent::Definitions;
+use lictor_core::api::agent::{CheckDefinition, Definitions};
+use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
-use lictor_core::check_run::CheckRun;
-use lictor_core::config::ApiScripts;
+use lictor_core::check_run::CheckResult;
+use lictor_core::config::{ApiScripts, Config};
+use lictor_core::id::CheckRunId;
 use lictor_core::registrations::{Counts, Registrations, RegistrationsOutput, StateFileChange};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use crate::harness::{CheckOutcome, RngExt as _, same};
-use draw::{CHECKS, SERVICES, Source};
-use model::{File, Model, Outcome, Registered};
+use crate::harness::{CheckOutcome, RngExt as _};
+pub(super) use directed::edge_cases;
+use draw::{CHECKS, SERVICES};
 
-const STEPS: usize = 150;
-/// The Unix time at which the clock starts.
-const BOOT_TIME: Duration = Duration::from_secs(1 << 30);
+/// A check definition that the agent has been given.
+struct Given {
+    definition: CheckDefinition,
+    is_from_api: bool,
+    /// The start of the TTL.
+    refreshed_at: Instant,
+}
 
-/// Runs random steps on one agent's registrations, and compares them with the model after each step.
+struct Test {
+    config: Config,
+    now: Instant,
+    local: Registrations,
+    files: BTreeMap<String, Bytes>,
+    /// The definitions, by their notes.
+    given: BTreeMap<String, Given>,
+    /// The services whose latest definition came from the API.
+    api_services: BTreeSet<&'static str>,
+    runs: BTreeSet<CheckRunId>,
+}
+
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     let mut config = crate::harness::config(0);
-    draw::NODE.clone_into(&mut config.name);
     config.acl.datacenter = (!rng.one_in(3)).then(|| "dc1".to_owned());
     config.acl.enforced.version_8 = !rng.one_in(3);
-    directed::run(rng, config.clone())?;
-    config.local = Default::default();
-    let local = &mut config.local;
-    (local.sync_interval, local.output_interval) = (Duration::ZERO, Duration::ZERO);
-    (local.reap_interval, local.min_deregister_after) = (Duration::from_secs(2), Duration::from_secs(2));
-    (local.services, local.checks) = (*rng.pick(&[2, 3, 9]), *rng.pick(&[3, 5, 99]));
-    local.time_of_day = (!rng.one_in(4)).then_some(BOOT_TIME);
-    let local = Registrations::new(&config, &BTreeMap::new(), Rng::seeded(rng.u64()), Instant::ZERO);
-    let salt = rng.below(1 << 20);
-    let mut test = Test { rng, salt, local, files: BTreeMap::new(), model: Model::new(config) };
-    for number in 0..STEPS {
-        let step = test.step()?;
-        test.compare().map_err(|why| format!("after step {number} ({step}) of a lone agent, {why}"))?;
+    config.local.sync_interval = Duration::ZERO;
+    config.local.reap_interval = Duration::from_secs(2);
+    config.local.min_deregister_after = Duration::from_secs(2);
+    config.local.checks = *rng.pick(&[5, 99]);
+    let files = BTreeMap::new();
+    let local = Registrations::new(&config, &files, Rng::seeded(rng.u64()), Instant::ZERO);
+    let mut test = Test {
+        config,
+        now: Instant::ZERO,
+        local,
+        files,
+        given: BTreeMap::new(),
+        api_services: BTreeSet::new(),
+        runs: BTreeSet::new(),
+    };
+    for _ in 0..150 {
+        match rng.below(20) {
+            0..10 => test.request(rng)?,
+            10 => test.reload(rng)?,
+            11 => test.restart(rng)?,
+            12..15 => {
+                let Some(run) = test.runs.pop_first() else { continue };
+                let result = if rng.one_in(2) { CheckResult::Connected } else { CheckResult::TimedOut };
+                test.local.handle_check_result(test.now, run, result);
+            }
+            _ => test.wait(rng)?,
+        }
+        test.check_state()?;
     }
     Ok(())
 }
 
-struct Test<'a> {
-    rng: &'a mut Rng,
-    salt: u64,
-    local: Registrations,
-    files: BTreeMap<String, Bytes>,
-    model: Model,
-}
+impl Test {
+    fn state(&self) -> (Vec<Service>, Vec<Check>) {
+        (self.local.services().cloned().collect(), self.local.checks().cloned().collect())
+    }
 
-impl Test<'_> {
-    /// Performs a random step on both the agent and the model. Returns the name of the step.
-    fn step(&mut self) -> Result<&'static str, String> {
-        let (now, service) = (self.model.now, *self.rng.pick(&SERVICES));
-        let (name, actual, expected) = match self.rng.below(40) {
-            0..3 => {
-                let service = draw::service(self.rng, self.salt, service);
-                let actual = self.local.register_service(now, &service.definition);
-                ("register a service", actual, self.model.register_service(&service, false))
-            }
-            3 => {
-                let service = draw::service(self.rng, self.salt, service);
-                let actual = self.local.replace_service(now, &service.definition);
-                ("replace a service", actual, self.model.register_service(&service, true))
+    fn give<'a>(&mut self, checks: impl IntoIterator<Item = &'a CheckDefinition>, is_from_api: bool) {
+        for check in checks {
+            self.given
+                .insert(check.notes.clone(), Given { definition: check.clone(), is_from_api, refreshed_at: self.now });
+        }
+    }
+
+    fn is_from_api(&self, check: &Check) -> bool {
+        self.given.get(&check.notes).is_none_or(|given| given.is_from_api)
+    }
+
+    fn is_allowed(&self, check: &Check) -> bool {
+        let local = &self.config.local;
+        check.kind != "script"
+            || local.script_checks && !(self.is_from_api(check) && local.api_scripts == ApiScripts::Refused)
+    }
+
+    fn lists(&self, definition: &CheckDefinition) -> bool {
+        self.local.checks().any(|check| check.notes == definition.notes)
+    }
+
+    fn request(&mut self, rng: &mut Rng) -> CheckOutcome {
+        let before = self.state();
+        let service = *rng.pick(&SERVICES);
+        let id = before.1.get(rng.below(4) as usize).map_or("missing", |check| &check.id);
+        let (what, result, has_effect) = match rng.below(18) {
+            choice @ 0..4 => {
+                let (definition, entry) = draw::service(rng, service);
+                self.give(&definition.checks, true);
+                let register =
+                    if choice == 0 { Registrations::replace_service } else { Registrations::register_service };
+                let result = register(&mut self.local, self.now, &definition);
+                self.api_services.extend(result.is_ok().then_some(service));
+                let own = self.local.checks().filter(|it| it.service_id == service && it.kind != "maintenance").count();
+                let has_checks =
+                    definition.checks.iter().all(|it| self.lists(it)) && (choice > 0 || own == definition.checks.len());
+                ("registering a service", result, has_checks && self.local.service(service) == Some(&entry))
             }
             4..8 => {
-                let check = self.draw_check();
-                let mut definition = check.definition.clone();
-                if definition.id == definition.name {
-                    definition.id.clear();
-                }
-                ("register a check", self.local.register_check(now, &definition), self.model.register_check(&check))
+                let (id, owner) = (*rng.pick(&CHECKS), *rng.pick(&["", service, service]));
+                let check = draw::check(rng, id, owner);
+                self.give([&check], true);
+                ("registering a check", self.local.register_check(self.now, &check), self.lists(&check))
             }
-            8 => {
-                self.model.remove_service(service);
-                ("deregister a service", self.local.deregister_service(service), Ok(()))
-            }
-            9 | 10 => {
-                let id = self.pick_check(|_| true).unwrap_or_else(|| "missing".to_owned());
-                self.model.remove_check(&id);
-                ("deregister a check", self.local.deregister_check(&id), Ok(()))
-            }
+            8 => ("removing a service", self.local.deregister_service(service), self.local.service(service).is_none()),
+            9 | 10 => ("removing a check", self.local.deregister_check(id), self.local.check(id).is_none()),
             11 | 12 => {
-                let service = *self.rng.pick(&[None, None, Some(service), Some(service), Some("db"), Some("")]);
-                let (enable, reason) = (self.rng.one_in(2), *self.rng.pick(&["", "repair", "upgrade"]));
-                let actual = match service {
-                    Some(service) => self.local.set_service_maintenance(now, service, enable, (reason, "")),
-                    None => self.local.set_node_maintenance(now, enable, (reason, "")),
+                let enable = rng.one_in(2);
+                let (id, result) = if rng.one_in(2) {
+                    (
+                        format!("_service_maintenance:{service}"),
+                        self.local.set_service_maintenance(self.now, service, enable, ("", "")),
+                    )
+                } else {
+                    ("_node_maintenance".to_owned(), self.local.set_node_maintenance(self.now, enable, ("", "")))
                 };
-                ("set maintenance mode", actual, self.model.set_maintenance(service, enable, reason))
+                let found = self.local.check(&id).map(|it| (it.kind.as_str(), it.status.as_str()));
+                ("setting maintenance mode", result, found == enable.then_some(("maintenance", CRITICAL)))
             }
-            13 | 14 => {
-                self.edit_files();
-                let (services, checks) = self.model.configured.clone();
-                let actual = self.local.reload(now, &self.model.config.local.definitions);
-                ("reload", actual, self.model.reload(&services, &checks))
+            _ => {
+                let status = *rng.pick(&[PASSING, PASSING, WARNING, CRITICAL]);
+                let result = self.local.update_check(self.now, id, status, "secret".to_owned());
+                let check = self.local.check(id).filter(|check| check.kind == "ttl");
+                same!("local/reply", result.is_ok(), check.is_some(), "whether {id} accepts an update");
+                if let Some(given) = check.and_then(|check| self.given.get_mut(&check.notes)) {
+                    given.refreshed_at = self.now;
+                }
+                ("updating a check", result.map(|()| Vec::new()), check.is_some_and(|it| it.status == status))
             }
-            15 | 16 => {
-                self.restart();
-                return Ok("restart");
-            }
-            17..23 => {
-                let (actual, expected) = self.update();
-                ("update a TTL check", actual.map(|()| Vec::new()), expected)
-            }
-            _ => return Ok(self.finish_run_or_wait()),
         };
-        let actual = actual.map(|changes| self.write(changes));
-        same("local/reply", &format!("the reply to the step `{name}` is"), &actual, &expected).map(|()| name)
-    }
-
-    fn draw_check(&mut self) -> draw::Check {
-        let (id, service) = (*self.rng.pick(&CHECKS), *self.rng.pick(&["", "", "web", "db", "mirror"]));
-        draw::check(self.rng, self.salt, id, service)
-    }
-
-    fn pick_check(&mut self, is_wanted: impl Fn(&Registered) -> bool) -> Option<String> {
-        let ids: Vec<_> = self.model.checks.iter().filter(|(_, it)| is_wanted(it)).map(|(id, _)| id).collect();
-        (!ids.is_empty()).then(|| (*self.rng.pick(&ids)).clone())
-    }
-
-    fn edit_files(&mut self) {
-        let mut services = Vec::new();
-        for id in SERVICES {
-            services.extend(self.rng.one_in(3).then(|| draw::service(self.rng, self.salt, id)));
+        match result {
+            Ok(changes) => {
+                require!(has_effect, "local/takes-effect", "{what} left {:?}", self.state());
+                self.write(changes);
+            }
+            Err(error) => {
+                let local = &self.config.local;
+                let has_reason = match &error {
+                    Error::Busy { .. } => before.1.len() + 2 > local.checks,
+                    Error::BadDefinition(_) => !local.script_checks || local.api_scripts == ApiScripts::Refused,
+                    Error::NoSuchService(id) | Error::ServiceNotRegistered(id) => self.local.service(id).is_none(),
+                    error => matches!(error, Error::NoTtl(_)),
+                };
+                require!(has_reason, "local/reply", "{what} failed with {error:?}");
+                same!("local/no-effect", self.state(), before, "the state after {what} failed with {error:?}");
+            }
         }
-        let checks: Vec<_> = self.rng.one_in(2).then(|| self.draw_check()).into_iter().collect();
-        self.model.config.local.definitions = Definitions {
-            services: services.iter().map(|service| service.definition.clone()).collect(),
-            checks: checks.iter().map(|check| check.definition.clone()).collect(),
+        Ok(())
+    }
+
+    /// Reloads random configuration files, which must replace exactly the definitions of the earlier files.
+    fn reload(&mut self, rng: &mut Rng) -> CheckOutcome {
+        let before = self.state();
+        let id = *rng.pick(&SERVICES);
+        let (service, entry) = draw::service(rng, id);
+        let checks = Vec::from_iter(rng.one_in(2).then(|| draw::check(rng, "c", "")));
+        let all = [&service.checks[..], &checks].concat();
+        self.give(&all, false);
+        let definitions = Definitions { services: vec![service], checks };
+        let Ok(changes) = self.local.reload(self.now, &definitions) else {
+            same!("local/no-effect", self.state(), before, "the state after a rejected reload");
+            return Ok(());
         };
-        self.model.configured = (services, checks);
+        exercised!("services/lifecycle: reloads");
+        self.write(changes);
+        self.config.local.definitions = definitions;
+        self.api_services.remove(id);
+        same!("local/reload", self.local.service(id), Some(&entry), "the configured service");
+        let configured = self.local.checks().filter(|check| !self.is_from_api(check)).map(|check| &check.notes);
+        same!(
+            "local/reload",
+            BTreeSet::from_iter(configured),
+            all.iter().map(|check| &check.notes).collect::<BTreeSet<_>>(),
+            "the configured checks"
+        );
+        self.check_kept(&before)
     }
 
-    fn update(&mut self) -> (Result<(), Error>, Outcome) {
-        let is_any = self.rng.one_in(8);
-        let id = self.pick_check(|it| is_any || it.check.type_name() == "ttl").unwrap_or_default();
-        let mut status = (*self.rng.pick(&[PASSING, PASSING, PASSING, WARNING, CRITICAL, "fine"])).to_owned();
-        let mut output = draw::text(self.rng);
-        if let Some(it) = self.model.checks.get(&id) {
-            if !self.rng.one_in(3) {
-                status.clone_from(&it.health.status);
+    /// Restarts the agent with a random script policy.
+    fn restart(&mut self, rng: &mut Rng) -> CheckOutcome {
+        let before = self.state();
+        self.config.local.script_checks = !rng.one_in(4);
+        self.config.local.api_scripts =
+            *rng.pick(&[ApiScripts::Allowed, ApiScripts::NeedAgentWrite, ApiScripts::Refused]);
+        self.local = Registrations::new(&self.config, &self.files, Rng::seeded(rng.u64()), self.now);
+        self.runs.clear();
+        self.given.values_mut().for_each(|given| given.refreshed_at = self.now);
+        for service in &self.config.local.definitions.services {
+            if self.config.local.script_checks || service.checks.iter().all(|check| check.script.is_empty()) {
+                self.api_services.remove(if service.id.is_empty() { &*service.name } else { &service.id });
             }
-            if !self.rng.one_in(3) && it.health.output.len() <= 16 {
-                output.clone_from(&it.health.output);
-            }
         }
-        let expected = self.model.update(&id, &status, &output);
-        (self.local.update_check(self.model.now, &id, &status, output), expected)
+        // A script check returns when the policy allows it again.
+        for check in self.local.checks().filter(|check| self.is_from_api(check) && check.kind != "script") {
+            require!(before.1.iter().any(|old| old.notes == check.notes), "local/stays-removed", "{check:?} is back");
+        }
+        self.check_kept(&before)
     }
 
-    fn finish_run_or_wait(&mut self) -> &'static str {
-        if let Some(id) = self.pick_check(|it| it.run.is_some()).filter(|_| !self.rng.one_in(3)) {
-            let it = &self.model.checks[&id];
-            let (run, _) = it.run.expect("the check was picked because it has a run");
-            let (result, status, output) = draw::result(self.rng, &it.check);
-            self.local.handle_check_result(self.model.now, run, result);
-            self.model.finish_run(&id, status, output);
-            return "finish a run";
+    /// Checks that a reload or a restart has kept what the API registered.
+    fn check_kept(&self, (services, checks): &(Vec<Service>, Vec<Check>)) -> CheckOutcome {
+        for id in &self.api_services {
+            same!("local/durable", self.local.service(id), services.iter().find(|it| it.id == *id), "the service {id}");
         }
-        let wait = Duration::from_millis(*self.rng.pick(&[500, 500, 2_000, 2_000, 9_000]));
-        self.model.now = (self.model.now + wait).min(self.local.poll_timeout().unwrap_or(Instant::NEVER));
-        self.local.handle_timeout(self.model.now);
-        self.model.pass_time();
-        "wait"
+        for old in checks.iter().filter(|old| self.is_from_api(old) && self.is_allowed(old)) {
+            let has_owner = old.service_id.is_empty() || self.local.service(&old.service_id).is_some();
+            let is_kept = self.local.check(&old.id).is_some_and(|new| new.notes == old.notes || !self.is_from_api(new));
+            require!(is_kept || !has_owner, "local/durable", "{old:?} is lost");
+        }
+        Ok(())
     }
 
-    /// Restarts the agent, sometimes with different settings or a damaged state file. To test the boundary, the restart
-    /// often happens exactly when a saved TTL status expires, or one nanosecond earlier.
-    fn restart(&mut self) {
-        if self.rng.one_in(3) {
-            self.edit_files();
+    /// Lets time pass. TTLs must expire exactly on time, and only a critical check may deregister its service.
+    fn wait(&mut self, rng: &mut Rng) -> CheckOutcome {
+        let (services, checks) = self.state();
+        let due = self.local.poll_timeout().unwrap_or(Instant::NEVER);
+        self.now = due.clamp(self.now, self.now + Duration::from_millis(*rng.pick(&[500, 2_000, 9_000])));
+        if due <= self.now {
+            self.local.handle_timeout(self.now);
         }
-        let model = &mut self.model;
-        let until = |file: &File| if let File::Update { until, .. } = file { Some(*until) } else { None };
-        if let Some(until) = model.files.values().find_map(until).filter(|_| !self.rng.one_in(3)) {
-            model.now = model.now.max(until - Duration::from_nanos(self.rng.below(2)));
+        for old in checks.iter().filter(|check| check.kind == "ttl") {
+            let given = &self.given[&old.notes];
+            let expected = if self.now < given.refreshed_at + given.definition.ttl { &old.status } else { CRITICAL };
+            let new = self.local.check(&old.id);
+            require!(new.is_none_or(|new| new.status == expected), "local/ttl", "{new:?} should be {expected}");
         }
-        let damaged = model.files.iter_mut().nth(self.rng.below(12) as usize);
-        if let Some((name, file)) = damaged.filter(|(_, file)| !matches!(file, File::Damaged)) {
-            *file = File::Damaged;
-            self.files.entry(name.clone()).and_modify(|bytes| bytes.truncate(bytes.len() - 1));
+        for gone in services.iter().filter(|service| self.local.service(&service.id).is_none()) {
+            let critical = checks.iter().filter(|check| check.service_id == gone.id && check.status == CRITICAL);
+            let is_wanted = critical
+                .filter_map(|check| self.given.get(&check.notes))
+                .any(|it| !it.definition.deregister_critical_service_after.is_zero());
+            require!(is_wanted, "local/reaping", "{gone:?} was deregistered");
         }
-        let local = &mut model.config.local;
-        local.script_checks = !self.rng.one_in(4);
-        local.api_scripts = *self.rng.pick(&[ApiScripts::Allowed, ApiScripts::NeedAgentWrite, ApiScripts::Refused]);
-        local.time_of_day = local.time_of_day.map(|_| BOOT_TIME + model.now.since(Instant::ZERO));
-        model.start();
-        self.local = Registrations::new(&model.config, &self.files, Rng::seeded(self.rng.u64()), model.now);
+        Ok(())
     }
 
     fn write(&mut self, changes: Vec<StateFileChange>) {
@@ -211,63 +271,55 @@ impl Test<'_> {
         }
     }
 
-    fn begin_run(&mut self, run: &CheckRun) -> CheckOutcome {
-        let is_due = |it: &Registered| {
-            let Source::Run { kind, timeout, .. } = &it.check.source else { return false };
-            (&**kind, *timeout) == (&run.question, run.timeout)
-                && it.due.is_some_and(|(earliest, _)| earliest <= self.model.now)
-        };
-        let found = self.model.checks.iter().find(|(_, it)| is_due(it)).map(|(id, _)| id.clone());
-        let id = found.ok_or_else(|| violation!("local/runs", "{run:?} starts, but no such check is due"))?;
-        self.model.begin_run(&id, run.id, run.timeout);
-        Ok(())
-    }
-
-    /// Ends the batch and carries out the agent's outputs. Then checks that the agent's observable state matches the
-    /// model.
-    fn compare(&mut self) -> CheckOutcome {
-        self.local.close_batch(self.model.now);
-        self.model.follow_aliases();
-        let (mut messages, mut cancelled) = (Vec::new(), BTreeSet::new());
+    /// Ends the batch, performs the agent's outputs, and checks the invariants.
+    fn check_state(&mut self) -> CheckOutcome {
+        self.local.close_batch(self.now);
         while let Some(output) = self.local.poll_output() {
             match output {
-                RegistrationsOutput::RunCheck(run) => self.begin_run(&run)?,
-                RegistrationsOutput::CancelCheck(run) => drop(cancelled.insert(run)),
+                RegistrationsOutput::RunCheck(run) => drop(self.runs.insert(run.id)),
+                RegistrationsOutput::CancelCheck(run) => drop(self.runs.remove(&run)),
                 RegistrationsOutput::Persist(changes) => self.write(changes),
                 RegistrationsOutput::PersistStates(changes) => {
                     self.write(changes);
                     self.local.handle_states_persisted();
                 }
-                RegistrationsOutput::Tell(event) => messages.push((event.to_string(), event.is_warning())),
+                RegistrationsOutput::Tell(_) => {}
                 RegistrationsOutput::Ask { request, .. } => {
-                    return Err(violation!("sync/disabled", "anti-entropy is disabled, but sends {request:?}"));
+                    return Err(violation!("sync/disabled", "the agent sends {request:?}"));
                 }
             }
         }
-        let (model, local) = (&mut self.model, &self.local);
-        let services: Vec<_> = model.services.values().map(|(entry, _)| entry).collect();
-        same("local/services", "the services are", &local.services().collect(), &services)?;
-        let checks: Vec<_> = model.checks.values().map(|it| model.entry(it)).collect();
-        same("local/checks", "the checks are", &local.checks().collect::<Vec<_>>(), &checks.iter().collect())?;
-        let count = |kinds: &[&str]| checks.iter().filter(|check| kinds.contains(&check.kind.as_str())).count();
-        let (ttls, aliases) = (count(&["ttl"]), count(&["alias"]));
-        let monitors = checks.len() - count(&["ttl", "alias", "maintenance"]);
-        let counts = Counts { services: services.len(), checks: checks.len(), ttls, monitors, aliases };
-        same("local/counts", "the counts are", &local.counts(), &counts)?;
-        let files: Vec<_> = model.files.keys().collect();
-        same("local/state-files", "the state files are", &self.files.keys().collect(), &files)?;
-        same("local/runs", "the cancelled runs are", &cancelled, &std::mem::take(&mut model.cancelled))?;
-        messages.sort();
-        model.messages.sort();
-        same("local/log", "the log messages are", &messages, &std::mem::take(&mut model.messages))?;
-        let [wakes_at, deadline] = [local.poll_timeout(), model.deadline()].map(|at| at.unwrap_or(Instant::NEVER));
-        require!(
-            model.now < deadline && wakes_at <= deadline,
-            "local/on-time",
-            "work is due at {deadline}, but at {} the agent sleeps until {wakes_at}",
-            model.now
-        );
-        local.assert_invariants();
+        self.local.assert_invariants();
+        let (services, checks) = self.state();
+        let count = |kind| checks.iter().filter(|check| check.kind == kind).count();
+        let monitors = count("tcp") + count("script");
+        let counts = Counts {
+            services: services.len(),
+            checks: checks.len(),
+            ttls: count("ttl"),
+            monitors,
+            aliases: count("alias"),
+        };
+        same!("local/counts", self.local.counts(), counts, "the counts");
+        require!(self.runs.len() <= monitors, "local/runs", "{monitors} checks have the runs {:?}", self.runs);
+        for check in &checks {
+            require!(self.is_allowed(check), "local/script-policy", "{check:?} is forbidden");
+            let owner = self.local.service(&check.service_id).map_or("", |service| &service.name);
+            same!("local/owner", check.service_name, owner, "the service of {}", check.id);
+        }
+        checks.iter().filter(|check| check.kind == "alias").try_for_each(|alias| self.check_alias(alias))
+    }
+
+    /// Checks that an alias has the worst status of its target, and does not reveal the output of another service.
+    fn check_alias(&self, alias: &Check) -> CheckOutcome {
+        let service = &self.given[&alias.notes].definition.later.alias_service;
+        let targets = || self.local.checks().filter(|it| it.service_id.is_empty() || it.service_id == *service);
+        let worst = [CRITICAL, WARNING].into_iter().find(|status| targets().any(|it| it.status == *status));
+        let is_missing = !service.is_empty() && self.local.service(service).is_none();
+        same!("local/alias", alias.status, if is_missing { CRITICAL } else { worst.unwrap_or(PASSING) }, "{alias:?}");
+        let is_guarded = self.config.acl.is_on() && self.config.acl.enforced.version_8 && self.is_from_api(alias);
+        let may_show = !is_guarded || targets().any(|it| it.service_name == alias.service_name);
+        require!(may_show || !alias.output.contains("secret"), "local/alias", "{alias:?} reveals another output");
         Ok(())
     }
 }

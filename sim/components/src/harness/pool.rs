@@ -11,44 +11,42 @@ use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
+pub(crate) use super::cluster::millis;
+
 /// The number of the member under test.
-pub(super) const US: usize = 0;
+pub(crate) const US: usize = 0;
 /// An interval that is long enough to disable a timer.
 const DISABLED: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// The time at which each trial starts.
+/// The time at which each test starts.
 pub(crate) const START: Instant = Instant::from_millis(1_000_000);
 
-pub(crate) const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
-
-pub(super) fn name(member: usize) -> Name {
+pub(crate) fn name(member: usize) -> Name {
     Name::from(format!("m{member}").as_str())
 }
 
 pub(crate) fn address(member: usize) -> SocketAddr {
-    SocketAddr::from(([10, 9, (member >> 8) as u8, member as u8], 8301))
+    SocketAddr::new(super::address(member).ip(), 8301)
 }
 
 /// Returns a profile with the address of `member` and the ID `id`.
-pub(super) fn profile(member: usize, id: &str) -> Profile {
+pub(crate) fn profile(member: usize, id: &str) -> Profile {
     Profile { address: address(member), tags: Arc::new(Tags::from([(ID_TAG.to_owned(), id.to_owned())])) }
 }
 
 /// Returns the record of a member in its first incarnation.
-pub(super) fn record(member: usize, state: State) -> Record {
+pub(crate) fn record(member: usize, state: State) -> Record {
     let (name, profile) = (name(member), profile(member, &format!("id{member}")));
     Record { name, incarnation: Incarnation(1), state, profile, age: Duration::ZERO, intent: None }
 }
 
 /// Returns the claim that a member is alive.
-pub(super) fn alive(member: usize, incarnation: u64) -> Message {
+pub(crate) fn alive(member: usize, incarnation: u64) -> Message {
     let Record { name, profile, .. } = record(member, State::Alive);
     Message::Alive { name, incarnation: Incarnation(incarnation), profile }
 }
 
 /// Returns a ping from the member `from` to the member under test.
-pub(super) fn ping(seq: u64, from: usize) -> Message {
+pub(crate) fn ping(seq: u64, from: usize) -> Message {
     Message::Ping { seq, target: name(US), from: name(from), reply_to: address(from) }
 }
 
@@ -82,7 +80,7 @@ pub(crate) fn quiet() -> Options {
 ///
 /// The tests disable a timer by giving it a very long interval, but its first deadline is random and could still come
 /// early. This function therefore picks a seed with which no disabled timer fires during the first day.
-pub(super) fn start(member: usize, options: &Options, rng: &mut Rng) -> Gossip {
+pub(crate) fn start(member: usize, options: &Options, rng: &mut Rng) -> Gossip {
     let Record { name, profile, .. } = record(member, State::Alive);
     let identity = Identity { name: name.to_string(), address: profile.address, tags: Tags::clone(&profile.tags) };
     let create = |options: Options, seed| {
@@ -104,16 +102,16 @@ pub(crate) fn pack(options: &Options, messages: &[Message]) -> Bytes {
 
 /// A packet that the member has sent.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Sent {
-    pub(super) at: Instant,
-    pub(super) to: SocketAddr,
-    pub(super) is_stream: bool,
-    pub(super) messages: Vec<Message>,
+pub(crate) struct Sent {
+    pub(crate) at: Instant,
+    pub(crate) to: SocketAddr,
+    pub(crate) is_stream: bool,
+    pub(crate) messages: Vec<Message>,
 }
 
 impl Sent {
     /// Returns the packet's push/pull message, if it has one.
-    pub(super) fn state(&self) -> Option<&PushPull> {
+    pub(crate) fn state(&self) -> Option<&PushPull> {
         match self.messages.first() {
             Some(Message::PushPull(state)) if self.is_stream => Some(state),
             _ => None,
@@ -123,44 +121,44 @@ impl Sent {
 
 /// A test harness for one gossip member. It buffers the member's sent messages and events until the test reads them.
 #[derive(Debug)]
-pub(super) struct Rig {
-    pub(super) gossip: Gossip,
-    pub(super) options: Options,
-    pub(super) now: Instant,
-    /// Whether the rig answers the member's probes. The rig does not record the probes that it answers.
-    pub(super) answers_probes: bool,
-    pub(super) sent: Vec<Sent>,
-    pub(super) events: Vec<(Instant, Event)>,
+pub(crate) struct Pool {
+    pub(crate) gossip: Gossip,
+    pub(crate) options: Options,
+    pub(crate) now: Instant,
+    /// Whether the pool answers the member's probes. The pool does not record the probes that it answers.
+    pub(crate) answers_probes: bool,
+    pub(crate) sent: Vec<Sent>,
+    pub(crate) events: Vec<(Instant, Event)>,
 }
 
-impl Rig {
+impl Pool {
     /// Creates a member that knows the live members `1..=peers`, and has nothing to broadcast.
-    pub(super) fn new(options: Options, peers: usize, rng: &mut Rng) -> Self {
+    pub(crate) fn new(options: Options, peers: usize, rng: &mut Rng) -> Self {
         Self::knowing(options, (1..=peers).map(|peer| record(peer, State::Alive)).collect(), rng)
     }
 
     /// Creates a member that knows `members`, and has nothing to broadcast.
-    pub(super) fn knowing(options: Options, members: Vec<Record>, rng: &mut Rng) -> Self {
+    pub(crate) fn knowing(options: Options, members: Vec<Record>, rng: &mut Rng) -> Self {
         let gossip = start(US, &options, rng);
-        let mut rig = Self { gossip, options, now: START, answers_probes: true, sent: Vec::new(), events: Vec::new() };
-        rig.stream(1, &[Message::PushPull(state(1, None, members))]);
-        rig.sent.clear();
-        rig.events.clear();
-        rig
+        let mut pool = Self { gossip, options, now: START, answers_probes: true, sent: Vec::new(), events: Vec::new() };
+        pool.stream(1, &[Message::PushPull(state(1, None, members))]);
+        pool.sent.clear();
+        pool.events.clear();
+        pool
     }
 
-    pub(super) fn datagram(&mut self, from: usize, messages: &[Message]) {
+    pub(crate) fn datagram(&mut self, from: usize, messages: &[Message]) {
         self.gossip.handle_datagram(self.now, address(from), &pack(&self.options, messages));
         self.collect();
     }
 
-    pub(super) fn stream(&mut self, from: usize, messages: &[Message]) {
+    pub(crate) fn stream(&mut self, from: usize, messages: &[Message]) {
         self.gossip.handle_stream(self.now, address(from), &pack(&self.options, messages));
         self.collect();
     }
 
     /// Records the member's outputs.
-    pub(super) fn collect(&mut self) {
+    pub(crate) fn collect(&mut self) {
         while let Some(transmit) = self.gossip.poll_transmit() {
             let (to, is_stream, bytes) = match transmit {
                 Transmit::Datagram { to, bytes } => (to, false, bytes),
@@ -184,7 +182,7 @@ impl Rig {
     }
 
     /// Runs all timers that are due at or before `end`.
-    pub(super) fn run_until(&mut self, end: Instant) {
+    pub(crate) fn run_until(&mut self, end: Instant) {
         while let Some(due) = self.gossip.poll_timeout().filter(|due| *due <= end) {
             self.now = self.now.max(due);
             self.gossip.handle_timeout(self.now);
@@ -194,20 +192,20 @@ impl Rig {
         self.now = self.now.max(end);
     }
 
-    pub(super) fn wait(&mut self, time: Duration) {
+    pub(crate) fn wait(&mut self, time: Duration) {
         self.run_until(self.now + time);
     }
 
-    pub(super) fn take_sent(&mut self) -> Vec<Sent> {
+    pub(crate) fn take_sent(&mut self) -> Vec<Sent> {
         std::mem::take(&mut self.sent)
     }
 
-    pub(super) fn take_events(&mut self) -> Vec<Event> {
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
         self.events.drain(..).map(|(_, event)| event).collect()
     }
 
     /// Builds the record of a sent packet, with the current time as its send time.
-    pub(super) fn packet(&self, to: usize, is_stream: bool, messages: Vec<Message>) -> Sent {
+    pub(crate) fn packet(&self, to: usize, is_stream: bool, messages: Vec<Message>) -> Sent {
         Sent { at: self.now, to: address(to), is_stream, messages }
     }
 }

@@ -1,29 +1,34 @@
-//! A small test cluster in which all agents share one exact clock, and messages and disk writes take no time. Faults
-//! occur only when a test injects them, so the test can predict the time of each reply to the nanosecond.
+//! The driver for tests of whole agents. All agents share one exact clock, and messages and disk writes take no time.
+//! Faults occur only when a test injects them, so the test can predict the time of each reply to the nanosecond.
+//!
+//! The test itself can play the hosts that have no agent: see `peers.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Debug;
+use std::fmt::Display;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut, Index, IndexMut};
 
 use lictor_core::agent::{Agent, Operation};
 use lictor_core::api::rate_limit::RateLimits;
 use lictor_core::api::{Call, Reply, Request, Response, agent};
 use lictor_core::config::{Config, Gossip, Wan};
-use lictor_core::gossip::{Received, Transmit};
+use lictor_core::gossip::message::Message;
+use lictor_core::gossip::{Key, Received, Transmit};
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{Input, JobOutcome, Notice, Output};
+use lictor_core::io::{Fetch, Input, JobOutcome, Notice, Output};
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
 
-use crate::harness::{CheckOutcome, address, host_at, peer};
+use super::peers::{US, received};
+use super::{CheckOutcome, address, host_at, peer};
 
 /// The shortest time that an agent can measure.
 pub(crate) const TICK: Duration = Duration::from_nanos(1);
 
-/// The maximum time for which the lab waits for a reply or a condition.
+/// The maximum time for which the cluster waits for a reply or a condition.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The maximum number of steps without the clock advancing. Reaching this limit indicates a busy loop.
@@ -54,7 +59,7 @@ impl Shape {
     }
 
     fn config(self, host: usize) -> Config {
-        let mut config = Config::new(peer(host), format!("n{}", host + 1), address(host));
+        let mut config = super::config(host);
         let is_remote = host == self.servers + self.clients;
         let servers = if is_remote { host..host + 1 } else { 0..self.servers };
         config.server = servers.contains(&host);
@@ -84,14 +89,64 @@ pub(crate) struct Sent {
     pub(crate) envelope: Envelope,
 }
 
-#[derive(Debug)]
-pub(crate) struct Lab {
+/// The running agents, by host.
+#[derive(Debug, Default)]
+pub(crate) struct Agents(BTreeMap<usize, Agent>);
+
+impl Deref for Agents {
+    type Target = BTreeMap<usize, Agent>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Agents {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
+
+impl Index<usize> for Agents {
+    type Output = Agent;
+
+    fn index(&self, host: usize) -> &Agent {
+        &self.0[&host]
+    }
+}
+
+impl IndexMut<usize> for Agents {
+    fn index_mut(&mut self, host: usize) -> &mut Agent {
+        self.0.get_mut(&host).expect("the host should have an agent")
+    }
+}
+
+/// Agents, their injected faults, and the outputs that the test has not consumed yet.
+#[derive(Debug, Default)]
+pub(crate) struct Cluster {
     pub(crate) now: Instant,
-    pub(crate) agents: Vec<Agent>,
+    pub(crate) agents: Agents,
     /// Selects the messages that the network drops.
-    pub(crate) drops: fn(&Body) -> bool,
+    pub(crate) drops: Option<fn(&Body) -> bool>,
     /// A host that is cut off from the other hosts, except for gossip.
     pub(crate) silent: Option<usize>,
+    /// A host that can neither send nor receive across datacenters.
+    pub(crate) cut_off: Option<usize>,
+    /// Whether the test answers for the servers of other datacenters, even for those that have an agent.
+    pub(crate) mocks_remote_servers: bool,
+    /// Whether file tasks fail for lack of space.
+    pub(crate) is_full: bool,
+    /// The state files of the host [`US`]. A restart keeps these files, but not the log.
+    pub(crate) files: BTreeMap<String, Vec<u8>>,
+    /// The keys with which the host [`US`] authenticates connections.
+    pub(crate) connection_keys: Vec<Key>,
+    /// The first message of each gossip packet to a host without an agent.
+    pub(crate) packets: Vec<(SocketAddr, Message)>,
+    /// The RPC messages to mock peers.
+    pub(crate) messages: Vec<(usize, Body)>,
+    /// The discovery commands to run and the host names to resolve.
+    pub(crate) lookups: Vec<String>,
+    pub(crate) fetches: Vec<Fetch>,
     /// Whether log writes and background reads stay unfinished until [`release`](Self::release).
     pub(crate) is_holding: bool,
     /// A single host whose log writes and background reads are held in the same way.
@@ -106,41 +161,49 @@ pub(crate) struct Lab {
     pub(crate) other_tasks: usize,
     /// The latest log write of any agent.
     pub(crate) last_write: WriteSeq,
-    /// The notices of all agents, each with its host.
-    pub(crate) notices: Vec<(usize, Notice)>,
+    /// The notices of all agents, each with its time and host.
+    pub(crate) notices: Vec<(Instant, usize, Notice)>,
     inputs: VecDeque<(usize, Input)>,
     held: Vec<(usize, Input)>,
-    replies: BTreeMap<CallId, (Instant, Reply)>,
+    pub(crate) replies: BTreeMap<CallId, (Instant, Reply)>,
     last_call: CallId,
 }
 
-impl Lab {
+impl Cluster {
+    /// Starts an agent for each configuration, without advancing the clock.
+    pub(crate) fn new(rng: &mut Rng, now: Instant, configs: impl IntoIterator<Item = Config>) -> Self {
+        let mut cluster = Self { now, ..Self::default() };
+        configs.into_iter().for_each(|config| cluster.create(config, rng));
+        cluster.settle();
+        cluster
+    }
+
+    /// Starts or restarts an agent.
+    pub(crate) fn start_agent(&mut self, config: &Config, rng: &mut Rng) {
+        self.create(config.clone(), rng);
+        self.settle();
+    }
+
+    fn create(&mut self, config: Config, rng: &mut Rng) {
+        let host = host_at(config.address);
+        let kept = self
+            .files
+            .iter()
+            .filter(|(name, _)| host == US && (name.starts_with("agent/") || name.starts_with("serf/")));
+        let files = kept.map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect();
+        self.agents.insert(host, Agent::new(config, rng.u64(), Recovered { files, ..Recovered::default() }, self.now));
+        self.inputs.push_back((host, Input::Timeout));
+    }
+
     /// Starts the agents, and waits until they have formed a cluster.
     pub(crate) fn start(rng: &mut Rng, shape: Shape, configure: impl Fn(&mut Config)) -> Result<Self, String> {
         let (now, local) = (Instant::from_millis(1 + rng.below(100_000)), shape.servers + shape.clients);
-        let agents = (0..local + usize::from(shape.has_remote)).map(|host| {
+        let configs = (0..local + usize::from(shape.has_remote)).map(|host| {
             let mut config = shape.config(host);
             configure(&mut config);
-            Agent::new(config, rng.u64(), Recovered::default(), now)
+            config
         });
-        let mut lab = Self {
-            now,
-            agents: agents.collect(),
-            drops: |_| false,
-            silent: None,
-            is_holding: false,
-            slow_disk: None,
-            discards: Vec::new(),
-            sent: Vec::new(),
-            background_reads: 0,
-            other_tasks: 0,
-            last_write: WriteSeq(0),
-            inputs: (0..local + usize::from(shape.has_remote)).map(|host| (host, Input::Timeout)).collect(),
-            notices: Vec::new(),
-            held: Vec::new(),
-            replies: BTreeMap::new(),
-            last_call: CallId(0),
-        };
+        let mut cluster = Self::new(rng, now, configs);
         let is_ready = |host: usize, agent: &Agent| {
             let (config, store) = (agent.view().config(), agent.store());
             let mut names = (0..local).map(|other| format!("n{}", other + 1));
@@ -151,17 +214,17 @@ impl Lab {
                 config.wan.is_none() || !agent.servers_of(if host < local { "dc2" } else { "dc1" }).is_empty();
             (host == local || names.all(knows)) && has_route && (!config.server || store.protocol() == config.protocol)
         };
-        lab.wait_until("a cluster forms", |lab| {
-            lab.agents.iter().enumerate().all(|(host, agent)| is_ready(host, agent))
+        cluster.wait_until("a cluster forms", |cluster| {
+            cluster.agents.iter().all(|(host, agent)| is_ready(*host, agent))
         })?;
-        lab.run(millis(1_500));
-        lab.sent.clear();
-        Ok(lab)
+        cluster.run(millis(1_500));
+        cluster.sent.clear();
+        Ok(cluster)
     }
 
     /// Returns the leader of `dc1`.
     pub(crate) fn leader(&self) -> usize {
-        self.agents.iter().position(|agent| agent.raft().is_leader()).expect("the lab should have a leader")
+        *self.agents.iter().find(|(_, agent)| agent.raft().is_leader()).expect("the cluster should have a leader").0
     }
 
     pub(crate) fn any_host(&self, rng: &mut Rng) -> usize {
@@ -185,14 +248,14 @@ impl Lab {
         let end = self.now + PATIENCE;
         self.settle();
         while !holds(self) {
-            require!(self.advance(end), "limits/progress", "timed out waiting until {what}");
+            require!(self.advance(end), "cluster/progress", "timed out waiting until {what}");
         }
         Ok(())
     }
 
     /// Advances to the next timer, but not beyond `end`. Returns `false` once `end` is reached.
     fn advance(&mut self, end: Instant) -> bool {
-        let due = self.agents.iter().filter_map(Agent::poll_timeout).min();
+        let due = self.agents.values().filter_map(Agent::poll_timeout).min();
         self.now = due.map_or(end, |due| due.clamp(self.now, end));
         self.settle();
         self.now < end
@@ -200,9 +263,31 @@ impl Lab {
 
     /// Sends a call to the agent's thread.
     pub(crate) fn send(&mut self, host: usize, call: Call) -> CallId {
-        self.last_call = self.last_call.next();
-        self.feed(host, Input::Call { id: self.last_call, call });
+        self.send_batch(host, [call])
+    }
+
+    /// Sends calls in one batch, and returns the ID of the last call.
+    pub(crate) fn send_batch(&mut self, host: usize, calls: impl IntoIterator<Item = Call>) -> CallId {
+        let numbered = calls.into_iter().zip(self.last_call.0 + 1..);
+        let inputs: Vec<Input> = numbered.map(|(call, id)| Input::Call { id: CallId(id), call }).collect();
+        self.last_call.0 += inputs.len() as u64;
+        self.feed_batch(host, inputs);
         self.last_call
+    }
+
+    /// Removes and returns a call's reply, or `None` if the call is still open.
+    pub(crate) fn take_reply(&mut self, id: CallId) -> Option<Reply> {
+        self.take(id).map(|(_, reply)| reply)
+    }
+
+    /// Removes and returns the reply to the call that `what` describes. Fails if the call is still open.
+    pub(crate) fn reply(&mut self, id: CallId, what: impl Display) -> Result<Reply, String> {
+        self.take_reply(id).ok_or_else(|| violation!("cluster/prompt-reply", "{what} has not been answered"))
+    }
+
+    /// Sends a request without a token. Returns the reply if the agent answers without delay.
+    pub(crate) fn try_call(&mut self, host: usize, request: impl Into<Request>) -> Option<Reply> {
+        self.call(host, Call::new(request)).ok()
     }
 
     /// Removes and returns a call's reply, together with the reply's arrival time. Returns `None` if the call is still
@@ -214,7 +299,7 @@ impl Lab {
     /// Waits for the reply to a call. Returns the elapsed time and the reply.
     pub(crate) fn wait(&mut self, id: CallId) -> Result<(Duration, Reply), String> {
         let start = self.now;
-        self.wait_until("a call has its reply", |lab| lab.replies.contains_key(&id))?;
+        self.wait_until("a call has its reply", |cluster| cluster.replies.contains_key(&id))?;
         let (at, reply) = self.take(id).expect("the reply should have arrived");
         Ok((at.since(start), reply))
     }
@@ -222,8 +307,7 @@ impl Lab {
     /// Sends a call and returns its reply. The reply must arrive without the clock advancing.
     pub(crate) fn call(&mut self, host: usize, call: Call) -> Result<Reply, String> {
         let id = self.send(host, call);
-        let missing = || violation!("limits/prompt-reply", "host {host} did not answer call {id} immediately");
-        self.take(id).map(|(_, reply)| reply).ok_or_else(missing)
+        self.reply(id, format_args!("call {id} to host {host}"))
     }
 
     /// Sends a request with the management token, and returns the reply. The reply must arrive without the clock
@@ -235,7 +319,7 @@ impl Lab {
 
     /// Sends a request that must succeed immediately.
     pub(crate) fn must(&mut self, host: usize, request: impl Into<Request>) -> Result<Response, String> {
-        self.ask(host, request)?.map_err(|error| violation!("limits/accepted", "host {host} failed with: {error}"))
+        self.ask(host, request)?.map_err(|error| violation!("cluster/accepted", "host {host} failed with: {error}"))
     }
 
     /// Reloads an agent's rate limits.
@@ -243,7 +327,7 @@ impl Lab {
         let mut settings = agent::Reloadable::of(self.agents[host].view().config());
         settings.rate_limits = rates;
         let reply = self.call(host, Call::new(agent::Request::Reconfigure(Box::new(settings))))?;
-        same!("limits/reload", reply, Ok(Response::Done(true)), "the reply to a reload");
+        same!("cluster/reload", reply, Ok(Response::Done(true)), "the reply to a reload");
         Ok(())
     }
 
@@ -264,7 +348,8 @@ impl Lab {
 
     /// Stops holding back log writes and background reads, and completes those that are pending.
     pub(crate) fn release(&mut self) {
-        (self.is_holding, self.slow_disk) = (false, None);
+        self.is_holding = false;
+        self.slow_disk = None;
         self.inputs.extend(self.held.drain(..));
         self.settle();
     }
@@ -285,38 +370,47 @@ impl Lab {
         for _ in 0..MAX_STEPS {
             let is_due = |agent: &Agent| agent.poll_timeout().is_some_and(|due| due <= self.now);
             let next = self.inputs.pop_front();
-            let next = next.or_else(|| self.agents.iter().position(is_due).map(|host| (host, Input::Timeout)));
+            let next = next.or_else(|| {
+                self.agents.iter().find(|(_, agent)| is_due(agent)).map(|(host, _)| (*host, Input::Timeout))
+            });
             let Some((host, input)) = next else { return };
             self.agents[host].handle_input(self.now, input);
             self.perform_outputs(host);
         }
-        panic!("the agents of a limits drill are in a busy loop");
+        panic!("the agents are in a busy loop");
     }
 
     fn perform_outputs(&mut self, host: usize) {
         while let Some(output) = self.agents[host].poll_output() {
-            let from = |port| SocketAddr::new(address(host).ip(), port);
             match output {
                 Output::Reply { id, reply } => drop(self.replies.insert(id, (self.now, reply))),
-                Output::Message { to, envelope } | Output::MessageAbroad { to, envelope, .. } => {
-                    self.send_message(host, to, envelope);
+                Output::Message { to, envelope } => self.send_message(host, host_at(to), envelope),
+                Output::MessageAbroad { to, envelope, .. } if self.mocks_remote_servers => {
+                    self.messages.push((host_at(to), envelope.body));
                 }
-                Output::Datagram { to, bytes } => self.deliver(to, Input::Datagram { from: from(8301), bytes }),
-                Output::Stream { to, bytes } => self.deliver(to, Input::Stream { from: from(8301), bytes }),
-                Output::Wan(Transmit::Datagram { to, bytes }) => {
-                    self.deliver(to, Input::Wan(Received::Datagram { from: from(8302), bytes }));
+                Output::MessageAbroad { to, envelope, .. } if self.has_wan_link(host, to) => {
+                    self.send_message(host, host_at(to), envelope)
                 }
-                Output::Wan(Transmit::Stream { to, bytes }) => {
-                    self.deliver(to, Input::Wan(Received::Stream { from: from(8302), bytes }));
+                Output::Datagram { to, bytes } => self.send_packet(host, false, Transmit::Datagram { to, bytes }),
+                Output::Stream { to, bytes } => self.send_packet(host, false, Transmit::Stream { to, bytes }),
+                Output::Wan(transmit) => self.send_packet(host, true, transmit),
+                Output::Authenticate(encryption) if host == US => {
+                    self.connection_keys = encryption.keyring.keys().to_vec()
                 }
-                Output::Notice(notice) => self.notices.push((host, notice)),
+                Output::Discover { command: text } | Output::Resolve { name: text } => self.lookups.push(text),
+                Output::Fetch(fetch) => self.fetches.push(fetch),
+                Output::Notice(notice) => self.notices.push((self.now, host, notice)),
                 Output::Discard(_) => self.discards.push(host),
                 Output::Persist(write) => {
                     self.last_write = write.seq;
                     self.finish(host, Input::Persisted(write.seq));
                 }
                 Output::Job(job) => {
-                    self.inputs.push_back((host, Input::JobDone { id: job.id, outcome: JobOutcome::Done }));
+                    if host == US && !self.is_full {
+                        super::apply(&mut self.files, &job.ops);
+                    }
+                    let outcome = if self.is_full { JobOutcome::NoRoom } else { JobOutcome::Done };
+                    self.inputs.push_back((host, Input::JobDone { id: job.id, outcome }));
                 }
                 Output::Reserve { file, size } => {
                     self.inputs.push_back((host, Input::Reserved { file, size, granted: true }));
@@ -341,21 +435,33 @@ impl Lab {
         }
     }
 
-    fn send_message(&mut self, from: usize, to: SocketAddr, envelope: Envelope) {
-        if let (Body::Forward(_) | Body::ForwardReply { .. } | Body::CancelForward { .. }, Some(to)) =
-            (&envelope.body, host_at(to))
-        {
+    fn has_wan_link(&self, from: usize, to: SocketAddr) -> bool {
+        self.cut_off.is_none_or(|host| host != from && host != host_at(to))
+    }
+
+    fn send_message(&mut self, from: usize, to: usize, envelope: Envelope) {
+        if matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. } | Body::CancelForward { .. }) {
             self.sent.push(Sent { at: self.now, from, to, envelope: envelope.clone() });
         }
-        let is_cut = self.silent.is_some_and(|host| host == from || Some(host) == host_at(to));
-        if !is_cut && !(self.drops)(&envelope.body) {
-            self.deliver(to, Input::Message(envelope));
+        let is_cut = self.silent.is_some_and(|host| host == from || host == to);
+        if !self.agents.contains_key(&to) {
+            self.messages.push((to, envelope.body));
+        } else if !is_cut && !self.drops.is_some_and(|drops| drops(&envelope.body)) {
+            self.inputs.push_back((to, Input::Message(envelope)));
         }
     }
 
-    fn deliver(&mut self, to: SocketAddr, input: Input) {
-        if let Some(host) = host_at(to).filter(|host| *host < self.agents.len()) {
-            self.inputs.push_back((host, input));
+    fn send_packet(&mut self, host: usize, wan: bool, transmit: Transmit) {
+        let from = super::peers::address(host, wan);
+        let (to, bytes, packet) = match transmit {
+            Transmit::Datagram { to, bytes } => (to, bytes.clone(), Received::Datagram { from, bytes }),
+            Transmit::Stream { to, bytes } => (to, bytes.clone(), Received::Stream { from, bytes }),
+        };
+        if !self.agents.contains_key(&host_at(to)) {
+            let ack = self.receive_as_peer(to, wan, &bytes);
+            self.inputs.extend(ack.map(|ack| (host, ack)));
+        } else if !wan || self.has_wan_link(host, to) {
+            self.inputs.push_back((host_at(to), received(wan, packet)));
         }
     }
 }

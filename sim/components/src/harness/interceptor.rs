@@ -9,7 +9,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::wire;
 
-use super::lab::Lab;
+use super::cluster::Cluster;
 use crate::harness::{CheckOutcome, address, peer};
 
 /// Returns a message between two hosts of `dc1`.
@@ -20,7 +20,7 @@ pub(crate) fn envelope(from: usize, to: usize, body: Body) -> Envelope {
 
 #[derive(Debug)]
 pub(crate) struct MockServer {
-    pub(crate) lab: Lab,
+    pub(crate) cluster: Cluster,
     /// The host under test.
     pub(crate) host: usize,
     /// Selects the requests that the test inspects. Other requests get no reply.
@@ -31,18 +31,18 @@ pub(crate) struct MockServer {
 
 impl MockServer {
     /// Intercepts the calls that `host` sends to `server`.
-    pub(crate) fn new(mut lab: Lab, host: usize, server: usize) -> Self {
-        lab.drops = |body| matches!(body, Body::Forward(_));
-        lab.sent.clear();
-        Self { lab, host, selects: |_| true, server, seen: BTreeSet::new() }
+    pub(crate) fn new(mut cluster: Cluster, host: usize, server: usize) -> Self {
+        cluster.drops = Some(|body| matches!(body, Body::Forward(_)));
+        cluster.sent.clear();
+        Self { cluster, host, selects: |_| true, server, seen: BTreeSet::new() }
     }
 
     /// Returns the calls that have arrived since the last check, without resends.
     pub(crate) fn new_calls(&mut self) -> Vec<Forward> {
-        let own = self.lab.forwards().filter(|(sent, _)| sent.from == self.host).map(|(_, forward)| forward);
+        let own = self.cluster.forwards().filter(|(sent, _)| sent.from == self.host).map(|(_, forward)| forward);
         let new = own.filter(|forward| (self.selects)(&forward.call.request) && self.seen.insert(forward.id));
         let calls = new.cloned().collect();
-        self.lab.sent.clear();
+        self.cluster.sent.clear();
         calls
     }
 
@@ -60,12 +60,12 @@ impl MockServer {
 
     pub(crate) fn reply(&mut self, call: &Forward, reply: Reply) {
         let body = Body::ForwardReply { id: call.id, origin: call.origin, outcome: ForwardOutcome::Reply(reply) };
-        let cluster = wire::cluster_tag(&self.lab.agents[self.server].view().config().datacenter);
-        self.lab.feed(self.host, Input::Message(Envelope { cluster, ..envelope(self.server, self.host, body) }));
+        let cluster = wire::cluster_tag(&self.cluster.agents[self.server].view().config().datacenter);
+        self.cluster.feed(self.host, Input::Message(Envelope { cluster, ..envelope(self.server, self.host, body) }));
     }
 
     /// Returns the reply that a client has received, if any.
     pub(crate) fn result(&mut self, id: CallId) -> Option<Reply> {
-        self.lab.take(id).map(|(_, reply)| reply)
+        self.cluster.take(id).map(|(_, reply)| reply)
     }
 }

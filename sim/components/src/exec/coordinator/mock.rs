@@ -1,4 +1,4 @@
-//! The scripted cluster: nodes that respond to the job in random ways, and an agent whose replies may fail.
+//! The mock cluster: nodes that respond to the job in random ways, and an agent whose replies may fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -53,7 +53,7 @@ impl Trouble {
             Purpose::Destroy,
             Purpose::DeleteKeys,
         ];
-        let often = [Purpose::List, Purpose::Read(String::new(), None, false), Purpose::Collect];
+        let often = [Purpose::List, Purpose::Read(String::new()), Purpose::Collect];
         let (purpose, after) =
             if rng.one_in(2) { (rng.pick(&once).clone(), 0) } else { (rng.pick(&often).clone(), rng.below(4)) };
         let reply = match rng.below(9) {
@@ -82,16 +82,16 @@ pub(super) struct Pending {
     pub(super) request: Request,
     earliest: Instant,
     /// The reply from an injected fault, which replaces the normal reply.
-    forced: Option<Reply>,
+    pub(super) forced: Option<Reply>,
 }
 
-/// The state of the scripted cluster.
+/// The state of the mock cluster.
 #[derive(Debug)]
-pub(super) struct Cluster<'a> {
+pub(super) struct Mock<'a> {
     case: &'a Case,
     latency: Duration,
     troubles: Vec<Trouble>,
-    keys: BTreeMap<Bytes, (Key, Reply)>,
+    keys: BTreeMap<Bytes, Reply>,
     index: Index,
     /// The future actions of the nodes, keyed by time and then by the order in which they were planned.
     acts: BTreeMap<(Instant, usize), Act>,
@@ -101,7 +101,7 @@ pub(super) struct Cluster<'a> {
     is_collecting: bool,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Mock<'a> {
     pub(super) fn draw(rng: &mut Rng, case: &'a Case) -> Self {
         Self {
             case,
@@ -164,14 +164,14 @@ impl<'a> Cluster<'a> {
 
     fn write(&mut self, key: Key, value: Reply) {
         let foreign = ["/ack", "a0/out/1", "a0/out/0000A", "a0/00001", "a0/acks", "note", "a0/job"];
-        let rest = match &key {
+        let rest = match key {
             Key::Job => "job".to_owned(),
             Key::Ack(node) => format!("{node}/ack"),
             Key::Chunk(node, number) => format!("{node}/out/{number:05x}"),
             Key::Exit(node) => format!("{node}/exit"),
             Key::Foreign => foreign[self.planned % foreign.len()].to_owned(),
         };
-        self.keys.insert(self.case.key(&rest).into(), (key, value));
+        self.keys.insert(self.case.key(&rest).into(), value);
         self.index = self.index.next();
     }
 
@@ -218,7 +218,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Performs a request, and returns the reply in the model's abstract form.
+    /// Performs a request.
     pub(super) fn perform(&mut self, rng: &mut Rng, now: Instant, pending: &Pending) -> Reply {
         let case = self.case;
         match (&pending.forced, &pending.purpose) {
@@ -246,14 +246,11 @@ impl<'a> Cluster<'a> {
             Purpose::List => {
                 // A proxy may remove the index, and a restore may lower it.
                 let index = if rng.one_in(30) { Index(rng.below(2) * 5) } else { self.index };
-                return Reply::Listing(
-                    index,
-                    self.keys.iter().map(|(at, (key, _))| (at.clone(), key.clone())).collect(),
-                );
+                return Reply::Listing(index, self.keys.keys().cloned().collect());
             }
             Purpose::Read(..) => {
                 let Request::Kv(kv::Request::Get { key, .. }) = &pending.request else { return Reply::Nothing };
-                return self.keys.get(key).map_or(Reply::Nothing, |(_, value)| value.clone());
+                return self.keys.get(key).map_or(Reply::Nothing, Reply::clone);
             }
             Purpose::Collect => {
                 let fetches =
@@ -298,7 +295,7 @@ fn draw_exit(rng: &mut Rng) -> Exit {
     Exit { text: format!("{code}\n{details}").into(), code, details: meaning }
 }
 
-/// Converts the model's abstract `reply` to the concrete answer that the coordinator receives.
+/// Converts `reply` to the concrete answer that the coordinator receives.
 pub(super) fn render(case: &Case, purpose: &Purpose, reply: &Reply) -> Answer {
     let entry = |value: &Bytes| {
         let (key, value, index) = (Bytes::new(), value.clone(), Index(1));
@@ -313,7 +310,7 @@ pub(super) fn render(case: &Case, purpose: &Purpose, reply: &Reply) -> Answer {
         (Reply::Nothing | Reply::Unexpected, _) => Response::KvEntries(Read::new(Vec::new())),
         (Reply::Listing(index, keys), _) => {
             let meta = ReadMeta { index: *index, ..ReadMeta::default() };
-            Response::KvKeys(Read { meta, value: keys.iter().map(|(key, _)| key.clone()).collect() })
+            Response::KvKeys(Read { meta, value: keys.clone() })
         }
         (Reply::Chunk(value) | Reply::Exit(Exit { text: value, .. }), _) => entry(value),
         (Reply::Pieces(pieces), _) => Response::Collected(pieces.clone()),
