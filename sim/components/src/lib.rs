@@ -16,6 +16,7 @@
 mod harness;
 
 mod acl;
+mod acl_records;
 mod calls;
 mod certificates;
 mod changes;
@@ -37,6 +38,7 @@ pub use harness::table::{Failure, Test};
 pub fn tests() -> impl Iterator<Item = &'static Test> {
     [
         acl::TESTS,
+        acl_records::TESTS,
         calls::TESTS,
         certificates::TESTS,
         changes::TESTS,

@@ -1,22 +1,23 @@
-//! A model of one datacenter's auth methods, logins and tokens. The model is built from the clients' requests and
-//! replies.
+//! Checks logins, and the tokens that they issue, against the model's auth methods and binding rules.
 //!
-//! The model shares no code with the engine. It knows how each JWT was made, so it never parses or verifies a JWT. A
-//! write that got no reply may take effect at any time. The model therefore distinguishes what is certainly true from
-//! what is possibly true.
+//! Clients record how they made each JWT, so the checker never parses or verifies one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::api::acl::Token;
+use lictor_core::api::acl::{self, AuthChange, Records, Token};
+use lictor_core::api::{Error, Read, Request, Response};
+use lictor_core::id::{CallId, Index};
+use lictor_core::store::acl::AuthCommand;
+use lictor_core::store::{self, Command};
 use lictor_core::time::{Duration, Instant};
-use uuid::Uuid;
+use lictor_model::acl::{Claims, Tables};
 
-use super::CheckOutcome;
-use super::access::{AccessPlan, DownPolicy, Ledger};
+use super::access::{AccessPlan, DownPolicy, Ledger, acl_states, is_local_call, secret_of};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
-use crate::kernel::remote::datacenter_name;
-use crate::kernel::{OpenCall, World};
+use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// The default `ClockSkewLeeway`.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
@@ -28,66 +29,11 @@ const CLOCK_MARGIN: Duration = Duration::from_secs(2);
 /// `token_ttl`.
 pub(crate) const REVOCATION_SLACK: Duration = Duration::from_secs(3);
 
-/// The number of digits in the attempt number that `mark` generates.
-const MARK_DIGITS: usize = 6;
+/// The prefix of the marker that identifies an [`Attempt`] in its request and its log entry.
+const MARK: &str = "jwt-";
 
-/// The name of the operators' group, and also of a service identity. [`Binding::Operators`] grants that identity to the
-/// group's members.
+/// The name of the operators' group, and of the service identity that a binding rule grants to its members.
 pub(crate) const OPERATORS: &str = "operators";
-
-/// The creation and deletion of an auth method, a binding rule or a token, as observed by clients.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Existence {
-    /// The time at which the creation was acknowledged.
-    pub(crate) created: Option<Instant>,
-    /// Whether a client has requested the deletion.
-    pub(crate) is_deleting: bool,
-    /// The time at which the deletion was first acknowledged.
-    pub(crate) deleted: Option<Instant>,
-}
-
-impl Existence {
-    /// Returns whether the object has certainly existed for the whole period from `since` until now.
-    fn is_certain(&self, since: Instant) -> bool {
-        self.created.is_some_and(|at| at <= since) && !self.is_deleting
-    }
-
-    /// Returns whether this auth method, binding rule or token may have existed at some point between `since` and now.
-    fn is_possible(&self, since: Instant) -> bool {
-        self.deleted.is_none_or(|at| at >= since)
-    }
-}
-
-/// The meaning of a binding rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Binding {
-    /// Grants the service identity that the JWT names, if the JWT names one.
-    Service,
-    /// Grants the service identity [`OPERATORS`] to every member of the operators' group.
-    Operators,
-}
-
-/// A binding rule.
-#[derive(Debug)]
-pub(crate) struct Rule {
-    pub(crate) binding: Binding,
-    /// The binding rule's ID. It is nil until the rule's creation is acknowledged.
-    pub(crate) id: Uuid,
-    pub(crate) existence: Existence,
-}
-
-/// An auth method. Its name is never reused, and its configuration never changes.
-#[derive(Debug)]
-pub(crate) struct Method {
-    pub(crate) name: String,
-    /// Whether the keys come from the JWKS endpoint instead of the configuration.
-    pub(crate) fetches_keys: bool,
-    /// `MaxTokenTTL`, or zero.
-    pub(crate) ttl: Duration,
-    pub(crate) is_global: bool,
-    pub(crate) rules: Vec<Rule>,
-    pub(crate) existence: Existence,
-}
 
 /// A defect that always makes a JWT invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,8 +54,10 @@ pub(crate) enum Flaw {
 /// A login request.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    pub(crate) method: usize,
+    pub(crate) method: String,
     pub(crate) invoked: Instant,
+    /// The highest log index that any client had seen before the request.
+    pub(crate) floor: Index,
     pub(crate) flaw: Option<Flaw>,
     /// The `exp` claim.
     pub(crate) expires: Duration,
@@ -119,207 +67,196 @@ pub(crate) struct Attempt {
     pub(crate) is_operator: bool,
 }
 
-/// A token that a client has received from a login.
-#[derive(Debug)]
-pub(crate) struct Issued {
-    pub(crate) secret: String,
-    pub(crate) method: usize,
-    /// The wall-clock time at which the token expires.
-    expires: Option<Duration>,
-    pub(crate) existence: Existence,
+impl Attempt {
+    fn claims(&self) -> Claims {
+        let mut claims = Claims::default();
+        claims.values.extend(self.service.map(|service| ("service", service)));
+        claims.lists.extend(self.is_operator.then(|| ("groups", vec![OPERATORS])));
+        claims
+    }
 }
 
-/// A request that tests whether a token is accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Probe {
-    /// A request in which the token reads its own record. The leader answers this request.
-    Own,
-    /// A request that lists the members. The agent authorizes this request from its token cache.
-    Members,
-    /// A request that lists the services of another datacenter.
-    Remote,
-}
-
-/// The login model of one datacenter. Methods, attempts and tokens are identified by their indexes in the vectors.
+/// The login requests of all datacenters.
 #[derive(Debug, Default)]
-pub(crate) struct Model {
-    pub(crate) methods: Vec<Method>,
-    pub(crate) attempts: Vec<Attempt>,
-    pub(crate) tokens: Vec<Issued>,
-    /// The number of committed commands that have been checked.
-    checked: usize,
+pub(crate) struct Attempts(Vec<Attempt>);
+
+impl Attempts {
+    /// Records a request, and returns the marker for its `Meta` field.
+    pub(crate) fn add(&mut self, attempt: Attempt) -> String {
+        self.0.push(attempt);
+        format!("{MARK}{}.", self.0.len() - 1)
+    }
+
+    fn marked_in(&self, text: &str) -> Option<&Attempt> {
+        let (number, _) = text.split_once(MARK)?.1.split_once('.')?;
+        self.0.get(number.parse::<usize>().ok()?)
+    }
 }
 
-/// Returns a unique marker for the `Meta` field of a login attempt. The checker uses the marker to find the attempt's
-/// log entry.
-pub(crate) fn mark(world: &World, attempt: usize) -> String {
-    format!("{}{attempt:0MARK_DIGITS$}", mark_prefix(world))
+/// Returns whether a response contains any data. A token without permissions gets an empty list.
+pub(crate) fn shows_anything(response: &Response) -> bool {
+    match response {
+        Response::AclRecords(Read { value: Records::Tokens(tokens), .. }) => !tokens.is_empty(),
+        Response::Members(members) => !members.is_empty(),
+        Response::ServiceNames(read) => !read.value.is_empty(),
+        _ => false,
+    }
 }
 
-/// Returns the prefix of the markers that identify login attempts in the log. The prefix includes the datacenter name,
-/// because a secondary datacenter's log also contains the primary's global tokens.
-fn mark_prefix(world: &World) -> String {
-    format!("jwt-{}-", datacenter_name(world.datacenter_number()))
+/// The checker of one datacenter.
+#[derive(Debug)]
+pub(crate) struct Logins {
+    access: AccessPlan,
+    /// The last log entry that has been checked.
+    checked: Index,
+    /// All tokens that logins have created, including the deleted ones.
+    issued: BTreeMap<String, Token>,
 }
 
-/// Returns whether all agents consider `time_of_day` to be in the past. Their wall clocks are read as of the simulated
-/// time `at`.
-fn has_passed(world: &World, time_of_day: Duration, at: Instant) -> bool {
-    world.record.shared.lock::<Ledger>().earliest_time_of_day(at) > time_of_day + CLOCK_MARGIN
-}
-
-impl Model {
-    /// Returns the service identities that the binding rules grant to a login attempt. The predicate `counts` selects
-    /// the rules to consider.
-    fn identities(&self, attempt: &Attempt, counts: fn(&Existence, Instant) -> bool) -> BTreeSet<&'static str> {
-        let rules = self.methods[attempt.method].rules.iter().filter(|rule| counts(&rule.existence, attempt.invoked));
-        let granted = rules.filter_map(|rule| match rule.binding {
-            Binding::Service => attempt.service,
-            Binding::Operators => attempt.is_operator.then_some(OPERATORS),
-        });
-        granted.collect()
+impl Logins {
+    pub(crate) const fn new(access: AccessPlan) -> Self {
+        Self { access, checked: Index(0), issued: BTreeMap::new() }
     }
 
-    /// Checks that a login attempt was entitled to a token. `evidence` describes how the checker knows that a token was
-    /// issued.
-    fn check_entitled(&self, world: &World, number: usize, evidence: &str) -> CheckOutcome {
-        let attempt = &self.attempts[number];
-        let method = &self.methods[attempt.method];
-        let login = format!("login {number} with the auth method {} {evidence}", method.name);
-        require!(attempt.flaw.is_none(), "login/valid-jwt", [], "{login}, but its JWT has the flaw {:?}", attempt.flaw);
-        require!(
-            !has_passed(world, attempt.expires + CLOCK_SKEW, attempt.invoked),
-            "login/valid-jwt",
-            [],
-            "{login}, but its JWT had expired according to every host's clock"
-        );
-        require!(
-            method.existence.is_possible(attempt.invoked),
-            "login/method-exists",
-            [],
-            "{login}, but the method had been deleted"
-        );
-        require!(
-            !self.identities(attempt, Existence::is_possible).is_empty(),
-            "login/needs-binding",
-            [],
-            "{login}, but no binding rule matches its claims"
-        );
-        Ok(())
-    }
-
-    /// Checks the commands committed since the last call. The log may contain only valid logins, and must never contain
-    /// a JWT.
-    pub(crate) fn check_log(&mut self, world: &World) -> CheckOutcome {
-        let prefix = mark_prefix(world);
-        for (index, bytes) in &world.record.commands()[self.checked..] {
-            let text = String::from_utf8_lossy(bytes);
-            let Some((_, rest)) = text.split_once(&prefix) else { continue };
-            // The payload of a JWT follows a dot, and begins with `{"` in base64.
-            require!(!text.contains(".eyJ"), "login/jwt-not-logged", [Entry(*index)], "entry {index} contains a JWT");
-            if let Some(number) = rest.get(..MARK_DIGITS).and_then(|digits| digits.parse().ok()) {
-                self.check_entitled(world, number, &format!("was written to the log as entry {index}"))?;
-            }
-        }
-        self.checked = world.record.commands().len();
-        Ok(())
-    }
-
-    /// Checks and records the token that a login attempt has received.
-    pub(crate) fn add_token(&mut self, world: &World, number: usize, token: &Token) -> CheckOutcome {
-        self.check_entitled(world, number, "succeeded")?;
-        let attempt = &self.attempts[number];
-        let (method, details) = (&self.methods[attempt.method], token.details.as_deref().cloned().unwrap_or_default());
-        let grants = &details.grants;
-        let granted: BTreeSet<&str> = grants.services.iter().map(|service| service.name.as_str()).collect();
-        let [least, most] =
-            [Existence::is_certain, Existence::is_possible].map(|counts| self.identities(attempt, counts));
-        let has_more = grants.policies.len() + grants.roles.len() + grants.nodes.len() + token.rules.len() > 0;
-        require!(
-            granted.is_superset(&least) && granted.is_subset(&most) && !has_more,
-            "login/exact-permissions",
-            [Subject::token(&token.id)],
-            "login {number} was granted {grants:?}, but according to the binding rules it should get only service \
-             permissions, for at least {least:?} and at most {most:?}"
-        );
-        let lifetime = details.expires.map(|expires| expires.saturating_sub(details.created));
-        require!(
-            lifetime == Some(method.ttl).filter(|ttl| !ttl.is_zero())
-                && details.local_to.is_none() == method.is_global
-                && details.auth_method == method.name,
-            "login/token-follows-method",
-            [Subject::token(&token.id)],
-            "login {number} got a token with {details:?}, which does not match its auth method {method:?}"
-        );
-        let existence = Existence { created: Some(world.now()), ..Existence::default() };
-        let (secret, method) = (token.id.clone(), attempt.method);
-        self.tokens.push(Issued { secret, method, expires: details.expires, existence });
-        Ok(())
-    }
-
-    /// Checks that a login was not wrongly denied. A denial is wrong if the auth method and a matching binding rule
-    /// certainly existed throughout the attempt.
-    pub(crate) fn check_denial(&self, number: usize, reason: &str) -> CheckOutcome {
-        let attempt = &self.attempts[number];
-        let method = &self.methods[attempt.method];
-        require!(
-            !method.existence.is_certain(attempt.invoked) || self.identities(attempt, Existence::is_certain).is_empty(),
-            "login/binding-honoured",
-            [],
-            "login {number} was denied ({reason}), but the auth method {} exists and one of its binding rules matches",
-            method.name
-        );
-        Ok(())
-    }
-
-    /// Checks that a login token was still valid when a test request used it successfully.
-    pub(crate) fn check_use(
-        &self,
-        world: &World,
-        access: &AccessPlan,
-        (token, probe): (usize, Probe),
-        call: &OpenCall,
-    ) -> CheckOutcome {
-        // This policy accepts any token while the servers are unreachable.
-        if probe != Probe::Own && access.down_policy == DownPolicy::Allow {
+    /// Checks that a login token was still valid when a call used it successfully.
+    fn check_use(&self, world: &World, call: &OpenCall, token: &Token) -> CheckOutcome {
+        const REVOKED: &str = "login/revoked-token-denied";
+        let host = name(call.host);
+        let asks_leader = matches!(call.call.request, Request::Acl(_));
+        let is_local = is_local_call(world, call);
+        let is_calm_since =
+            |time| is_local && !world.may_miss_primary_since(time) && world.is_connected_since(call.host, time);
+        let is_down = !asks_leader && !is_calm_since(call.invoked);
+        if exempts("login/token-expires", is_down && self.access.down_policy == DownPolicy::Allow) {
             return Ok(());
         }
-        let (token, host) = (&self.tokens[token], name(call.host));
-        let method = &self.methods[token.method];
         require!(
-            probe != Probe::Remote || method.is_global,
-            "login/local-token-stays-local",
-            [Subject::token(&token.secret)],
-            "a datacenter-local token from the auth method {} was accepted in another datacenter",
-            method.name
-        );
-        require!(
-            !token.expires.is_some_and(|expires| has_passed(world, expires, call.invoked)),
+            !world.record.shared.lock::<Ledger>().has_expired(token, call.invoked),
             "login/token-expires",
-            [Host(call.host), Subject::token(&token.secret)],
-            "{host} accepted a token that had expired according to every host's clock ({probe:?})"
+            [Host(call.host), Subject::token(&token.id)],
+            "{host} accepted a token that had expired according to every host's clock"
         );
-        for (revoked, cause) in [(token.existence.deleted, "logout"), (method.existence.deleted, "method's deletion")] {
-            let Some(revoked) = revoked else { continue };
-            let is_late = match probe {
-                Probe::Own => call.invoked > revoked,
-                // Faults may extend the life of a cached token, and the simulation of a secondary datacenter has no
-                // knowledge of WAN faults. The access control drill covers secondary datacenters.
-                Probe::Members => {
-                    call.invoked > revoked + access.token_ttl() + REVOCATION_SLACK
-                        && world.is_primary()
-                        && world.is_calm_since(revoked)
-                }
-                Probe::Remote => false,
-            };
-            require!(
-                !is_late,
-                "login/revoked-token-denied",
-                [Host(call.host), Subject::token(&token.secret)],
-                "{host} accepted a token {:?} after its {cause} was acknowledged ({probe:?})",
-                call.invoked.since(revoked)
-            );
+        require!(
+            is_local || !token.is_stored_locally(),
+            "login/local-token-stays-local",
+            [Subject::token(&token.id)],
+            "a local token was accepted in another datacenter"
+        );
+        let without = acl_states(world, Index(0)).rev().take_while(|state| state.acl.token(&token.id).is_none());
+        let is_late = without.last().is_some_and(|state| {
+            let revoked = world.record.committed_at(state.applied);
+            let is_overdue = call.invoked > revoked + self.access.token_ttl() + REVOCATION_SLACK;
+            if asks_leader {
+                state.applied <= call.floor
+            } else {
+                is_overdue && !exempts(REVOKED, !is_calm_since(revoked))
+            }
+        });
+        require!(
+            !is_late,
+            REVOKED,
+            [Host(call.host), Subject::token(&token.id)],
+            "{host} accepted a token after a logout, a restore or the deletion of its auth method had removed it"
+        );
+        Ok(())
+    }
+}
+
+/// Checks that the JWT and the binding rules entitle a request to the login in the log entry at `index`.
+fn check_entitled(world: &World, index: Index, login: &store::acl::VerifiedLogin) -> CheckOutcome {
+    let token = &login.token;
+    // The payload of a JWT follows a dot, and begins with `{"` in base64.
+    require!(
+        !format!("{login:?}").contains(".eyJ"),
+        "login/jwt-not-logged",
+        [Entry(index)],
+        "entry {index} contains a JWT"
+    );
+    let attempts = world.record.shared.lock::<Attempts>();
+    let Some(attempt) = attempts.marked_in(&token.description) else { return Ok(()) };
+    let time_of_day = world.record.shared.lock::<Ledger>().earliest_time_of_day(attempt.invoked);
+    require!(
+        attempt.flaw.is_none() && time_of_day <= attempt.expires + CLOCK_SKEW + CLOCK_MARGIN,
+        "login/valid-jwt",
+        [Entry(index)],
+        "entry {index} is a login whose JWT has a flaw, or had expired according to every host's clock: {attempt:?}"
+    );
+    let grants = &token.grants;
+    let granted: BTreeSet<String> = grants.services.iter().map(|service| service.name.clone()).collect();
+    require!(
+        !granted.is_empty(),
+        "login/needs-binding",
+        [Entry(index)],
+        "entry {index} is a login that no rule matches"
+    );
+    let methods: Vec<_> = acl_states(world, attempt.floor)
+        .filter(|state| {
+            state.applied < index && state.acl.bound_services(&attempt.method, &attempt.claims()) == granted
+        })
+        .filter_map(|state| state.acl.methods.get(&attempt.method))
+        .collect();
+    let has_more = grants.policies.len() + grants.roles.len() + grants.nodes.len() + login.rules.len() > 0;
+    require!(
+        !methods.is_empty() && !has_more,
+        "login/exact-permissions",
+        [Entry(index)],
+        "entry {index} grants {grants:?}, which no recent version of the binding rules gives to {attempt:?}"
+    );
+    let settings = (&token.auth_method, token.ttl.unwrap_or_default(), token.local_to.is_none());
+    require!(
+        methods.iter().any(|method| (&method.name, method.max_token_ttl, method.is_global()) == settings),
+        "login/token-follows-method",
+        [Entry(index)],
+        "entry {index} creates {token:?}, which does not match its auth method {:?}",
+        methods[0]
+    );
+    Ok(())
+}
+
+/// Checks that a denied login lacked its auth method or a matching binding rule at some point.
+fn check_denial(world: &World, login: &acl::Login) -> CheckOutcome {
+    let attempts = world.record.shared.lock::<Attempts>();
+    let Some(attempt) = login.meta.values().find_map(|value| attempts.marked_in(value)) else { return Ok(()) };
+    // A restore can replace a method with an older one of the same name.
+    let created = |tables: &Tables| tables.methods.get(&attempt.method).map(|method| method.create_index);
+    let first = created(&world.record.model.at(attempt.floor).acl);
+    let denies = |tables: &Tables| {
+        created(tables) != first || tables.bound_services(&attempt.method, &attempt.claims()).is_empty()
+    };
+    require!(
+        acl_states(world, attempt.floor).any(|state| denies(&state.acl)),
+        "login/binding-honoured",
+        [],
+        "the login was denied, but its auth method exists and a binding rule matches {attempt:?}"
+    );
+    Ok(())
+}
+
+impl Checker for Logins {
+    fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+        let model = &world.record.model;
+        for step in model.steps(std::mem::replace(&mut self.checked, model.applied()), model.applied()) {
+            if let Some(Command::Acl(store::acl::Command::Auth { command, stamp })) = &step.command
+                && let AuthCommand::Login(login) = &**command
+            {
+                check_entitled(world, step.state.applied, login)?;
+                let token = step.state.acl.token(&stamp.secret.to_string());
+                self.issued.extend(token.map(|token| (token.id.clone(), token.clone())));
+            }
         }
         Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        match (&call.call.request, answer) {
+            (Request::Acl(acl::Request::Auth(change)), Answer::Reply(Err(Error::LoginDenied(_)))) => match &**change {
+                AuthChange::Login(login) => check_denial(world, login),
+                _ => Ok(()),
+            },
+            (_, Answer::Reply(Ok(response))) if shows_anything(response) => {
+                self.issued.get(secret_of(call)).map_or(Ok(()), |token| self.check_use(world, call, token))
+            }
+            _ => Ok(()),
+        }
     }
 }

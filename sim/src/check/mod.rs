@@ -45,7 +45,7 @@ pub(crate) mod window;
 
 pub use crate::kernel::checker::{CheckOutcome, Checker};
 pub(crate) use crate::kernel::ensure;
-pub(crate) use crate::kernel::oracle::{acl, lock, model, raft, session};
+pub(crate) use crate::kernel::oracle::{lock, model, raft, session};
 use crate::plan::Plan;
 
 /// Returns the checkers used in every run. The [kernel](crate::kernel) checks raft's safety properties before these

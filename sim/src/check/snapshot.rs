@@ -45,14 +45,12 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         );
     }
     require!(
-        model.ignores_tokens
-            || !model.restores().is_empty()
-            || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
+        state.acl.matches(&store.contents()),
         "store/tokens-match-log",
         [],
-        "the store has the tokens {:?}, but the log implies {:?}",
-        store.tokens().collect::<Vec<_>>(),
-        model.tokens.all(at).collect::<Vec<_>>()
+        "the store has the ACL records {:?}, but the log implies {:?}",
+        lictor_model::acl::Tables::of(&store.contents(), store.protocol()),
+        state.acl
     );
     Ok(())
 }

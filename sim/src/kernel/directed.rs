@@ -159,8 +159,6 @@ impl World {
         record.reads = Reads::new(self.hosts.len());
         record.keep_commands();
         record.model.has_repeated_values = true;
-        // The token model supports only the commands that the workloads send.
-        record.model.ignores_tokens = true;
         let mut checkers = checkers.into_iter().map(Some).collect();
         if self.group_count() == 0 {
             mem::swap(&mut self.record, &mut record);

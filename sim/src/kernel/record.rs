@@ -40,8 +40,6 @@ pub(crate) struct Record {
     next_writer: usize,
     /// All committed commands; `None` if no checker needs them.
     commands: Option<Vec<(Index, Bytes)>>,
-    /// The number of commands that the access control checker has consumed.
-    taken: usize,
     /// The state that the workloads and checkers of all datacenters share.
     pub(crate) shared: Shared,
 }
@@ -50,15 +48,14 @@ impl Record {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             raft: Watcher::new(plan.hosts.len()),
-            model: Model::new(plan.is_secondary()),
+            model: Model::default(),
             committed_at: Vec::new(),
             reads: Reads::new(plan.servers()),
             promises: Promises::default(),
             liveness_since: None,
             history: Vec::new(),
             next_writer: FIRST_WRITER,
-            commands: (plan.has_access_control() || plan.has("filters")).then(Vec::new),
-            taken: 0,
+            commands: plan.has("filters").then(Vec::new),
             shared: Shared::default(),
         }
     }
@@ -80,14 +77,6 @@ impl Record {
             }
         }
         Ok(())
-    }
-
-    /// Returns the commands that were committed since the last call. Commands are returned only if the plan has access
-    /// control.
-    pub(crate) fn take_commands(&mut self) -> Vec<(Index, Bytes)> {
-        let fresh = self.commands()[self.taken..].to_vec();
-        self.taken += fresh.len();
-        fresh
     }
 
     /// Returns all committed commands that have been retained.

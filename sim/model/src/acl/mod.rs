@@ -14,6 +14,7 @@ mod changes;
 mod login;
 mod queries;
 mod replica;
+pub mod requests;
 mod rights;
 #[cfg(test)]
 mod tests;

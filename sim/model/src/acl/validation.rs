@@ -1,25 +1,27 @@
 //! Models how a server validates changes to tokens, policies and roles before it appends them to the log.
 
 use lictor_core::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
+use lictor_core::config::Limits;
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-/// The minimum and maximum lifetime of a token.
+/// The minimum and maximum lifetime of a token that the generated requests assume.
 pub const LIFETIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(24 * 3_600));
 
 /// Rules that cannot be parsed. Clients send no other unparsable rules.
 pub const INVALID_RULES: &str = "key \"\" { policy = \"maybe\" }";
 
-/// The name of the only datacenter.
+/// The name of the primary datacenter.
 pub const DATACENTER: &str = "dc1";
 
 /// Finds the defects in an ACL change, and returns a substring of the expected error for each. Ignores defects that
 /// depend on the stored records.
-pub fn flaws(change: &Change) -> Vec<&'static str> {
+pub fn flaws(change: &Change, limits: &Limits) -> Vec<&'static str> {
     let checks = match change {
         Change::Bootstrap { secret } => of_secret(secret),
         Change::CreateToken(token) => {
-            [of_new_token(token), of_secret(&token.secret), of_grants(&token.grants, token.local_to.is_some())].concat()
+            [of_new_token(token, limits), of_secret(&token.secret), of_grants(&token.grants, token.local_to.is_some())]
+                .concat()
         }
         Change::UpdateToken(token) => of_grants(&token.grants, token.local_to.is_some()),
         Change::SetPolicy(policy) => {
@@ -53,12 +55,12 @@ fn of_secret(secret: &str) -> Checks {
     ]
 }
 
-fn of_new_token(token: &TokenSpec) -> Checks {
+fn of_new_token(token: &TokenSpec, limits: &Limits) -> Checks {
     vec![
         (!token.accessor.is_nil() && is_reserved(token.accessor), "reserved"),
         (token.ttl.is_some() && token.expires.is_some(), "cannot both be set"),
-        (token.ttl.is_some_and(|ttl| ttl < LIFETIME.0), "cannot be less than"),
-        (token.ttl.is_some_and(|ttl| ttl > LIFETIME.1), "cannot be more than"),
+        (token.ttl.is_some_and(|ttl| ttl < limits.token_ttl_min), "cannot be less than"),
+        (token.ttl.is_some_and(|ttl| ttl > limits.token_ttl_max), "cannot be more than"),
         (token.expires == Some(Duration::ZERO), "cannot be before"),
     ]
 }
@@ -92,7 +94,9 @@ pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<
 /// Converts a valid change to the normalized form that must appear in the log. That form has one identity per service
 /// and per node, and an explicit datacenter.
 pub fn normalized(mut change: Change) -> Change {
-    if let Change::CreateToken(TokenSpec { local_to: Some(datacenter), .. }) = &mut change {
+    if let Change::CreateToken(TokenSpec { local_to: Some(datacenter), .. }) = &mut change
+        && datacenter.is_empty()
+    {
         DATACENTER.clone_into(datacenter);
     }
     let grants = match &mut change {

@@ -11,11 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::catalog::{Check, Node};
+
 use lictor_core::id::Index;
 use lictor_core::registrations::Registrations;
-use lictor_core::store::{Contents, Store};
+use lictor_core::store::Contents;
+use lictor_model::State;
 
-use super::rights::Need;
+use super::needs::Need;
 
 /// A marker for data from hostile clients. These clients include it in the data that they write to an agent.
 pub(crate) const LOCAL_MARK: &str = "written by an intruder";
@@ -37,11 +39,19 @@ fn path(node: &str, id: &str) -> (String, String) {
     (node.to_lowercase(), id.to_lowercase())
 }
 
+/// Returns the rows of a state, except for the ACL records.
+fn rows_of(state: &State) -> Contents {
+    let mut state = state.clone();
+    state.acl = Default::default();
+    let mut rows = state.contents();
+    // A node's modify index also changes with the node's services and checks.
+    rows.nodes.iter_mut().for_each(|node| node.modify_index = Index(0));
+    rows
+}
+
 /// Returns the permissions required to change the store from `before` to `after`.
-pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
-    let (mut old, mut new) = (before.contents(), after.contents());
-    // Ignore a node's modify index, because it also changes when the node's services or checks change.
-    old.nodes.iter_mut().chain(&mut new.nodes).for_each(|node| node.modify_index = Index(0));
+pub(super) fn of_change(before: &State, after: &State) -> Vec<Need> {
+    let [old, new] = [before, after].map(rows_of);
     let mut change = Change { old: &old, new: &new, needs: Vec::new() };
     let removed_nodes = change.nodes();
     let removed_services = change.services();
@@ -49,17 +59,9 @@ pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
     let ended_sessions = change.sessions(&removed_nodes, &changed_checks);
     change.keys_and_queries(&ended_sessions);
     let mut needs = change.needs;
-    for (was, is) in differences(&old.coordinates, &new.coordinates, |row| row.node.to_lowercase()) {
-        let rows = is.or(was).filter(|row| !removed_nodes.contains(&row.node.to_lowercase()));
-        needs.extend(rows.map(|row| Need::write("a coordinate changed", "node", &row.node)));
-    }
-    if (&old.tokens, &old.policies, &old.roles) != (&new.tokens, &new.policies, &new.roles) {
-        needs.push(Need::write("a token, policy or role changed", "acl", ""));
-    }
-    if before.restoring() != after.restoring() {
-        needs.push(Need::write("a snapshot restore made progress", "acl", ""));
-    }
-    if old.autopilot != new.autopilot {
+    let moved = after.nodes().filter(|node| before.coordinate(&node.name) != after.coordinate(&node.name));
+    needs.extend(moved.map(|node| Need::write("a coordinate changed", "node", &node.name)));
+    if before.autopilot != after.autopilot {
         needs.push(Need::write("the autopilot settings changed", "operator", ""));
     }
     needs
@@ -229,11 +231,13 @@ pub(super) fn of_local_change(node: &str, before: &[LocalRow], after: &[LocalRow
 
 #[cfg(test)]
 mod tests {
+    use lictor_core::acl::{Access, Syntax};
     use lictor_core::api::catalog::{Deregistration, Registration, Service};
     use lictor_core::store::Command;
+    use lictor_model::acl::{Rights, Rule};
 
     use super::*;
-    use crate::check::access::rights::Rights;
+    use crate::check::access::needs::first_unmet;
 
     fn registration(service: &str, check: &str) -> Command {
         let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
@@ -262,12 +266,13 @@ mod tests {
 
     #[test]
     fn change_requires_access_to_old_and_new_owner_but_cascade_does_not() {
-        let mut before = Store::default();
-        before.apply(Index(1), registration("pay", "up"));
+        let mut before = State::default();
+        before.apply(&registration("pay", "up"));
         let is_allowed = |rules: &str, command: Command| {
             let mut after = before.clone();
-            after.apply(Index(2), command);
-            Rights::parse(rules).first_unmet(&of_change(&before, &after)).is_none()
+            after.apply(&command);
+            let rights = Rights::new(Rule::parse(rules, Syntax::POLICY).unwrap(), Access::Deny);
+            first_unmet(&rights, &of_change(&before, &after)).is_none()
         };
         let (web, node) = (r#"service "web" { policy = "write" }"#, r#"node "n" { policy = "write" }"#);
         let removal = || Command::Deregister(Deregistration { node: "n".to_owned(), ..Deregistration::default() });

@@ -1,15 +1,15 @@
-//! The access control state that all datacenters in a run share. It holds the history of the primary datacenter's
-//! tokens, and the calls of the hostile clients.
+//! The access control state that all datacenters in a run share. It holds the primary datacenter's ACL tables from
+//! the model, the range of the agents' clocks, and the calls of the hostile clients.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
-
-use lictor_core::api::acl::{Grants, Kind, Token};
+use lictor_core::acl::Access;
+use lictor_core::api::acl::{ANONYMOUS, Token};
 use lictor_core::id::Index;
-use lictor_core::store::Contents;
+use lictor_core::store::Command;
 use lictor_core::time::{Duration, Instant};
+use lictor_model::acl::{Rights, Tables};
+use lictor_model::{State, Step};
 
-use super::rights::Rights;
+use crate::kernel::{OpenCall, World};
 
 /// The prefix of a marker string. Each marker identifies an [`Attempt`] in requests and log entries.
 const MARK: &str = "attempt-";
@@ -20,38 +20,49 @@ const MARK_DIGITS: usize = 7;
 /// How long after its expiration time a token may still be accepted. The margin allows for clock drift.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
+/// Returns whether a log entry may have changed the ACL records.
+pub(crate) const fn changes_acl(step: &Step) -> bool {
+    step.effect.is_restore || matches!(step.command, Some(Command::Acl(_)))
+}
+
+/// Returns the model's state at the log index `low`, and each later state in which the ACL records may differ.
+pub(crate) fn acl_states(world: &World, low: Index) -> impl DoubleEndedIterator<Item = &State> {
+    let model = &world.record.model;
+    let changes = model.steps(low, model.applied()).iter().filter(|step| changes_acl(step));
+    [&**model.at(low)].into_iter().chain(changes.map(|step| &*step.state))
+}
+
+/// Returns the secret of the token that applies to a call.
+pub(crate) fn secret_of(call: &OpenCall) -> &str {
+    call.call.token.as_deref().filter(|secret| !secret.is_empty()).unwrap_or(ANONYMOUS)
+}
+
 /// A call from a hostile client.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
     /// The token's secret, or empty if the call has no token.
     pub(crate) token: String,
     pub(crate) invoked: Instant,
+    /// The number of the datacenter, and the number of the client within it.
+    sender: (usize, usize),
     /// The index of this call's log entry, if it has one. The checker finds the entry by a marker string embedded in
     /// the request.
     pub(super) entered: Option<Index>,
     pub(super) was_refused: bool,
 }
 
-/// One version of a token.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The primary datacenter's ACL tables after a log entry.
+#[derive(Debug)]
 struct Version {
-    rights: Rights,
-    /// The wall-clock time at which the token expires.
-    expires: Option<Duration>,
-    /// For a local token, the only datacenter in which it is valid.
-    local_to: Option<String>,
+    committed: Instant,
+    index: Index,
+    tables: Tables,
 }
 
 /// The access control state shared by all datacenters. All indexes refer to the primary datacenter's log.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// The version history of each token, keyed by its secret. Each version is paired with the index at which it took
-    /// effect. `None` marks a deletion.
-    versions: BTreeMap<String, Vec<(Index, Option<Version>)>>,
-    /// The names of the policies and roles that exist.
-    names: BTreeSet<String>,
-    /// The commit time and index of each entry that changed tokens.
-    changes: Vec<(Instant, Index)>,
+    versions: Vec<Version>,
     /// The history of the lowest applied index among the primary datacenter's running servers. Each element records
     /// when that index changed, and its new value.
     lowest_applied: Vec<(Instant, Index)>,
@@ -59,6 +70,8 @@ pub(crate) struct Ledger {
     frozen_until: Instant,
     /// The wall-clock time at the start of the run, according to the slowest agent clock.
     slowest_clock: Option<Duration>,
+    /// The wall-clock time at the start of the run, according to the fastest agent clock.
+    fastest_clock: Duration,
     pub(crate) attempts: Vec<Attempt>,
 }
 
@@ -69,53 +82,68 @@ impl Ledger {
         format!("{MARK}{:0MARK_DIGITS$}", self.attempts.len())
     }
 
-    /// Records a call from a hostile client, and returns the call's attempt number.
-    pub(crate) fn add_attempt(&mut self, token: &str, invoked: Instant) -> usize {
-        self.attempts.push(Attempt { token: token.to_owned(), invoked, entered: None, was_refused: false });
-        self.attempts.len() - 1
+    /// Records a call that a hostile client is about to send.
+    pub(crate) fn add_attempt(&mut self, sender: (usize, usize), token: &str, invoked: Instant) {
+        self.attempts.push(Attempt { token: token.to_owned(), invoked, sender, entered: None, was_refused: false });
+    }
+
+    /// Returns the record of a call, if the call comes from a hostile client.
+    pub(super) fn attempt_of(&mut self, world: &World, call: &OpenCall) -> Option<&mut Attempt> {
+        let sender = call.is_hostile.then_some((world.datacenter_number(), call.client))?;
+        self.attempts
+            .iter_mut()
+            .rfind(|attempt| attempt.sender == sender)
+            .filter(|attempt| attempt.invoked == call.invoked)
+    }
+
+    /// Returns the primary datacenter's current ACL records.
+    pub(crate) fn tables(&self) -> Tables {
+        self.versions.last().map(|version| version.tables.clone()).unwrap_or_default()
     }
 
     /// Returns whether a token with this secret currently exists.
     pub(crate) fn has_token(&self, secret: &str) -> bool {
-        self.versions.get(secret).and_then(|versions| versions.last()).is_some_and(|(_, version)| version.is_some())
+        self.tables().token(secret).is_some()
     }
 
     /// Returns whether a policy or role with this name currently exists.
     pub(crate) fn has_named(&self, name: &str) -> bool {
-        self.names.contains(name)
+        let tables = self.tables();
+        tables.policy_named(name).or_else(|| tables.role_named(name)).is_some()
     }
 
-    /// Records the current tokens. Called after each log entry that may have changed them.
-    pub(super) fn record_tokens(&mut self, now: Instant, index: Index, contents: &Contents) {
-        self.changes.push((now, index));
-        let policies = contents.policies.iter().map(|policy| policy.name.clone());
-        self.names = policies.chain(contents.roles.iter().map(|role| role.name.clone())).collect();
-        let mut present: BTreeMap<&str, Version> =
-            contents.tokens.iter().map(|token| (token.id.as_str(), version_of(token, contents))).collect();
-        for secret in present.keys() {
-            self.versions.entry((*secret).to_owned()).or_default();
+    /// Makes the primary's ACL records visible to all datacenters.
+    pub(super) fn publish(&mut self, committed: Instant, index: Index, tables: Tables) {
+        self.versions.push(Version { committed, index, tables });
+    }
+
+    /// Records an agent's clock, its pauses and the servers' lag. Together, these limit how stale its tokens can be.
+    pub(super) fn observe(&mut self, world: &World, host: usize) {
+        let now = world.now();
+        let target = &world.hosts[host];
+        if let Some(time) = target.agent.as_ref().and_then(|agent| agent.time_of_day(target.clock.local(now))) {
+            let start = time.saturating_sub(now.since(Instant::ZERO));
+            self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
+            self.fastest_clock = self.fastest_clock.max(start);
         }
-        for (secret, versions) in &mut self.versions {
-            let version = present.remove(secret.as_str());
-            if versions.last().is_none_or(|(_, last)| *last != version) {
-                versions.push((index, version));
+        self.frozen_until = self.frozen_until.max(target.paused_until).max(target.stalled_until);
+        if world.is_primary() && target.config.server {
+            let applied = world.servers().filter_map(|(_, server)| Some(server.view.as_ref()?.index()));
+            let lowest = applied.min().unwrap_or_default();
+            if self.lowest_applied.last().is_none_or(|(_, last)| *last != lowest) {
+                self.lowest_applied.push((now, lowest));
             }
         }
     }
 
-    pub(super) fn record_lowest_applied(&mut self, now: Instant, index: Index) {
-        if self.lowest_applied.last().is_none_or(|(_, last)| *last != index) {
-            self.lowest_applied.push((now, index));
-        }
+    /// Returns whether all clocks agree that a token has expired at the simulated time `at`.
+    pub(crate) fn has_expired(&self, token: &Token, at: Instant) -> bool {
+        token.expires().is_some_and(|expires| self.earliest_time_of_day(at) >= expires + CLOCK_MARGIN)
     }
 
-    pub(super) fn record_freeze(&mut self, until: Instant) {
-        self.frozen_until = self.frozen_until.max(until);
-    }
-
-    pub(super) fn record_clock(&mut self, now: Instant, time_of_day: Duration) {
-        let start = time_of_day.saturating_sub(now.since(Instant::ZERO));
-        self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
+    /// Returns whether a token may have expired at the simulated time `at`, according to any clock.
+    pub(crate) fn may_have_expired(&self, token: &Token, at: Instant) -> bool {
+        token.expires().is_some_and(|expires| self.fastest_clock + at.since(Instant::ZERO) + CLOCK_MARGIN >= expires)
     }
 
     /// Returns the earliest wall-clock time that any agent's clock can show at the simulated time `at`.
@@ -125,7 +153,7 @@ impl Ledger {
 
     /// Returns the index of the last token change committed before `time`.
     pub(super) fn committed_before(&self, time: Instant) -> Index {
-        self.changes.iter().rev().find(|(at, _)| *at < time).map_or(Index(0), |(_, index)| *index)
+        self.versions.iter().rfind(|version| version.committed < time).map_or(Index(0), |version| version.index)
     }
 
     /// Returns the lowest applied index that any server of the primary datacenter has had since `time`.
@@ -148,17 +176,20 @@ impl Ledger {
     /// - It had not expired at the time `since`, according to the slowest agent clock.
     pub(super) fn rights_of(&self, secret: &str, datacenter: &str, oldest: Index, since: Instant) -> Vec<Rights> {
         if secret.is_empty() {
-            return vec![Rights::NONE];
+            return vec![Rights::new(Vec::new(), Access::Deny)];
         }
-        let versions = self.versions.get(secret).map(Vec::as_slice).unwrap_or_default();
-        let first = versions.partition_point(|(from, _)| *from <= oldest).saturating_sub(1);
-        let time_of_day = self.earliest_time_of_day(since);
-        let is_valid = |version: &&Version| {
-            version.expires.is_none_or(|expires| time_of_day < expires + CLOCK_MARGIN)
-                && version.local_to.as_ref().is_none_or(|only| only == datacenter)
-        };
-        let existing = versions[first..].iter().filter_map(|(_, version)| version.as_ref());
-        existing.filter(is_valid).map(|version| version.rights.clone()).collect()
+        let first = self.versions.partition_point(|version| version.index <= oldest).saturating_sub(1);
+        let mut versions: Vec<_> = self.versions[first..]
+            .iter()
+            .filter_map(|version| Some((version.tables.token(secret)?, &version.tables)))
+            .collect();
+        versions.dedup_by(|(token, tables), (earlier, before)| {
+            std::ptr::eq(*token, *earlier)
+                && tables.policies.ptr_eq(&before.policies)
+                && tables.roles.ptr_eq(&before.roles)
+        });
+        let valid = versions.into_iter().filter(|(token, _)| !self.has_expired(token, since));
+        valid.filter_map(|(_, tables)| tables.rights(secret, datacenter, Access::Deny)).collect()
     }
 }
 
@@ -169,29 +200,6 @@ pub(super) fn marked_attempt(bytes: &[u8]) -> Option<usize> {
     marks.filter_map(|window| std::str::from_utf8(window.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok()).max()
 }
 
-fn version_of(token: &Token, contents: &Contents) -> Version {
-    let details = token.details.as_deref().cloned().unwrap_or_default();
-    let mut rules = format!("{}\n", token.rules);
-    add_rules(&details.grants, contents, &mut rules);
-    let rights = if token.kind == Kind::Management { Rights::MANAGEMENT } else { Rights::parse(&rules) };
-    Version { rights, expires: details.expires, local_to: details.local_to }
-}
-
-/// Appends the rules granted by policies, roles and service identities. Node identities are omitted, because only
-/// agents have them and agents' calls are not checked.
-fn add_rules(grants: &Grants, contents: &Contents, rules: &mut String) {
-    for policy in contents.policies.iter().filter(|policy| grants.policies.iter().any(|link| link.id == policy.id)) {
-        let _ = writeln!(rules, "{}", policy.rules.text);
-    }
-    for role in contents.roles.iter().filter(|role| grants.roles.iter().any(|link| link.id == role.id)) {
-        add_rules(&role.grants, contents, rules);
-    }
-    for identity in &grants.services {
-        let _ = writeln!(rules, "service \"{}\" {{ policy = \"write\" }}", identity.name);
-        rules.push_str("service_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\n");
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,7 +208,7 @@ mod tests {
     fn newest_marker_identifies_an_entry() {
         let mut ledger = Ledger::default();
         let first = ledger.next_mark();
-        ledger.add_attempt("", Instant::ZERO);
+        ledger.add_attempt((0, 0), "", Instant::ZERO);
         assert_eq!(marked_attempt(format!("x{}1 {first}", ledger.next_mark()).as_bytes()), Some(1));
         assert_eq!(marked_attempt(b"attempt-none at all"), None);
     }
@@ -208,9 +216,10 @@ mod tests {
     #[test]
     fn deleted_token_is_valid_only_in_older_states() {
         let mut ledger = Ledger::default();
-        let token = Token { id: "t".to_owned(), kind: Kind::Management, ..Token::default() };
-        ledger.record_tokens(Instant::ZERO, Index(3), &Contents { tokens: vec![token], ..Contents::default() });
-        ledger.record_tokens(Instant::ZERO, Index(7), &Contents::default());
+        let mut tables = Tables::default();
+        tables.tokens.insert("t".to_owned(), Token::default().into());
+        ledger.publish(Instant::ZERO, Index(3), tables);
+        ledger.publish(Instant::ZERO, Index(7), Tables::default());
         let versions = |oldest| ledger.rights_of("t", "dc1", Index(oldest), Instant::ZERO).len();
         assert_eq!([0, 6, 7].map(versions), [1, 1, 0]);
         assert!(!ledger.has_token("t"));

@@ -8,35 +8,41 @@
 //!
 //! A denied call must never enter the log. The same applies to a call whose token has no write permissions.
 //!
-//! The checker applies the committed log to its own store, so that it can compare the rows before and after each entry.
+//! The checker compares the model's rows before and after each log entry.
 //! A marker in each request identifies the call's log entry. A deletion cannot carry a marker, so the checker matches
 //! its entry by the command instead. This is possible only if no concurrent call requested the same deletion.
+//!
+//! Two more checkers need no markers, and judge the calls of every workload: `records.rs` and `decisions.rs`.
 
+mod decisions;
 mod effects;
 mod ledger;
+mod needs;
+mod records;
 mod replies;
-mod rights;
 mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use lictor_core::acl::Access;
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::snapshot::Step;
 use lictor_core::api::{Consistency, Error, Reply, Request, Response, acl, catalog, event, kv, prepared, session};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::io::Notice;
-use lictor_core::protocol::Protocol;
 use lictor_core::registrations::RegistrationEvent;
-use lictor_core::store::{self, Command, Store};
+use lictor_core::store::{self, Command};
 use lictor_core::time::{Duration, Instant};
+use lictor_model::State;
+use lictor_model::acl::Rights;
 
 pub(crate) use effects::LOCAL_MARK;
 use effects::LocalRow;
-pub(crate) use ledger::Ledger;
 use ledger::{Attempt, marked_attempt};
+pub(crate) use ledger::{Ledger, acl_states, secret_of};
+use needs::{Need, first_unmet};
+pub(crate) use records::ResetFiles;
 use replies::{Context, Shown};
-use rights::{Need, Rights};
 
 use super::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
@@ -49,6 +55,16 @@ const APPLY_SLACK: Duration = Duration::from_millis(50);
 
 /// Maximum time that a token lookup can be in flight, provided that no agent is paused.
 const RESOLVE_SLACK: Duration = Duration::from_secs(8);
+
+/// Returns the checkers for a cluster that has ACLs enabled. They must precede the checkers that read the [`Ledger`].
+pub(crate) fn checkers() -> Vec<Box<dyn Checker>> {
+    vec![Box::new(records::AclRecords::default()), Box::new(decisions::Decisions::default())]
+}
+
+/// Returns whether a call is for this datacenter.
+pub(crate) fn is_local_call(world: &World, call: &OpenCall) -> bool {
+    call.call.datacenter.as_ref().is_none_or(|name| *name == world.hosts[call.host].config.datacenter)
+}
 
 /// The source of a token's permissions, as seen by an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,16 +81,6 @@ enum Source {
     EitherDatacenter,
     /// A cache or a replica.
     CacheOrReplica,
-}
-
-/// The store after a committed entry.
-#[derive(Debug)]
-struct State {
-    committed: Instant,
-    /// The log entry's command, if it is a deletion. Other requests carry a marker that identifies their log entry. A
-    /// deletion cannot carry a marker, so the checker identifies it by its command.
-    deletion: Option<Command>,
-    store: Store,
 }
 
 /// A call that requests a deletion.
@@ -119,11 +125,9 @@ impl LocalChange {
 #[derive(Debug)]
 pub(crate) struct AccessControl {
     plan: AccessPlan,
-    /// Every version of the store: first the empty store, then one version for each committed command.
-    states: Vec<State>,
+    /// The last log entry that has been checked.
+    checked: Index,
     deletions: BTreeMap<CallId, Deletion>,
-    /// The tokens stored in prepared queries, by query name and ID.
-    query_tokens: BTreeMap<String, String>,
     /// The services and checks registered on each watched agent. The checker watches an agent for as long as the agent
     /// is handling a hostile client's write.
     watched: BTreeMap<usize, Vec<LocalRow>>,
@@ -139,9 +143,9 @@ impl AccessControl {
     pub(crate) fn new(plan: AccessPlan) -> Self {
         Self {
             plan,
-            states: vec![State { committed: Instant::ZERO, deletion: None, store: Store::default() }],
+            checked: Index(0),
             deletions: BTreeMap::new(),
-            query_tokens: BTreeMap::new(),
+
             watched: BTreeMap::new(),
             local_changes: Vec::new(),
             abandoned: BTreeMap::new(),
@@ -171,42 +175,27 @@ impl AccessControl {
         let datacenter = config.acl.datacenter.as_ref().filter(|_| source == Source::Forwarded);
         let mut rights = ledger.rights_of(token, datacenter.unwrap_or(&config.datacenter), oldest, since);
         if source == Source::CacheOrReplica && self.plan.down_policy == DownPolicy::Allow {
-            rights.push(Rights::ALL_BUT_ACL);
+            rights.push(Rights::new(Vec::new(), Access::Write));
         }
         rights
     }
 
-    /// Applies the newly committed log entries to the checker's copy of the store. Also checks each entry that came
-    /// from a hostile client's call. Such entries are recognized by a unique marker string.
-    fn follow_log(&mut self, world: &mut World) -> CheckOutcome {
-        for (index, bytes) in world.record.take_commands() {
-            let command = Command::decode(&bytes, Protocol::NEWEST).map_err(|why| {
-                violation!("access/decodable-entry", [Entry(index)], "cannot decode log entry {index}: {why}")
-            })?;
-            let mut store = self.states[self.states.len() - 1].store.clone();
-            store.apply(index, command.clone());
-            let command = command.unstamped();
-            let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
-            if world.is_primary() && (is_restored || matches!(command, Command::Acl(_))) {
-                world.record.shared.lock::<Ledger>().record_tokens(world.now(), index, &store.contents());
-            }
-            if let Command::Prepared(store::prepared::Command::Create(query)) = &command
-                && !query.token.is_empty()
-            {
-                self.query_tokens.extend([query.name.clone(), query.id.to_string()].map(|n| (n, query.token.clone())));
-            }
-            let deletion = is_deletion(&command).then(|| command.clone());
-            self.states.push(State { committed: world.now(), deletion, store });
-            if let Some(number) = attempt_of(&command, &bytes) {
-                let attempt = {
-                    let attempt = &mut world.record.shared.lock::<Ledger>().attempts[number];
-                    attempt.entered = Some(index);
-                    attempt.clone()
-                };
-                self.check_entry(world, &attempt, self.states.len() - 1, &command)?;
+    /// Checks each newly committed log entry that came from a hostile client's call.
+    fn follow_log(&mut self, world: &World) -> CheckOutcome {
+        let model = &world.record.model;
+        for step in model.steps(std::mem::replace(&mut self.checked, model.applied()), model.applied()) {
+            let Some(command) = &step.command else { continue };
+            let index = step.state.applied;
+            // A marker appears again if another client writes a marked row back.
+            let attempt = attempt_of(command).and_then(|number| {
+                let attempt = &mut world.record.shared.lock::<Ledger>().attempts[number];
+                (*attempt.entered.get_or_insert(index) == index).then(|| attempt.clone())
+            });
+            if let Some(attempt) = attempt {
+                self.check_entry(world, &attempt, index, command)?;
             }
             if matches!(command, Command::Register(_) | Command::RegisterKeepingNode(_) | Command::Deregister(_)) {
-                self.check_serf_health(world, &command)?;
+                Self::check_serf_health(world, index, command)?;
             }
         }
         Ok(())
@@ -214,12 +203,12 @@ impl AccessControl {
 
     /// Checks that a node never loses its `serfHealth` check. A hostile client could try to trick the agent itself into
     /// removing that check.
-    fn check_serf_health(&self, world: &World, command: &Command) -> CheckOutcome {
-        let [.., before, after] = &self.states[..] else { return Ok(()) };
-        for node in world.hosts.iter().map(|host| &host.config.name).filter(|node| after.store.node(node).is_some()) {
-            let has = |store: &Store| store.check(node, SERF_CHECK_ID).is_some_and(|check| check.service_id.is_empty());
+    fn check_serf_health(world: &World, index: Index, command: &Command) -> CheckOutcome {
+        let [before, after] = states_around(world, index);
+        for node in world.hosts.iter().map(|host| &host.config.name).filter(|node| after.node(node).is_some()) {
+            let has = |state: &State| state.check(node, SERF_CHECK_ID).is_some_and(|check| check.service_id.is_empty());
             require!(
-                has(&after.store) || !has(&before.store),
+                has(after) || !has(before),
                 "access/serf-health-kept",
                 [Subject::name(node)],
                 "the command `{command}` removed the {SERF_CHECK_ID} check from node {node}"
@@ -228,10 +217,8 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Checks that a hostile client's call was authorized to write a log entry. `states[position]` holds the store
-    /// after that entry.
-    fn check_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
-        let index = self.states[position].store.index();
+    /// Checks that a hostile client's call was authorized to write the log entry at `index`.
+    fn check_entry(&self, world: &World, attempt: &Attempt, index: Index, command: &Command) -> CheckOutcome {
         let blame = |why: &str| format!("log entry {index} (`{command}`), submitted {}: {why}", holder(&attempt.token));
         require!(
             !attempt.was_refused,
@@ -250,7 +237,11 @@ impl AccessControl {
             "{}",
             blame("the token has no write permissions, but the request was written to the log")
         );
-        let needs = effects::of_change(&self.states[position - 1].store, &self.states[position].store);
+        let [before, after] = states_around(world, index);
+        let mut needs = effects::of_change(before, after);
+        if matches!(command, Command::Acl(_) | Command::Restore { .. }) {
+            needs.push(Need::write("the entry changes ACL records or restores a snapshot", "acl", ""));
+        }
         any_allows(&rights, &needs).map_err(|why| {
             violation!("access/authorized", [Entry(index), Subject::token(&attempt.token)], "{}", blame(&why))
         })
@@ -269,17 +260,19 @@ impl AccessControl {
             return Ok(());
         }
         // A job's coordinator may destroy its session from another datacenter, whose open calls are not visible here.
-        let has_remote_rival = |position: usize| {
+        let has_remote_rival = |before: &State| {
             let Command::DestroySession { id, .. } = command else { return false };
-            let session = self.states[position - 1].store.session(*id);
+            let session = before.session(*id);
             world.plan.datacenter.is_some() && session.is_none_or(|session| session.name.starts_with("Remote Exec"))
         };
-        let first = self.states.partition_point(|state| state.committed <= attempt.invoked);
-        (first..self.states.len())
-            .filter(|position| {
-                self.states[*position].deletion.as_ref() == Some(command) && !has_remote_rival(*position)
-            })
-            .try_for_each(|position| self.check_entry(world, attempt, position, command))
+        let model = &world.record.model;
+        let steps = model.steps(Index(0), model.applied()).iter().rev();
+        steps
+            .take_while(|step| world.record.committed_at(step.state.applied) > attempt.invoked)
+            .filter(|step| step.command.as_ref() == Some(command))
+            .map(|step| step.state.applied)
+            .filter(|index| !has_remote_rival(states_around(world, *index)[0]))
+            .try_for_each(|index| self.check_entry(world, attempt, index, command))
     }
 
     /// Checks that the token may read everything that a reply reveals.
@@ -306,17 +299,25 @@ impl AccessControl {
         // Only a read's rows show when its token was checked. The rows in the reply to a write are newer than the
         // write's authorization.
         let newest = if request.read_options().is_some() { shown.newest } else { Index(0) };
-        let state = self.states.get(self.states.partition_point(|state| state.store.visible_index() < newest));
-        let since = state.map_or(attempt.invoked, |state| state.committed.max(attempt.invoked));
+        let model = &world.record.model;
+        let written = Some(model.log_index(newest))
+            .filter(|index| !has_failed_over && (Index(1)..=model.applied()).contains(index));
+        let since = written.map_or(attempt.invoked, |index| world.record.committed_at(index).max(attempt.invoked));
         let mut rights = self.candidates(world, &attempt.token, source, since);
         let source = match request {
             Request::Cached(_) => Source::CacheOrReplica,
             _ => source,
         };
         if let Request::Prepared(prepared::Request::Execute { name, .. }) = request.unwrapped()
-            && let Some(stored) = self.query_tokens.get(&name.to_lowercase())
+            && any_allows(&rights, &shown.needs).is_err()
         {
-            rights.extend(self.candidates(world, stored, source, since));
+            let low = if source == Source::Leader { call.floor } else { Index(0) };
+            let queries = model.states(low, model.applied()).filter_map(|state| {
+                name.parse().ok().and_then(|id| state.prepared_query(id)).or_else(|| state.prepared_query_for(name))
+            });
+            for stored in queries.map(|query| query.token.clone()).collect::<BTreeSet<_>>() {
+                rights.extend(self.candidates(world, &stored, source, since));
+            }
         }
         if let Response::Txn(outcome) = response {
             outcome.faults.iter().try_for_each(|fault| check_error_text(&fault.what, request, &rights))?;
@@ -333,11 +334,10 @@ impl AccessControl {
             world.open_calls().map(|(_, call)| call).filter(|call| call.host == host && is_local_write(call)).collect();
         let target = &world.hosts[host];
         if let [call] = writes[..]
-            && call.is_hostile
+            && let Some(attempt) = recorded_attempt(world, call)
             && before != after
             && self.abandoned.get(&host) != Some(&target.generation)
         {
-            let attempt = world.record.shared.lock::<Ledger>().attempts[call.client].clone();
             let source = source_of(&call.call.request, world.is_primary(), target.config.server);
             let rights = self.candidates(world, &attempt.token, source, attempt.invoked);
             let (request, token) = (call.call.request.clone(), attempt.token);
@@ -345,21 +345,6 @@ impl AccessControl {
         }
         if writes.iter().any(|call| call.is_hostile) {
             self.watched.insert(host, after);
-        }
-    }
-
-    /// Records the agent's clock, the agent's pauses and the servers' lag. Together, these limit how stale the agent's
-    /// token data can be.
-    fn observe(world: &World, host: usize) {
-        let (now, mut ledger) = (world.now(), world.record.shared.lock::<Ledger>());
-        let target = &world.hosts[host];
-        if let Some(time) = target.agent.as_ref().and_then(|agent| agent.time_of_day(target.clock.local(now))) {
-            ledger.record_clock(now, time);
-        }
-        ledger.record_freeze(target.paused_until.max(target.stalled_until));
-        if world.is_primary() && target.config.server {
-            let applied = world.servers().filter_map(|(_, server)| Some(server.view.as_ref()?.index())).min();
-            ledger.record_lowest_applied(now, applied.unwrap_or_default());
         }
     }
 
@@ -373,12 +358,11 @@ impl AccessControl {
 impl Checker for AccessControl {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.watched.remove(&host);
-        Self::observe(world, host);
+
         self.follow_log(world)
     }
 
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        Self::observe(world, host);
         self.follow_log(world)?;
         self.follow_agent(world, host);
         Ok(())
@@ -394,8 +378,7 @@ impl Checker for AccessControl {
         Ok(())
     }
 
-    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        Self::observe(world, host);
+    fn handle_outputs(&mut self, world: &mut World, _: usize) -> CheckOutcome {
         self.local_changes.drain(..).try_for_each(|change| change.check_authorized(world))
     }
 
@@ -416,14 +399,10 @@ impl Checker for AccessControl {
             }
             return Ok(());
         };
-        if !call.is_hostile {
-            return Ok(());
-        }
-        let attempt = {
-            let attempt = &mut world.record.shared.lock::<Ledger>().attempts[call.client];
+        if let Some(attempt) = world.record.shared.lock::<Ledger>().attempt_of(world, call) {
             attempt.was_refused = is_refusal(reply);
-            attempt.clone()
-        };
+        }
+        let Some(attempt) = recorded_attempt(world, call) else { return Ok(()) };
         if let Some(index) = attempt.entered {
             require!(
                 !attempt.was_refused,
@@ -439,18 +418,30 @@ impl Checker for AccessControl {
 
 /// Returns whether a reply says that the token does not allow the request.
 pub(crate) fn is_refusal(reply: &Reply) -> bool {
-    let is_denial = |text: &str| text.starts_with("Permission denied");
     match reply {
-        Ok(Response::Txn(outcome)) => outcome.faults.iter().any(|fault| is_denial(&fault.what)),
+        // Consul fixes this text, and a failed operation has no typed error.
+        Ok(Response::Txn(outcome)) => outcome.faults.iter().any(|fault| fault.what.starts_with("Permission denied")),
         Ok(_) => false,
-        Err(error) => matches!(error, Error::UnknownToken | Error::RootToken) || is_denial(&error.to_string()),
+        Err(error) => {
+            matches!(error, Error::UnknownToken | Error::RootToken | Error::Bootstrapped { .. })
+                || error.is_permission_denied()
+        }
     }
+}
+
+fn recorded_attempt(world: &World, call: &OpenCall) -> Option<Attempt> {
+    world.record.shared.lock::<Ledger>().attempt_of(world, call).cloned()
+}
+
+/// Returns the model's states before and after a log entry.
+fn states_around(world: &World, index: Index) -> [&State; 2] {
+    [Index(index.0 - 1), index].map(|at| &**world.record.model.at(at))
 }
 
 /// Checks that at least one candidate permission set satisfies all of `needs`.
 fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
     let Some(first) = needs.first() else { return Ok(()) };
-    let unmet: Option<Vec<&Need>> = candidates.iter().map(|rights| rights.first_unmet(needs)).collect();
+    let unmet: Option<Vec<&Need>> = candidates.iter().map(|rights| first_unmet(rights, needs)).collect();
     match unmet.as_deref() {
         None => Ok(()),
         Some([]) => Err(violation!("access/valid-token", [], "the token is revoked, expired or unknown, but {first}")),
@@ -525,21 +516,11 @@ fn is_local_write(call: &OpenCall) -> bool {
 
 /// Returns the attempt number of the hostile call that produced a command, by looking for the call's marker string.
 /// Skips the snapshot chunks of a restore, because a snapshot contains the markers of earlier calls.
-fn attempt_of(command: &Command, bytes: &Bytes) -> Option<usize> {
+fn attempt_of(command: &Command) -> Option<usize> {
     match command {
         Command::Restore { step: Step::Piece { bytes, .. }, .. } if bytes.len() > 16 => None,
-        _ => marked_attempt(bytes),
+        _ => marked_attempt(&command.encode().0),
     }
-}
-
-fn is_deletion(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Kv(store::kv::Command::Delete { .. } | store::kv::Command::DeleteTree { .. })
-            | Command::Deregister(_)
-            | Command::DestroySession { .. }
-            | Command::Prepared(store::prepared::Command::Delete(_))
-    )
 }
 
 /// Returns the log command for a deletion request, or `None` for any other request. The checker normally finds a

@@ -14,10 +14,10 @@ use lictor_core::api::txn::{OpResult, Record};
 use lictor_core::api::{Request, Response, agent, coordinate, event, health, keyring, kv, operator};
 use lictor_core::id::Index;
 
-use super::rights::Need;
+use super::needs::Need;
 
 /// The placeholder that replaces a secret in a reply.
-const REDACTED: &str = "<hidden>";
+pub(super) const REDACTED: &str = "<hidden>";
 
 /// The permissions required to see a reply.
 #[derive(Debug, Default)]

@@ -2,7 +2,6 @@
 //! describe the store with its sessions, locks, nodes and tokens. The models share no logic with the engine. Checkers
 //! and workloads access the models through the [record](super::record) to verify the agents' responses.
 
-pub(crate) mod acl;
 pub(crate) mod lock;
 pub(crate) mod model;
 pub(crate) mod raft;

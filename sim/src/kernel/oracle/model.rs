@@ -18,7 +18,6 @@ use lictor_core::time::Duration;
 use lictor_model::{State, Step, Timeline};
 
 use super::CheckOutcome;
-use super::acl::Tokens;
 use super::lock::Token;
 use super::session::{End, Sessions};
 use crate::kernel::history::writer_of;
@@ -100,14 +99,11 @@ pub(crate) struct Model {
     /// once, so it must be applied at most once.
     written: BTreeMap<usize, Index>,
     pub(crate) sessions: Sessions,
-    pub(crate) tokens: Tokens,
     delays: BTreeMap<Bytes, Vec<Delayed>>,
     /// The session and lock events that have not been checked yet, with their indexes.
     event: Vec<(Index, SessionEvent)>,
     /// The term of the latest leader, and the index of that leader's first entry.
     term_start: (Term, Index),
-    /// Whether the store has tokens that the model does not track, such as tokens replicated from another datacenter.
-    pub(crate) ignores_tokens: bool,
     /// Whether clients may write a value more than once, as directed tests do. Values then do not identify their writers.
     pub(crate) has_repeated_values: bool,
 }
@@ -127,10 +123,6 @@ impl DerefMut for Model {
 }
 
 impl Model {
-    pub(crate) fn new(ignores_tokens: bool) -> Self {
-        Self { ignores_tokens, ..Self::default() }
-    }
-
     /// Returns all versions of a key, oldest first.
     pub(crate) fn versions(&self, key: &[u8]) -> &[Version] {
         self.keys.get(key).map_or(&[], Vec::as_slice)
@@ -173,9 +165,6 @@ impl Model {
             entry.index,
             before.protocol
         );
-        if let Command::Acl(command) = &command {
-            self.tokens.apply(entry.index, command.clone());
-        }
         self.timeline.append(Some(command));
         self.index_sessions(&before);
         self.index_keys(&before);
@@ -283,17 +272,6 @@ impl Model {
     pub(crate) fn forgotten_at(&self, at: Index) -> Index {
         let state = self.at(at);
         self.log_index(state.floor.max(state.restored_at))
-    }
-
-    /// Returns the index of the last change to any key for which `concerns` is true, or 0 if there is none. Ignores
-    /// changes after the index `until`.
-    pub(crate) fn last_change(&self, concerns: impl Fn(&[u8]) -> bool, until: Index) -> Index {
-        let last = |versions: &Vec<Version>| {
-            let known = versions.partition_point(|version| version.index <= until);
-            known.checked_sub(1).map(|last| versions[last].index)
-        };
-        let concerned = self.keys.iter().filter(|(key, _)| concerns(key));
-        concerned.filter_map(|(_, versions)| last(versions)).max().unwrap_or_default()
     }
 
     /// Returns the lock delay that a key had at log index `at`.
@@ -406,31 +384,6 @@ impl Model {
             versions.get(next).map(|version| version.index).filter(|index| *index <= until)
         };
         self.keys.iter().filter(|(key, _)| concerns(key)).filter_map(|(_, versions)| in_range(versions)).min()
-    }
-
-    /// Returns the log indexes of all changes in `(low, high]`. Considers only the keys for which `concerns` returns
-    /// true.
-    pub(crate) fn changes(
-        &self,
-        concerns: impl Fn(&[u8]) -> bool,
-        low: Index,
-        high: Index,
-    ) -> impl Iterator<Item = Index> {
-        let concerned = self.keys.iter().filter(move |(key, _)| concerns(key));
-        let indexes = concerned.flat_map(|(_, versions)| versions.iter().map(|version| version.index));
-        indexes.filter(move |index| low < *index && *index <= high)
-    }
-
-    /// Returns whether the selected keys held exactly `entries` at index `at`. The predicate `concerns` selects the
-    /// keys.
-    pub(crate) fn is_shown(&self, concerns: impl Fn(&[u8]) -> bool, entries: &[Arc<Entry>], at: Index) -> bool {
-        let keys: Vec<(&Bytes, &Vec<Version>)> = self.keys.iter().filter(|(key, _)| concerns(key)).collect();
-        matches(&keys, entries, at)
-    }
-
-    /// Returns the keys that existed at index `at` and match the predicate `concerns`.
-    pub(crate) fn keys_at(&self, concerns: impl Fn(&[u8]) -> bool, at: Index) -> impl Iterator<Item = &Bytes> {
-        self.keys.keys().filter(move |key| concerns(key) && self.row_at(key, at).is_some())
     }
 
     /// Returns the first index in `low..=high` at which a read would have returned exactly `entries`.

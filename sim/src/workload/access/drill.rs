@@ -82,7 +82,7 @@ enum Step {
     Issue(String),
     Revoke(String),
     /// Waits for token replication. Every server in this datacenter must have received the token named by `present`,
-    /// and deleted the token named by `absent`.
+    /// and deleted the token named by `absent`. An incremental replica must have exactly the primary's records.
     AwaitReplica {
         present: String,
         absent: String,
@@ -201,7 +201,7 @@ impl Drill {
         };
         let named = |role: &str| format!("drill {role} {}", world.hosts[0].config.datacenter);
         let [revoked, forgotten, cached, unused] = ["revoked", "forgotten", "cached", "unused"].map(named);
-        let index = super::leader_store(world).map_or(Index(1), |store| store.visible_index());
+        let index = world.record.model.latest().visible_index();
         let (paths, expiry) = (paths(), self.plan.token_ttl() + SLACK);
         let mut script = VecDeque::from([
             Issue(revoked.clone()),
@@ -288,7 +288,9 @@ impl Drill {
             }
             Step::AwaitReplica { present, absent } => {
                 let mut stores = world.servers().filter_map(|(_, host)| host.agent.as_ref()).map(|agent| agent.store());
-                stores.all(|store| store.token(present).is_some() && store.token(absent).is_none())
+                let own = &world.record.model.latest().acl;
+                let is_equal = !own.is_replica() || own.is_copy_of(&world.record.shared.lock::<Ledger>().tables());
+                is_equal && stores.all(|store| store.token(present).is_some() && store.token(absent).is_none())
             }
             Step::Grant(probes, _) | Step::Refuse(probes, _) => {
                 for probe in probes.drain(..) {

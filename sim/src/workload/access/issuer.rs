@@ -3,31 +3,27 @@
 //! hostile client's short-lived tokens.
 
 use lictor_core::acl::Enforced;
-use lictor_core::api::acl::{Change, Request, TokenSpec};
+use lictor_core::api::acl::{Change, Request, Token, TokenSpec};
 use lictor_core::config::{self, Config};
 use lictor_core::id::CallId;
-use lictor_core::rng::Rng;
+use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 
 use super::Board;
 use super::tokens::{self, FILES, Holder, NARROW, OUTSIDER, PROFILES, ROLE, accessor, change, secret, service_token};
-use super::{AccessPlan, DownPolicy, TENANT, any_host};
-use crate::check::access::AccessControl;
-use crate::check::access::Ledger;
+use super::{AccessPlan, DownPolicy, TENANT};
+use crate::check::access::{self, AccessControl};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::workload::client::{Client, Step, Traffic, Turn};
 use crate::workload::registrations::SERVICE_NAMES;
 use crate::workload::tokens::MASTER;
 use crate::workload::{HostChange, Workload};
 
-/// The ID of the timer that creates missing permanent tokens.
-const PROVIDE: u64 = 0;
+/// The interval at which the issuer creates missing permanent tokens.
 const PROVIDE_EVERY: Duration = Duration::from_millis(200);
-
-/// The ID of the timer that creates, changes and revokes short-lived tokens.
-const CHURN: u64 = 1;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -38,7 +34,7 @@ pub(super) const REPLICATION: &str = "replicator";
 #[derive(Debug)]
 pub(super) struct Issuer {
     plan: AccessPlan,
-    rng: Rng,
+    client: Client,
     /// The number of open calls that create or revoke permanent tokens.
     open: usize,
 }
@@ -54,62 +50,85 @@ fn want_agent_token(world: &World, host: usize) {
     world.record.shared.lock::<Board>().wanted.insert(agent_name(config), holder);
 }
 
+/// Returns a token's accessor. The servers choose the accessor of a token that was created before an upgrade.
+fn stored_accessor(world: &World, name: &str) -> uuid::Uuid {
+    world.record.model.latest().acl.token(&secret(name)).map_or_else(|| accessor(name), Token::accessor)
+}
+
 impl Issuer {
     pub(super) fn new(plan: AccessPlan) -> Self {
-        Self { plan, rng: Rng::seeded(0), open: 0 }
+        Self { plan, client: Client::new("provider"), open: 0 }
     }
 
-    fn create(&self, name: &str, holder: &Holder) -> Request {
-        if self.plan.legacy_tokens { holder.set_legacy(name) } else { change(Change::CreateToken(holder.spec(name))) }
+    /// Returns whether tokens get inline rules. Policies need protocol 9.
+    fn is_legacy(&self, world: &World) -> bool {
+        self.plan.legacy_tokens || world.record.model.latest().protocol < Protocol::V9
     }
 
-    fn delete(&self, name: &str) -> Request {
-        match self.plan.legacy_tokens {
+    fn create(&self, world: &World, name: &str, holder: &Holder) -> Request {
+        if self.is_legacy(world) { holder.set_legacy(name) } else { change(Change::CreateToken(holder.spec(name))) }
+    }
+
+    fn delete(&self, world: &World, name: &str) -> Request {
+        match self.is_legacy(world) {
             true => Request::Destroy { id: secret(name) },
-            false => change(Change::DeleteToken(accessor(name))),
+            false => change(Change::DeleteToken(stored_accessor(world, name))),
         }
     }
 
     /// Returns the next requests that the issuer must send. Missing policies are created first, and then the role. Once
     /// these exist, the requests create the missing tokens and delete the revoked ones.
     fn missing(&self, world: &World) -> Vec<Request> {
-        let (ledger, board) = (world.record.shared.lock::<Ledger>(), world.record.shared.lock::<Board>());
-        if !self.plan.legacy_tokens {
-            let policies = PROFILES.iter().filter(|profile| !ledger.has_named(profile.name));
+        let tables = &world.record.model.latest().acl;
+        let board = world.record.shared.lock::<Board>();
+        if tables.token(MASTER).is_none() {
+            return Vec::new();
+        }
+        if !self.is_legacy(world) {
+            let policies = PROFILES.iter().filter(|profile| tables.policy_named(profile.name).is_none());
             let policies: Vec<Request> = policies.map(|profile| profile.create()).collect();
             if !policies.is_empty() {
                 return policies;
             }
-            if !ledger.has_named(ROLE) {
+            if tables.role_named(ROLE).is_none() {
                 return vec![tokens::create_role()];
             }
         }
-        let absent = board.wanted.iter().filter(|(name, _)| !ledger.has_token(&secret(name)));
-        let lingering = board.revoked.iter().filter(|name| ledger.has_token(&secret(name)));
-        absent.map(|(name, holder)| self.create(name, holder)).chain(lingering.map(|name| self.delete(name))).collect()
+        let absent = board.wanted.iter().filter(|(name, _)| !tables.tokens.contains_key(&secret(name)));
+        let lingering = board.revoked.iter().filter(|name| tables.tokens.contains_key(&secret(name)));
+        absent
+            .map(|(name, holder)| self.create(world, name, holder))
+            .chain(lingering.map(|name| self.delete(world, name)))
+            .collect()
     }
+}
 
-    /// Returns a request that creates a short-lived token, or changes or revokes a recent one.
-    fn churn(&mut self, world: &World) -> Request {
-        let holder = self.rng.pick(&NARROW);
+impl Traffic for Issuer {
+    /// Creates a short-lived token, or changes or revokes a recent one.
+    fn next(&mut self, world: &mut World, Turn { rng, .. }: Turn<'_>) -> Option<Step> {
+        if !world.is_primary() {
+            return None;
+        }
+        let holder = rng.pick(&NARROW);
         let mut board = world.record.shared.lock::<Board>();
-        let recent = tokens::short_lived_name(board.short_lived.saturating_sub(1 + self.rng.below(2)));
-        match self.rng.below(8) {
-            0..3 => self.delete(&recent),
-            3 | 4 if self.plan.legacy_tokens => holder.set_legacy(&recent),
-            3 | 4 => change(Change::UpdateToken(holder.spec(&recent))),
+        let choice = rng.below(8);
+        board.short_lived += u64::from(choice >= 5);
+        let name =
+            tokens::short_lived_name(board.short_lived.saturating_sub(if choice >= 5 { 1 } else { rng.between(1, 2) }));
+        let request = match choice {
+            0..3 => self.delete(world, &name),
+            _ if self.is_legacy(world) => holder.set_legacy(&name),
+            3 | 4 => {
+                change(Change::UpdateToken(TokenSpec { accessor: stored_accessor(world, &name), ..holder.spec(&name) }))
+            }
             _ => {
-                let name = tokens::short_lived_name(board.short_lived);
-                board.short_lived += 1;
-                if self.plan.legacy_tokens {
-                    return holder.set_legacy(&name);
-                }
-                let ttl = self.rng.one_in(2).then(|| Duration::from_millis(self.rng.between(500, 3_000)));
+                let ttl = rng.one_in(2).then(|| Duration::from_millis(rng.between(500, 3_000)));
                 let datacenters = world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters as u64);
-                let local_to = self.rng.one_in(5).then(|| datacenter_name(self.rng.below(datacenters) as usize));
+                let local_to = rng.one_in(5).then(|| datacenter_name(rng.below(datacenters) as usize));
                 change(Change::CreateToken(TokenSpec { ttl, local_to, ..holder.spec(&name) }))
             }
-        }
+        };
+        Some(Ask::new(request).within(TIMEOUT).into())
     }
 }
 
@@ -144,11 +163,12 @@ impl Workload for Issuer {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(AccessControl::new(self.plan.clone()))]
+        let mut checkers = access::checkers();
+        checkers.push(Box::new(AccessControl::new(self.plan.clone())));
+        checkers
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("issuer", 0);
         (0..world.host_count()).for_each(|host| want_agent_token(world, host));
         if !world.is_primary() {
             return Ok(());
@@ -158,8 +178,7 @@ impl Workload for Issuer {
         let narrow = NARROW.into_iter().enumerate().map(|(number, holder)| (tokens::narrow_name(number), holder));
         let replication = (REPLICATION.to_owned(), Holder::Replication);
         world.record.shared.lock::<Board>().wanted.extend(services.chain(policies).chain(narrow).chain([replication]));
-        world.set_timer(PROVIDE_EVERY, PROVIDE);
-        world.set_timer(PROVIDE_EVERY, CHURN);
+        world.set_timer(PROVIDE_EVERY, 0);
         Ok(())
     }
 
@@ -173,26 +192,20 @@ impl Workload for Issuer {
         Ok(())
     }
 
-    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        let host = any_host(world, &mut self.rng);
-        if timer == PROVIDE {
-            world.set_timer(PROVIDE_EVERY, PROVIDE);
-            if self.open == 0 && world.leader().is_some() {
-                for request in self.missing(world) {
-                    self.open += usize::from(world.ask(host, Ask::new(request).within(TIMEOUT)).is_some());
-                }
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        world.set_timer(PROVIDE_EVERY, 0);
+        if self.open == 0 && world.leader().is_some() {
+            let host = self.client.pick_host(world);
+            for request in self.missing(world) {
+                let step = Step::from(Ask::new(request).within(TIMEOUT)).at(host);
+                self.open += usize::from(self.client.send(world, step)?.is_some());
             }
-        } else if world.has_clients() {
-            let (low, high) = self.plan.pause_ms;
-            world.set_timer(Duration::from_millis(self.rng.between(low, high) * 20 + 1), CHURN);
-            let request = self.churn(world);
-            world.ask(host, Ask::new(request).by(CHURN as usize).within(TIMEOUT));
         }
         Ok(())
     }
 
-    fn handle_answer(&mut self, _: &mut World, _: CallId, call: OpenCall, _: Answer) -> CheckOutcome {
-        self.open -= usize::from(call.client != CHURN as usize);
-        Ok(())
+    fn handle_answer(&mut self, _: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        self.open -= 1;
+        self.client.receive(id, &call, &answer)
     }
 }

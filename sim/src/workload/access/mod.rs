@@ -21,14 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::rng::Rng;
 
-pub(crate) use tenant::is_tenants;
 use tokens::Holder;
 pub(crate) use tokens::service_token;
 
+use super::client::Clients;
 use super::{Workload, json, resolvers};
 pub use crate::check::access::{AccessPlan, DownPolicy};
 use crate::check::access::{EXTERNAL, TENANT};
-use crate::kernel::World;
+
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
 
@@ -52,8 +52,7 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
         token_ttl_ms: *rng.pick(&[500, 2_000, 5_000]),
         down_policy: *rng.pick(&[Allow, Deny, Deny, ExtendCache, ExtendCache, ExtendCache]),
         replicates: !rng.one_in(3) || plan.has(super::login::KEY),
-        // The previous release does not support policies.
-        legacy_tokens: rng.one_in(5) || plan.has("upgrade"),
+        legacy_tokens: rng.one_in(5),
         pause_ms: (pause / 4, pause),
     });
     // No datacenter can recover before the primary, so the faults end at the same time in all datacenters.
@@ -83,10 +82,12 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
 /// Builds the access control workloads. `Drill`, a scripted test of token revocation, must come last because it starts
 /// only after all other workloads have converged.
 pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 4] {
+    let slowed =
+        |factor: u64| (plan.pause_ms.0.saturating_mul(factor).max(1), plan.pause_ms.1.saturating_mul(factor).max(1));
     [
-        Box::new(issuer::Issuer::new(plan.clone())),
-        Box::new(tenant::Tenant::new()),
-        Box::new(hostile::Hostile::new(plan.clone())),
+        Clients::boxed(issuer::Issuer::new(plan.clone()), 1, slowed(20)),
+        Clients::boxed(tenant::Tenant, 3, (60, 300)),
+        Clients::boxed(hostile::Hostile::new(plan.clone()), hostile::CLIENTS, slowed(hostile::CLIENTS as u64 / 2 + 2)),
         Box::new(drill::Drill::new(plan.clone())),
     ]
 }
@@ -107,13 +108,4 @@ pub(crate) struct Board {
     pub(crate) is_calm: bool,
     /// The datacenters that a scripted test has partitioned from the primary datacenter.
     pub(crate) isolated: BTreeSet<usize>,
-}
-
-/// Returns the leader's store, from which the workloads learn which objects exist.
-fn leader_store(world: &World) -> Option<&lictor_core::store::Store> {
-    world.agent(world.leader()?).map(lictor_core::agent::Agent::store)
-}
-
-fn any_host(world: &World, rng: &mut Rng) -> usize {
-    rng.below(world.host_count() as u64) as usize
 }

@@ -16,12 +16,13 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-use super::{any_host, leader_store, service_token};
+use super::service_token;
 use crate::check::CheckOutcome;
 use crate::check::access::{EXTERNAL, LOCAL_MARK, TENANT};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Ask, World};
 use crate::workload::Workload;
+use crate::workload::client::{Step, Traffic, Turn};
 
 /// A name that two clients share on purpose. The hostile client uses it as a service name, and the legitimate client
 /// (the tenant) uses it as the ID of a service instance.
@@ -36,12 +37,10 @@ pub(super) const NODE_CHECK: &str = "fan";
 /// The name of the prepared query that embeds the tenant's token.
 pub(super) const OPEN_QUERY: &str = "payroll-open";
 
-pub(super) const TTL: Duration = Duration::from_secs(36_000);
+/// The timeout of a write to an agent. The checker cannot attribute an agent's changes once such a write is abandoned.
+pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Returns whether a service belongs to the tenant or to the hostile client.
-pub(crate) fn is_tenants(service: &str) -> bool {
-    service.eq_ignore_ascii_case(TENANT) || service.to_lowercase().starts_with(SHOP)
-}
+pub(super) const TTL: Duration = Duration::from_secs(36_000);
 
 /// Returns an external node whose ID is derived from its name.
 pub(super) fn external_node(name: &str) -> Node {
@@ -51,24 +50,17 @@ pub(super) fn external_node(name: &str) -> Node {
 
 /// The tenant workload.
 #[derive(Debug)]
-pub(super) struct Tenant {
-    rng: Rng,
-}
+pub(super) struct Tenant;
 
 impl Tenant {
-    pub(super) fn new() -> Self {
-        Self { rng: Rng::seeded(0) }
-    }
-
     /// Picks one of the tenant's two service instances, and returns its ID and the ID of its check.
-    fn instance(&mut self) -> (String, String) {
-        if self.rng.one_in(2) { (TENANT.into(), format!("service:{TENANT}")) } else { (SHOP.into(), SHOP_CHECK.into()) }
+    fn instance(rng: &mut Rng) -> (String, String) {
+        if rng.one_in(2) { (TENANT.into(), format!("service:{TENANT}")) } else { (SHOP.into(), SHOP_CHECK.into()) }
     }
 
-    fn draw(&mut self, world: &World) -> Ask {
+    fn draw(rng: &mut Rng, world: &World) -> Ask {
         let node = external_node(TENANT);
-        let store = leader_store(world);
-        let session = store.and_then(|store| store.sessions().find(|session| session.node == node.name));
+        let session = world.record.model.latest().sessions().find(|session| session.node == node.name);
         let local_check = |id: String| CheckDefinition {
             name: id.clone(),
             id,
@@ -77,17 +69,21 @@ impl Tenant {
             ttl: TTL,
             ..CheckDefinition::default()
         };
-        let request: Request = match self.rng.below(12) {
+        let request: Request = match rng.below(12) {
             0..3 => {
-                let (id, check) = self.instance();
+                let (id, check) = Self::instance(rng);
                 let checks = vec![local_check(check)];
                 let service = ServiceDefinition { id, name: TENANT.to_owned(), checks, ..ServiceDefinition::default() };
                 return Ask::new(agent::Request::RegisterService(Box::new(service)))
-                    .with_token(Some(service_token(TENANT)));
+                    .with_token(Some(service_token(TENANT)))
+                    .within(LOCAL_TIMEOUT);
             }
-            3 => agent::Request::RegisterCheck(Box::new(local_check(NODE_CHECK.to_owned()))).into(),
+            3 => {
+                let check = Box::new(local_check(NODE_CHECK.to_owned()));
+                return Ask::new(agent::Request::RegisterCheck(check)).within(LOCAL_TIMEOUT);
+            }
             4..7 => {
-                let (id, check_id) = self.instance();
+                let (id, check_id) = Self::instance(rng);
                 let check = |id, service_id| Check { id, service_id, status: PASSING.to_owned(), ..Check::default() };
                 let checks = vec![check(check_id, id.clone()), check(NODE_CHECK.to_owned(), String::new())];
                 let service = Some(Service { id, name: TENANT.to_owned(), ..Service::default() });
@@ -99,12 +95,12 @@ impl Tenant {
                 session::Request::Create(session).into()
             }
             7 | 8 => {
-                let key = Bytes::from(*self.rng.pick(&["pay/payroll", "pay/deep/payroll", "shop/secret"]));
+                let key = Bytes::from(*rng.pick(&["pay/payroll", "pay/deep/payroll", "shop/secret"]));
                 let mode = session.map_or(PutMode::Set, |session| PutMode::Acquire(session.id.to_string()));
                 kv::Request::Put { key, value: Bytes::from_static(b"private"), flags: 0, mode }.into()
             }
             9 | 10 => {
-                let name = *self.rng.pick(&[TENANT, OPEN_QUERY]);
+                let name = *rng.pick(&[TENANT, OPEN_QUERY]);
                 let token = if name == OPEN_QUERY { service_token(TENANT) } else { String::new() };
                 let service = prepared::Service { service: TENANT.to_owned(), ..prepared::Service::default() };
                 prepared::Request::Create(Box::new(Query { name: name.to_owned(), token, service, ..Query::default() }))
@@ -112,7 +108,7 @@ impl Tenant {
             }
             _ => event::Request::Fire(Event { name: TENANT.to_owned(), ..Event::default() }).into(),
         };
-        Ask::new(request).within(Duration::from_secs(600))
+        Ask::new(request)
     }
 
     /// Removes the hostile client's services and checks from an agent and from the agent's catalog node. These objects
@@ -127,13 +123,13 @@ impl Tenant {
             .chain(checks.map(|check| agent::Request::DeregisterCheck { id: check.id.clone() }.into()))
             .collect();
         let node = &world.hosts[host].config.name;
-        let stored = leader_store(world).into_iter().flat_map(|store| store.services_of(node));
+        let stored = world.record.model.latest().services_of(node);
         requests.extend(stored.filter(|service| is_hostile(&service.name)).map(|service| {
             let what = Deregistration { node: node.clone(), service_id: service.id.clone(), check_id: String::new() };
             catalog::Request::Deregister(what).into()
         }));
         for request in requests {
-            world.ask(host, Ask::new(request).within(Duration::from_secs(600)));
+            world.ask(host, Ask::new(request).within(LOCAL_TIMEOUT));
         }
     }
 }
@@ -143,23 +139,20 @@ impl Workload for Tenant {
         "tenant"
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("tenant", 0);
-        world.set_timer(Duration::from_millis(500), 0);
-        Ok(())
+    fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        self.handle_timer(world, 0)
     }
 
     fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
-        if !world.has_clients() {
-            (0..world.host_count()).for_each(|host| Self::clean(world, host));
-            world.set_timer(Duration::from_secs(1), 0);
-            return Ok(());
-        }
-        let (host, ask) = (any_host(world, &mut self.rng), self.draw(world));
-        world.ask(host, ask);
-        // Slow down over time: the objects must be created early, and later only need repairs.
-        let longest = 100 + world.now().as_nanos() / 30_000_000;
-        world.set_timer(Duration::from_millis(self.rng.between(20, longest)), 0);
+        (0..world.host_count()).for_each(|host| Self::clean(world, host));
+        world.set_timer(Duration::from_secs(1), 0);
         Ok(())
+    }
+}
+
+impl Traffic for Tenant {
+    fn next(&mut self, world: &mut World, Turn { rng, .. }: Turn<'_>) -> Option<Step> {
+        // Slow down over time: the objects must be created early, and later only need repairs.
+        rng.one_in(1 + world.now().as_nanos() / 4_000_000_000).then(|| Self::draw(rng, world).into())
     }
 }

@@ -12,11 +12,12 @@ use lictor_api::audit::{Accessors, Entry};
 use lictor_api::{Api, Options, Peer, Question, Translation};
 use lictor_core::api::{Reply, Response};
 use lictor_core::id::CallId;
-use lictor_core::rng::Rng;
+
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::client::{Client, Step};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
@@ -34,7 +35,7 @@ pub(super) const KIND: Kind = Kind {
     build: |_, settings| {
         Ok(Box::new(Audit {
             settings: read(settings)?,
-            rng: Rng::seeded(0),
+            client: Client::new("audit"),
             agents: Vec::new(),
             open: BTreeMap::new(),
             accessors: BTreeSet::new(),
@@ -99,7 +100,7 @@ enum Stage {
 #[derive(Debug)]
 struct Audit {
     settings: Settings,
-    rng: Rng,
+    client: Client,
     agents: Vec<Audited>,
     open: BTreeMap<CallId, Exchange>,
     /// The accessors that servers have stored or returned for the management token, as JSON strings.
@@ -145,11 +146,13 @@ impl Audit {
     }
 
     fn start_request(&mut self, world: &mut World) -> CheckOutcome {
-        let host = self.rng.below(world.host_count() as u64) as usize;
+        let host = self.client.pick_host(world);
         let config = &world.hosts[host].config;
-        let token = config.acl.master_token.as_deref().filter(|_| !self.rng.one_in(3)).unwrap_or(UNKNOWN_TOKEN);
+        let token =
+            config.acl.master_token.as_deref().filter(|_| !self.client.rng(world).one_in(3)).unwrap_or(UNKNOWN_TOKEN);
         let has_unknown_token = config.acl.is_on() && token == UNKNOWN_TOKEN;
-        let requests::Drawn { method, target, body, mut expected } = requests::draw(&mut self.rng, has_unknown_token);
+        let requests::Drawn { method, target, body, mut expected } =
+            requests::draw(self.client.rng(world), has_unknown_token);
         let request = || {
             let builder = http::Request::builder().method(method).uri(format!("/v1/{target}"));
             builder.header("x-consul-token", token).body(Bytes::from(body.clone())).expect("the request is valid")
@@ -178,7 +181,7 @@ impl Audit {
         };
         let ask = Ask::of(call.clone()).with_token(call.token).within(timeout);
         let ask = if exchange.stage == Stage::Running { ask.audited() } else { ask };
-        self.open.extend(world.ask(host, ask).map(|id| (id, exchange)));
+        self.open.extend(self.client.send(world, Step::from(ask).at(host).direct())?.map(|id| (id, exchange)));
         Ok(())
     }
 
@@ -221,7 +224,6 @@ impl Workload for Audit {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("audit", 0);
         self.agents = (0..world.host_count()).map(|_| self.new_agent()).collect();
         world.set_timer(POLL, 0);
         Ok(())
@@ -244,9 +246,9 @@ impl Workload for Audit {
         self.note_stored_accessors(world);
         for agent in &mut self.agents {
             agent.log.check_health(world.now())?;
-            agent.hangs_for = if self.rng.one_in(100) { 30 } else { agent.hangs_for.saturating_sub(1) };
+            agent.hangs_for = if self.client.rng(world).one_in(100) { 30 } else { agent.hangs_for.saturating_sub(1) };
             if agent.hangs_for == 0 {
-                agent.log.advance(world.now(), self.rng.percent(self.settings.failure_percent))?;
+                agent.log.advance(world.now(), self.client.rng(world).percent(self.settings.failure_percent))?;
             }
         }
         if self.open.len() < MAX_OPEN_REQUESTS { self.start_request(world) } else { Ok(()) }

@@ -8,18 +8,20 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use lictor_core::api::acl::AuthChange;
 use lictor_core::id::CallId;
 use lictor_core::time::{Duration, Instant};
 
-use super::clients::{Action, Clients};
-use super::provider::{FAR_FUTURE, Outage};
+use super::provider::Outage;
+use super::requests::{self, Probe, TIMEOUT, Users};
 use crate::check::CheckOutcome;
-use crate::check::access::DownPolicy;
-use crate::check::login::{Attempt, Binding, Probe, REVOCATION_SLACK};
+use crate::check::access::{AccessPlan, DownPolicy};
+use crate::check::login::REVOCATION_SLACK;
 use crate::event_log::name;
-use crate::kernel::{Answer, OpenCall, World};
+use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
 use crate::workload::access::Board;
+use crate::workload::client::{self, Client};
 
 /// The timeout of a step. The first steps may have to wait for the datacenters to reconnect.
 const STEP_LIMIT: Duration = Duration::from_secs(150);
@@ -69,6 +71,10 @@ const SCRIPT: [Step; 19] = [
 /// The drill of one datacenter.
 #[derive(Debug)]
 pub(super) struct Drill {
+    access: AccessPlan,
+    client: Client,
+    /// The number of auth methods that the drill has tried to create.
+    methods: u64,
     steps: VecDeque<Step>,
     /// The time at which the current step began.
     since: Instant,
@@ -84,8 +90,11 @@ pub(super) struct Drill {
 }
 
 impl Drill {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(access: AccessPlan, now: Instant) -> Self {
         Self {
+            access,
+            client: Client::new("login drill"),
+            methods: 0,
             steps: SCRIPT.into_iter().chain([Step::Isolate(false)]).collect(),
             since: now,
             open: BTreeSet::new(),
@@ -100,7 +109,7 @@ impl Drill {
     }
 
     /// Completes or retries the current step once all of its calls have ended.
-    pub(super) fn advance(&mut self, world: &mut World, clients: &mut Clients) -> CheckOutcome {
+    pub(super) fn advance(&mut self, world: &mut World, users: &mut Users) -> CheckOutcome {
         let Some(&step) = self.steps.front().filter(|_| self.open.is_empty()) else { return Ok(()) };
         if std::mem::take(&mut self.is_succeeding) {
             self.steps.pop_front();
@@ -115,53 +124,49 @@ impl Drill {
             self.last_failure
         );
         self.is_succeeding = true;
-        for (host, action) in self.begin(world, clients, step) {
-            self.open.extend(clients.send(world, host, action));
+        for (host, ask) in self.begin(world, users, step) {
+            self.open.extend(self.client.send(world, client::Step::from(ask.within(TIMEOUT)).at(host))?);
         }
         Ok(())
     }
 
-    /// Starts a step, and returns the actions to send, each with its host.
-    fn begin(&mut self, world: &World, clients: &mut Clients, step: Step) -> Vec<(usize, Action)> {
+    /// Starts a step, and returns the calls to send, each with its host.
+    fn begin(&mut self, world: &World, users: &mut Users, step: Step) -> Vec<(usize, Ask)> {
         let hosts: Vec<usize> = world.agents().map(|(host, _)| host).collect();
         // Use the last host, which is a client agent if the cluster has any.
-        let once = |action: Action| hosts.last().map(|host| (*host, action)).into_iter().collect::<Vec<_>>();
-        let method = clients.model.methods.len().saturating_sub(1);
-        let token = clients.model.tokens.len().saturating_sub(1);
+        let once = |ask: Ask| hosts.last().map(|host| (*host, ask)).into_iter().collect::<Vec<_>>();
+        self.methods += u64::from(step == Step::CreateMethod);
+        let method = format!("drill-{}", self.methods);
+        let secret = users.secrets.last().map_or("", String::as_str);
         match step {
-            Step::CreateMethod => return once(clients.new_method(true, Duration::ZERO, false)),
-            Step::CreateRule => return once(clients.new_rule(method, Binding::Service)),
-            Step::DeleteMethod => return once(Action::DeleteMethod(method)),
-            Step::Logout => {
-                // Retry only if the token still exists. If a logout succeeded but its reply was lost, a retry would
-                // fail.
-                let (leader, secret) =
-                    (world.leader().and_then(|host| world.agent(host)), &clients.model.tokens[token].secret);
-                if leader.is_none_or(|leader| leader.store().token(secret).is_some()) {
-                    return once(Action::Logout { token });
-                }
-            }
+            Step::CreateMethod => return once(requests::set_method(&method, Duration::ZERO, false)),
+            Step::CreateRule => return once(requests::set_rule(uuid::Uuid::nil(), &method, false)),
+            Step::DeleteMethod => return once(Ask::new(AuthChange::DeleteMethod(method))),
+            // If a logout succeeded but its reply was lost, a retry would fail.
+            Step::Logout if world.record.model.latest().acl.token(secret).is_none() => {}
+            Step::Logout => return once(requests::logout(secret)),
             Step::Login => {
                 // A new leader may lack the keys: older protocols do not share them, and snapshots omit them.
                 if world.leader() != self.informed_leader {
-                    clients.provider.outage = None;
+                    users.provider.outage = None;
                 }
-                let (invoked, expires, service) = (world.now(), Duration::from_secs(FAR_FUTURE), Some("drill"));
-                let attempt = Attempt { method, invoked, flaw: None, expires, service, is_operator: false };
-                return once(clients.new_login(attempt));
+                return once(users.login(world, requests::valid_attempt(world, &method)));
             }
             Step::Accept | Step::Refuse => {
                 // The down policy `allow` accepts any token that the servers cannot resolve.
-                let skips_caches = step == Step::Refuse && clients.access.down_policy == DownPolicy::Allow;
+                let skips_caches = step == Step::Refuse && self.access.down_policy == DownPolicy::Allow;
                 let probes: &[Probe] = if skips_caches { &[Probe::Own] } else { &[Probe::Own, Probe::Members] };
-                let at = |host: usize| probes.iter().map(move |&probe| (host, Action::Probe { token, probe }));
+                let at = |host: usize| probes.iter().map(move |&probe| (host, probe.ask(world, secret)));
                 return hosts.iter().copied().flat_map(at).collect();
             }
             Step::AwaitCaches => {
-                self.is_succeeding = world.now().since(self.since) > clients.access.token_ttl() + REVOCATION_SLACK;
+                self.is_succeeding = world.now().since(self.since) > self.access.token_ttl() + REVOCATION_SLACK;
             }
-            Step::RotateKey => clients.provider.current_key += 1,
-            Step::SetOutage(outage) => (clients.provider.outage, self.informed_leader) = (outage, world.leader()),
+            Step::RotateKey => users.provider.current_key += 1,
+            Step::SetOutage(outage) => {
+                users.provider.outage = outage;
+                self.informed_leader = world.leader();
+            }
             Step::Isolate(is_cut) => {
                 let (number, mut board) = (world.datacenter_number(), world.record.shared.lock::<Board>());
                 board.isolated.remove(&number);
@@ -171,7 +176,7 @@ impl Drill {
         Vec::new()
     }
 
-    /// Handles the outcome of a call. `has_succeeded` is the result of [`Clients::handle_answer`].
+    /// Handles the outcome of a call. `has_succeeded` is the result of [`Users::note`].
     pub(super) fn handle_answer(
         &mut self,
         id: CallId,
@@ -179,6 +184,7 @@ impl Drill {
         answer: &Answer,
         has_succeeded: bool,
     ) -> CheckOutcome {
+        self.client.receive(id, call, answer)?;
         if !self.open.remove(&id) {
             return Ok(());
         }

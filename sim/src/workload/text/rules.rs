@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use lictor_core::acl::{Policy, Syntax};
+use lictor_core::acl::{Access, Policy, Syntax};
 use lictor_core::hcl::Tree;
 use lictor_core::rng::Rng;
+use lictor_model::acl::{self, MOST_BYTES, MOST_LEVELS, Rights};
 use serde_json::json;
 
 use super::hcl::{self, Language, MARK, STRINGS};
 use super::secrets;
 use super::step::{Step, TRANSLATE, same};
 use crate::check::CheckOutcome;
-use crate::check::acl::{MOST_BYTES, MOST_LEVELS};
 use crate::kernel::rng::RngExt as _;
 use crate::require;
 
@@ -188,18 +188,13 @@ impl Rules {
         rules.map(|(_, rule)| rule).collect()
     }
 
-    /// Returns the access level for an object. An exact match takes precedence, followed by the longest matching
-    /// prefix.
-    fn access(&self, kind: &str, object: &str) -> &'static str {
-        let fold = |name: &str| if matches!(kind, "key" | "event") { name.to_owned() } else { name.to_lowercase() };
-        let rank = |rule: &Rule| match rule.name.map(fold) {
-            None => Some(0),
-            Some(prefix) if self.is_for_prefix(rule) => fold(object).starts_with(&prefix).then_some(prefix.len()),
-            Some(name) => (fold(object) == name).then_some(usize::MAX),
-        };
-        let rules = self.effective_rules().into_iter().filter(|rule| rule.kind == kind);
-        let best = rules.filter_map(|rule| Some((rank(rule)?, precedence(rule.access), rule.access))).max();
-        best.map_or("deny", |(.., access)| access)
+    /// Returns the access level for an object.
+    fn access(&self, kind: &str, object: &str) -> String {
+        let rules = self.effective_rules().into_iter().filter_map(|rule| {
+            let meaning = acl::Rule::new(rule.kind, rule.name.unwrap_or_default(), Access::parse(rule.access)?);
+            Some(meaning.for_prefix(self.is_for_prefix(rule)))
+        });
+        Rights::new(rules.collect(), Access::Deny).level(kind, object).to_string()
     }
 
     /// Returns a token's rules, translated to the policy syntax.
@@ -322,7 +317,7 @@ pub(super) fn check_key_rules(rng: &mut Rng) -> CheckOutcome {
     let all = merged.iter().map(|((is_exact, name), access)| (name.as_bytes().to_vec(), !is_exact, (*access).into()));
     let all: Vec<(Vec<u8>, bool, String)> = all.collect();
     let below = all.iter().filter(|(name, ..)| name.starts_with(key.as_bytes())).map(|(.., access)| access.clone());
-    let expected = (rules.access("key", key).to_owned(), below.collect::<Vec<_>>(), all);
+    let expected = (rules.access("key", key), below.collect::<Vec<_>>(), all);
     let actual = Policy::parse_later(&written).map(|Policy { keys, .. }| {
         let all = keys.rules().map(|(name, is_prefix, access)| (name.to_vec(), is_prefix, word(access)));
         let own = keys.of(key.as_bytes()).map_or_else(|| "deny".to_owned(), word);

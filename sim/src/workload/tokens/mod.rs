@@ -1,30 +1,35 @@
 //! A workload for ACL tokens. Managers create, update, clone and destroy tokens, policies and roles. The other clients
-//! read and write keys and fire events, with or without a token. `verify.rs` checks the responses.
+//! read and write keys and fire events, with or without a token. `check/access` judges the responses.
 
+mod extent;
 mod policies;
-mod verify;
+
+use std::iter::repeat_n;
 
 use bytes::Bytes;
+use lictor_core::acl::Access;
 use lictor_core::api::acl::{ANONYMOUS, NewToken, Records, Request as Acl};
 use lictor_core::api::event::{self, Event as UserEvent};
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
-use lictor_core::api::{Consistency, Read, ReadOptions, Request, Response};
+use lictor_core::api::{Consistency, Error, Read, ReadOptions, Reply, Request, Response};
 use lictor_core::config::{self, Config};
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
+use lictor_model::acl::Rule;
 use serde::{Deserialize, Serialize};
 
-use super::{HostChange, Kind, Workload, json, read};
-use crate::check::CheckOutcome;
-use crate::check::acl::{Access, MOST_BYTES, MOST_LEVELS, Rule, Subject, written};
-use crate::kernel::history::value_of;
+use super::client::{Clients, Habits, Step, Traffic, Turn};
+use super::{Kind, Workload, json, read};
+use crate::check::access::{self, Ledger, is_refusal, secret_of};
+use crate::check::{CheckOutcome, Checker};
+use crate::kernel::history::{concerns, value_of};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
-use crate::rest;
 use crate::stats::{Counts, counts};
+use extent::{Extent, extend_to_limit};
 
 /// The initial management token.
 pub const MASTER: &str = "root";
@@ -49,7 +54,7 @@ pub(super) const KIND: Kind = Kind {
         let settings: TokensPlan = read(settings)?;
         match settings.tokens {
             0 => Err("`tokens` must be at least 1".to_owned()),
-            _ => Ok(Box::new(TokenClients::new(settings))),
+            _ => Ok(TokenClients::boxed(settings)),
         }
     },
 };
@@ -125,64 +130,117 @@ counts! {
 #[derive(Debug)]
 pub struct TokenClients {
     plan: TokensPlan,
-    all: Vec<TokenClient>,
     /// IDs of tokens that may exist.
     known: Vec<String>,
-    /// Rejected requests, which must never take effect.
-    refused: Vec<Request>,
-    clocks: policies::WallClocks,
-    http: rest::Client,
+    /// The last index that a client received. Blocking reads wait for a newer one.
+    index: Index,
     counts: Used,
 }
 
-/// A token client, which sends one call at a time.
-#[derive(Debug)]
-struct TokenClient {
-    manages: bool,
-    host: usize,
-    rng: Rng,
-    /// The random number generator that is used to pad ACL rules until they reach the size limit or the nesting limit.
-    extremes: Rng,
-    busy: Option<CallId>,
-    /// The last index that the client received. Blocking reads wait for a newer one.
-    index: Index,
-}
-
 impl TokenClients {
-    fn new(plan: TokensPlan) -> Self {
+    fn boxed(plan: TokensPlan) -> Box<dyn Workload> {
+        let pauses = repeat_n(plan.change_ms, plan.managers).chain(repeat_n(plan.pause_ms, plan.clients));
+        let habits = pauses.enumerate().map(|(host, (low, high))| Habits {
+            pause_us: (low * 1_000, high * 1_000),
+            host,
+            switches_percent: 25,
+        });
         let known = (0..plan.tokens).map(|n| format!("own-{n}")).collect();
-        Self {
-            plan,
-            all: Vec::new(),
-            known,
-            refused: Vec::new(),
-            clocks: policies::WallClocks::default(),
-            http: rest::Client::default(),
-            counts: Used::default(),
-        }
+        Clients::with_habits(Self { plan, known, index: Index(0), counts: Used::default() }, habits)
     }
 
-    /// Generates a client's next request and the token to send with it.
-    fn draw(&mut self, world: &mut World, n: usize) -> (Option<String>, Request) {
+    /// Counts a reply. Also checks that a rule text is accepted if and only if it is valid.
+    fn count(&mut self, world: &World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
+        let counts = &mut self.counts;
+        let state = world.record.model.latest();
+        match (&call.call.request, reply) {
+            (_, Err(Error::UnknownToken)) => {
+                counts.unknown += 1;
+                counts.expired += u64::from(state.acl.token(secret_of(call)).is_some_and(|it| it.expires().is_some()));
+            }
+            _ if is_refusal(reply) => counts.denied += 1,
+            (Request::Acl(Acl::Set(wanted)), Ok(_) | Err(Error::BadRules(_) | Error::TokenTooLarge { .. })) => {
+                let extent = Extent::of(&wanted.rules);
+                let is_valid = matches!(extent, Extent::Within | Extent::Limit);
+                require!(!is_valid || reply.is_ok(), "token/valid-rules-accepted", [], "valid rules got {reply:?}");
+                require!(
+                    is_valid || reply.is_err(),
+                    "token/invalid-rules-rejected",
+                    [],
+                    "invalid rules were accepted (classified as {extent:?})"
+                );
+                counts.set += u64::from(is_valid);
+                counts.extreme += u64::from(extent == Extent::Limit);
+                counts.excessive += u64::from(extent == Extent::Beyond);
+            }
+            (_, Err(_)) => {}
+            (Request::Acl(Acl::Clone { .. }), _) => counts.cloned += 1,
+            (Request::Acl(Acl::Destroy { .. }), _) => counts.destroyed += 1,
+            (Request::Acl(Acl::Change(_)), _) => counts.linked += 1,
+            (Request::Kv(request), Ok(Response::KvEntries(read))) => {
+                self.index = read.meta.index;
+                counts.read += 1;
+                counts.filtered +=
+                    u64::from(state.keys.keys().filter(|key| concerns(request, key)).count() > read.value.len());
+            }
+            _ => counts.allowed += 1,
+        }
+        Ok(())
+    }
+}
+
+impl Traffic for TokenClients {
+    fn next(&mut self, world: &mut World, Turn { rng, client, .. }: Turn<'_>) -> Option<Step> {
         let writer = world.record.new_writers(MAX_WRITES);
-        let TokenClient { manages, rng, index, .. } = &mut self.all[n];
-        let known = rng.pick(&self.known).clone();
+        let manages = client < self.plan.managers;
         let token = match rng.below(20) {
-            0..17 if *manages => Some(MASTER.to_owned()),
+            0..17 if manages => Some(MASTER.to_owned()),
             0 => Some(MASTER.to_owned()),
             1 => Some("never".to_owned()),
             2..4 => None,
-            _ => Some(known),
+            _ => Some(rng.pick(&self.known).clone()),
         };
         let about = rng.pick(&self.known).clone();
-        let request = match *manages {
+        let mut request = match manages {
             true if rng.one_in(2) => {
-                Acl::Change(Box::new(policies::draw_change(rng, world, &about, writer as u64))).into()
+                let tables = &world.record.model.latest().acl;
+                Acl::Change(Box::new(policies::draw_change(rng, tables, &about, writer as u64))).into()
             }
             true => draw_change(rng, about, writer as u64),
-            false => draw_use(rng, *index, about, writer),
+            false => draw_use(rng, self.index, about, writer),
         };
-        (token, request)
+        let is_padded = rng.one_in(6);
+        if is_padded && let Request::Acl(Acl::Set(wanted)) = &mut request {
+            extend_to_limit(rng, &mut wanted.rules);
+        }
+        let blocks = request.read_options().and_then(|read| read.wait).unwrap_or_default();
+        let (low, high) = self.plan.timeout_ms;
+        let timeout = rng.micros((low * 1_000, high * 1_000)) + blocks * 9 / 8;
+        let step = Step::from(Ask::new(request).with_token(token).within(timeout).leaves_silently_if(rng.one_in(2)));
+        // The padding uses unknown keywords, which the engine ignores but the HTTP API rejects.
+        Some(if is_padded { step.direct() } else { step })
+    }
+
+    fn answered(
+        &mut self,
+        world: &mut World,
+        turn: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        let Answer::Reply(reply) = answer else { return Ok(None) };
+        self.count(world, &call, &reply)?;
+        let written = match reply {
+            Ok(Response::TokenSet { id, .. }) => Some(id),
+            Ok(Response::AclRecords(Read { value: Records::Tokens(mut tokens), .. })) => {
+                tokens.pop().map(|token| token.id)
+            }
+            _ => None,
+        };
+        if let Some(fresh) = written.filter(|fresh| fresh != ANONYMOUS && !self.known.contains(fresh)) {
+            self.known[turn.rng.below(self.plan.tokens as u64) as usize] = fresh;
+        }
+        Ok(None)
     }
 }
 
@@ -204,9 +262,9 @@ fn draw_new_token(rng: &mut Rng, kind: u64, id: String, number: u64) -> NewToken
         9 => ANONYMOUS.to_owned(),
         _ => id,
     };
-    let count = rng.between(0, 4);
-    let rules: Vec<Rule> = (0..count).map(|_| draw_rule(rng)).collect();
-    let mut rules = written(&rules, number);
+    // Without any `_prefix` keyword, all inline rules cover prefixes.
+    let has_keywords = rng.one_in(4);
+    let mut rules = draw_rules(rng, has_keywords);
     if rng.one_in(20) {
         rules.push_str("key \"\" {\n");
     }
@@ -214,32 +272,19 @@ fn draw_new_token(rng: &mut Rng, kind: u64, id: String, number: u64) -> NewToken
     NewToken { id, name: format!("of {number}"), kind: kind.to_owned(), rules }
 }
 
-/// Pads `rules` to test the limit on nesting depth or size. The result is either exactly at the limit or one above it.
-/// The padding does not affect permissions.
-fn extend_to_limit(rng: &mut Rng, rules: &mut String) {
-    let excess = rng.below(2) as usize;
-    let levels = MOST_LEVELS + excess;
-    let nested = |open: &str, close: &str, levels| open.repeat(levels) + &close.repeat(levels);
-    let added = match rng.below(6) {
-        0 => "x ".repeat(levels) + "{ }",
-        1 => nested("x { ", "} ", levels),
-        2 => nested("x = { ", "} ", levels),
-        3 => format!("x = {}", nested("[ ", "] ", levels)),
-        4 => format!("x y {{ z = [ {} ] }}", nested("[ ", "] ", levels - 3)),
-        _ => "#".repeat(MOST_BYTES + excess - rules.len() - 1),
+/// Generates a rule text. If `has_keywords` is true, most rules have a `_prefix` keyword.
+fn draw_rules(rng: &mut Rng, has_keywords: bool) -> String {
+    let count = rng.between(u64::from(has_keywords), 4);
+    let rule = |_| {
+        let level = *rng.pick(&[Access::Deny, Access::Read, Access::Write, Access::Write]);
+        let (resource, name) = match rng.below(6) {
+            0 => ("event", *rng.pick(&["", "e", "e-a"])),
+            1 => ("key", ""),
+            _ => ("key", *rng.pick(&PREFIXES)),
+        };
+        Rule::new(resource, name, level).for_prefix(has_keywords && !rng.one_in(5)).to_string()
     };
-    rules.push_str(&added);
-    rules.push('\n');
-}
-
-fn draw_rule(rng: &mut Rng) -> Rule {
-    let access = *rng.pick(&[Access::Deny, Access::Read, Access::Write, Access::Write]);
-    let (subject, prefix) = match rng.below(6) {
-        0 => (Subject::Event, *rng.pick(&["", "e", "e-a"])),
-        1 => (Subject::Key, ""),
-        _ => (Subject::Key, *rng.pick(&PREFIXES)),
-    };
-    Rule { subject, prefix: prefix.to_owned(), access }
+    (0..count).map(rule).collect()
 }
 
 fn draw_read(rng: &mut Rng) -> ReadOptions {
@@ -256,7 +301,7 @@ fn draw_read(rng: &mut Rng) -> ReadOptions {
 
 /// Generates a request for an ordinary client, which uses tokens but does not manage them.
 fn draw_use(rng: &mut Rng, index: Index, id: String, writer: usize) -> Request {
-    let key = Bytes::from_static(rng.pick(&KEYS).as_bytes());
+    let key = Bytes::from(if rng.one_in(8) { *rng.pick(&crate::plan::KEYS) } else { *rng.pick(&KEYS) });
     let prefix = Bytes::from_static(rng.pick(&PREFIXES).as_bytes());
     let mut read = draw_read(rng);
     let kind = rng.below(20);
@@ -305,111 +350,32 @@ impl Workload for TokenClients {
             datacenter: Some("dc1".to_owned()),
             by_default,
             master_token: Some(MASTER.to_owned()),
+            // The managers change the anonymous token at random, so the agents cannot rely on it.
+            agent_token: Some(MASTER.to_owned()),
+            dns_token: Some(MASTER.to_owned()),
+            config_file_token: Some(MASTER.to_owned()),
             ..config::Acl::default()
         };
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        let hosts = world.host_count();
-        let client = |n| TokenClient {
-            manages: n < self.plan.managers,
-            host: n % hosts,
-            rng: world.rng("tokens", n),
-            extremes: world.rng("extreme rules", n),
-            busy: None,
-            index: Index(0),
-        };
-        self.all = (0..self.plan.managers + self.plan.clients).map(client).collect();
-        self.http = rest::Client::new(world, self.all.len());
-        (0..self.all.len()).for_each(|n| self.pause(world, n));
-        Ok(())
-    }
-
-    fn handle_host(&mut self, world: &mut World, _: usize, _: HostChange) -> CheckOutcome {
-        self.clocks.observe(world);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        self.clocks.observe(world);
-        let n = timer as usize;
-        if !world.has_clients() || self.all[n].busy.is_some() {
-            return Ok(());
-        }
-        let client = &mut self.all[n];
-        if client.rng.one_in(4) || world.agent(client.host).is_none() {
-            client.host = client.rng.below(world.host_count() as u64) as usize;
-        }
-        let (token, mut request) = self.draw(world, n);
-        let (extremes, mut is_extreme) = (&mut self.all[n].extremes, false);
-        if let Request::Acl(Acl::Set(wanted)) = &mut request
-            && extremes.one_in(6)
-        {
-            extend_to_limit(extremes, &mut wanted.rules);
-            is_extreme = true;
-        }
-        let blocks = request.read_options().and_then(|read| read.wait).unwrap_or_default();
-        let (low, high) = self.plan.timeout_ms;
-        let client = &mut self.all[n];
-        let timeout = client.rng.micros((low * 1_000, high * 1_000)) + blocks * 9 / 8;
-        let leaves_silently = client.rng.one_in(2);
-        let ask = Ask::new(request).with_token(token).within(timeout).leaves_silently_if(leaves_silently);
-        // Bypass HTTP for rules that are padded to a limit. The padding uses unknown keywords, which the engine ignores
-        // but the HTTP API rejects.
-        client.busy = match is_extreme {
-            true => world.ask(client.host, ask.by(n)),
-            false => self.http.ask(world, client.host, n, ask)?,
-        };
-        if client.busy.is_none() {
-            self.pause(world, n);
-        }
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        self.http.check(id, &call, &answer)?;
-        if let Answer::Reply(reply) = &answer {
-            self.clocks.observe(world);
-            self.check_token_reply(world, &call, reply)?;
-            let written = match reply {
-                Ok(Response::TokenSet { id, .. }) => Some(id),
-                Ok(Response::AclRecords(Read { value: Records::Tokens(tokens), .. })) => {
-                    tokens.first().map(|token| &token.id)
-                }
-                _ => None,
-            };
-            if let Some(fresh) = written
-                && fresh != ANONYMOUS
-            {
-                let place = self.all[call.client].rng.below(self.known.len() as u64) as usize;
-                if !self.known.contains(fresh) {
-                    self.known[place].clone_from(fresh);
-                }
-            }
-        }
-        self.all[call.client].busy = None;
-        self.pause(world, call.client);
-        Ok(())
-    }
-
-    fn stop(&mut self, world: &mut World) -> CheckOutcome {
-        self.all.iter().filter_map(|client| client.busy).for_each(|call| world.cancel(call));
-        Ok(())
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        access::checkers()
     }
 
     /// Checks that the built-in tokens exist and that expired tokens have been deleted.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        let model = &world.record.model;
+        let ledger = world.record.shared.lock::<Ledger>();
+        let tables = ledger.tables();
         for id in [ANONYMOUS, MASTER] {
             require!(
-                model.tokens.token(id, model.applied()).is_some(),
+                tables.token(id).is_some(),
                 "token/exists",
                 [Subject::token(id)],
                 "the built-in token {id} is missing"
             );
         }
-        self.clocks.observe(world);
-        let expired = model.tokens.all(model.applied()).find(|token| self.clocks.has_expired(token, world.now()));
+
+        let expired = tables.tokens.values().find(|token| ledger.has_expired(token, world.now()));
         require!(expired.is_none(), "token/expired-removed", [], "an expired token has not been deleted: {expired:?}");
         Ok(())
     }
@@ -418,21 +384,7 @@ impl Workload for TokenClients {
         world.settling_time()
     }
 
-    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.check_rejected_requests(world)
-    }
-
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("tokens", [self.counts.named(), vec![("over HTTP", self.http.responses)]].concat())]
-    }
-}
-
-impl TokenClients {
-    /// Schedules the next request of client `n`. The timer ID is the client's number.
-    fn pause(&mut self, world: &mut World, n: usize) {
-        let client = &mut self.all[n];
-        let (low, high) = if client.manages { self.plan.change_ms } else { self.plan.pause_ms };
-        let pause = client.rng.micros((low * 1_000, high * 1_000));
-        world.set_timer(pause, n as u64);
+        vec![("tokens", self.counts.named())]
     }
 }

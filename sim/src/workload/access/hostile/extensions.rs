@@ -1,7 +1,4 @@
 //! Generates hostile requests for key history, change streams and recent activity.
-//!
-//! Generating a request consumes random numbers. To leave other scenarios unaffected, these requests are generated only
-//! while key history is enabled.
 
 use bytes::Bytes;
 use lictor_core::api::changes::{self, Selection};

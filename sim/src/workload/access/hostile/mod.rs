@@ -12,25 +12,24 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::{self, Reply, Request, health, refined};
-use lictor_core::id::CallId;
+
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
 use super::Board;
+use super::tenant::LOCAL_TIMEOUT;
 use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name};
-use super::{AccessPlan, DownPolicy, any_host, leader_store};
-use crate::check::CheckOutcome;
-use crate::check::access::Ledger;
-use crate::check::access::{is_about_agent, is_refusal};
-use crate::kernel::rng::RngExt as _;
+use super::{AccessPlan, DownPolicy};
+use crate::check::access::{Ledger, is_about_agent, is_refusal};
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::workload::Workload;
+use crate::workload::client::{Step, Traffic, Turn};
 use targets::Targets;
 
-/// The maximum number of open calls.
-const MAX_OPEN_CALLS: usize = 12;
+/// The number of concurrent clients.
+pub(super) const CLIENTS: usize = 12;
 
 /// The timeout of each call. It is longer than the wait time of any blocking query.
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -53,70 +52,62 @@ counts! {
     }
 }
 
-/// The hostile client of a datacenter.
+/// The progress of two requests whose replies must be indistinguishable.
+#[derive(Debug)]
+enum Comparison {
+    /// The request for a hidden object is open. The field is the matching request for an absent object.
+    Hidden(Box<Request>),
+    /// The request for the absent object is open. The field is the reply for the hidden object.
+    Absent(Box<Reply>),
+}
+
+/// The hostile clients of a datacenter.
 #[derive(Debug)]
 pub(super) struct Hostile {
     plan: AccessPlan,
-    rng: Rng,
-    /// The random number generator that decides which reads get a filter or `max_stale`.
-    refinements: Rng,
-    /// The open calls. Some calls are sent in pairs so that their replies can be compared. Such a call maps to the ID
-    /// of its partner.
-    open: BTreeMap<CallId, Option<CallId>>,
-    /// The first reply of each pair of calls. The reply is kept for comparison until the second reply arrives.
-    halves: BTreeMap<CallId, Reply>,
+    /// The comparisons in progress, by client.
+    comparisons: BTreeMap<usize, Comparison>,
     counts: Calls,
 }
 
 impl Hostile {
     pub(super) fn new(plan: AccessPlan) -> Self {
-        Self {
-            plan,
-            rng: Rng::seeded(0),
-            refinements: Rng::seeded(0),
-            open: BTreeMap::new(),
-            halves: BTreeMap::new(),
-            counts: Calls::default(),
-        }
+        Self { plan, comparisons: BTreeMap::new(), counts: Calls::default() }
     }
 
-    fn draw_token(&mut self, world: &World) -> String {
-        match self.rng.below(20) {
+    fn draw_token(rng: &mut Rng, world: &World) -> String {
+        match rng.below(20) {
             0..3 => String::new(),
-            3 => secret(&format!("unknown-{}", self.rng.below(3))),
-            4..13 => secret(&narrow_name(self.rng.below(NARROW.len() as u64) as usize)),
+            3 => secret(&format!("unknown-{}", rng.below(3))),
+            4..13 => secret(&narrow_name(rng.below(NARROW.len() as u64) as usize)),
             _ => {
                 // Usually pick a recent token, which may still be valid or cached.
-                let age = if self.rng.one_in(4) { self.rng.below(12) } else { self.rng.below(3) };
+                let age = if rng.one_in(4) { rng.below(12) } else { rng.below(3) };
                 secret(&short_lived_name(world.record.shared.lock::<Board>().short_lived.saturating_sub(1 + age)))
             }
         }
     }
 
-    fn send(&mut self, world: &mut World, host: usize, token: &str, request: Request) -> Option<CallId> {
+    /// Records a call in the ledger, and returns the step that sends it.
+    fn step(&mut self, world: &World, client: usize, host: usize, token: &str, request: Request) -> Option<Step> {
         let config = &world.hosts[host].config;
         // An agent of the previous release has no route for newer requests.
         if Protocol::needed_by(&request) > config.protocol || world.agent(host).is_none() {
             return None;
         }
-        let number = {
-            let mut ledger = world.record.shared.lock::<Ledger>();
-            self.counts.invalid += u64::from(!token.is_empty() && !ledger.has_token(token));
-            ledger.add_attempt(token, world.now())
-        };
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        ledger.add_attempt((world.datacenter_number(), client), token, world.now());
+        self.counts.invalid += u64::from(!token.is_empty() && !ledger.has_token(token));
         self.counts.sent += 1;
         self.counts.at_clients += u64::from(!config.server);
-        // Writes to an agent have no timeout, so that the checker knows when they may take effect.
-        let has_timeout = !matches!(&request, Request::Agent(request) if !request.is_read());
+        let is_local_write = matches!(&request, Request::Agent(request) if !request.is_read());
         let may_use_remote = !is_about_agent(&request);
-        let ask = Ask::new(request).with_token(Some(token.to_owned())).by(number).hostile(may_use_remote);
-        let id = world.ask(host, if has_timeout { ask.within(TIMEOUT) } else { ask })?;
-        self.open.insert(id, None);
-        Some(id)
+        let ask = Ask::new(request).with_token(Some(token.to_owned())).hostile(may_use_remote);
+        Some(Step::from(ask.within(if is_local_write { LOCAL_TIMEOUT } else { TIMEOUT })).at(host).direct())
     }
 
-    fn attack(&mut self, world: &mut World, host: usize) {
-        let token = self.draw_token(world);
+    fn attack(&mut self, world: &World, Turn { rng, client, host }: Turn<'_>) -> Option<Step> {
+        let token = Self::draw_token(rng, world);
         let config = &world.hosts[host].config;
         // With the down policy `allow`, every request succeeds during an outage, so avoid requests that would break the
         // other workloads.
@@ -124,35 +115,27 @@ impl Hostile {
         let spares_cluster = may_allow && !world.is_primary();
         let spares_agent = spares_cluster || may_allow && !config.server;
         let mark = world.record.shared.lock::<Ledger>().next_mark();
-        let store = leader_store(world).cloned().unwrap_or_default();
+        let store = world.record.model.latest();
         let agents = world.hosts.iter().map(|host| host.config.name.clone()).collect();
-        let mut targets =
-            Targets { rng: &mut self.rng, store, agents, config, mark, token: &token, spares_cluster, spares_agent };
-        let is_extension = targets.store.has_history() && targets.rng.one_in(3);
+        let mut targets = Targets { rng, store, agents, config, mark, token: &token, spares_cluster, spares_agent };
+        let is_extension = targets.rng.one_in(if store.history.prefixes().next().is_some() { 3 } else { 20 });
         let request = if is_extension { targets.extension() } else { targets.request() };
-        let request = if self.refinements.one_in(4) { refine(&mut self.refinements, request) } else { request };
-        self.send(world, host, &token, request);
+        let request = if rng.one_in(4) { refine(rng, request) } else { request };
+        self.step(world, client, host, &token, request)
     }
 
     /// Sends two matching requests, whose responses must be indistinguishable. One targets an object that ACLs hide,
     /// and the other targets a nonexistent object. Sends nothing if the ACL down policy could make the responses
     /// differ.
-    fn compare(&mut self, world: &mut World, host: usize) {
-        let token = if self.rng.one_in(2) { String::new() } else { secret(OUTSIDER.name) };
-        let [hidden, absent] = twins::draw(&mut self.rng);
+    fn compare(&mut self, world: &World, Turn { rng, client, host }: Turn<'_>) -> Option<Step> {
+        let token = if rng.one_in(2) { String::new() } else { secret(OUTSIDER.name) };
+        let [hidden, absent] = twins::draw(rng);
         if !world.is_primary() || is_about_agent(&hidden) && !world.hosts[host].config.server {
-            return;
+            return None;
         }
-        if let Some(hidden) = self.send(world, host, &token, hidden)
-            && let Some(absent) = self.send(world, host, &token, absent)
-        {
-            self.open.extend([(hidden, Some(absent)), (absent, Some(hidden))]);
-        }
-    }
-
-    fn pause(&mut self, world: &mut World) {
-        let (low, high) = self.plan.pause_ms;
-        world.set_timer(self.rng.micros((low * 1_000 + 1, high * 1_000 + 1)), 0);
+        let step = self.step(world, client, host, &token, hidden)?;
+        self.comparisons.insert(client, Comparison::Hidden(Box::new(absent)));
+        Some(step)
     }
 }
 
@@ -176,47 +159,37 @@ impl Workload for Hostile {
         "hostile"
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("hostile", 0);
-        self.refinements = world.rng("hostile", 1);
-        self.pause(world);
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
-        if !world.has_clients() {
-            return Ok(());
-        }
-        self.pause(world);
-        let host = any_host(world, &mut self.rng);
-        match self.rng.one_in(10) {
-            _ if self.open.len() >= MAX_OPEN_CALLS => {}
-            true => self.compare(world, host),
-            false => self.attack(world, host),
-        }
-        Ok(())
-    }
-
-    fn handle_answer(&mut self, _: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let twin = self.open.remove(&id).flatten();
-        let other = twin.and_then(|twin| self.halves.remove(&twin));
-        let Answer::Reply(reply) = answer else { return Ok(()) };
-        self.counts.refused += u64::from(is_refusal(&reply));
-        self.counts.allowed += u64::from(reply.is_ok() && !is_refusal(&reply));
-        match other {
-            Some(other) => self.counts.compared += u64::from(twins::compare(&call.call.request, reply, other)?),
-            None if twin.is_some_and(|twin| self.open.contains_key(&twin)) => drop(self.halves.insert(id, reply)),
-            None => {}
-        }
-        Ok(())
-    }
-
-    fn stop(&mut self, world: &mut World) -> CheckOutcome {
-        self.open.keys().for_each(|id| world.cancel(*id));
-        Ok(())
-    }
-
     fn counts(&self) -> Vec<(&'static str, Counts)> {
         vec![("access", self.counts.named())]
+    }
+}
+
+impl Traffic for Hostile {
+    fn next(&mut self, world: &mut World, turn: Turn<'_>) -> Option<Step> {
+        self.comparisons.remove(&turn.client);
+        if turn.rng.one_in(10) { self.compare(world, turn) } else { self.attack(world, turn) }
+    }
+
+    fn answered(
+        &mut self,
+        world: &mut World,
+        _: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        let Answer::Reply(reply) = answer else { return Ok(None) };
+        self.counts.refused += u64::from(is_refusal(&reply));
+        self.counts.allowed += u64::from(reply.is_ok() && !is_refusal(&reply));
+        match self.comparisons.remove(&call.client) {
+            Some(Comparison::Hidden(absent)) => {
+                self.comparisons.insert(call.client, Comparison::Absent(Box::new(reply)));
+                return Ok(self.step(world, call.client, call.host, &call.call.token.unwrap_or_default(), *absent));
+            }
+            Some(Comparison::Absent(hidden)) => {
+                self.counts.compared += u64::from(twins::compare(&call.call.request, *hidden, reply)?);
+            }
+            None => {}
+        }
+        Ok(None)
     }
 }

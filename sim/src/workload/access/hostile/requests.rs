@@ -376,7 +376,7 @@ mod tests {
         let config = Config::new(PeerId::default(), "n1", "10.0.0.1:8300".parse().unwrap());
         let mut targets = Targets {
             rng: &mut Rng::seeded(1),
-            store: Store::default(),
+            store: &lictor_model::State::default(),
             agents: vec![config.name.clone()],
             config: &config,
             mark: "mark".to_owned(),

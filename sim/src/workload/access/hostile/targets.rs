@@ -8,8 +8,8 @@ use lictor_core::api::{Consistency, ReadOptions};
 use lictor_core::config::Config;
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
-use lictor_core::store::Store;
 use lictor_core::time::Duration;
+use lictor_model::State;
 
 use crate::kernel::rng::RngExt as _;
 use crate::plan::KEYS;
@@ -20,8 +20,8 @@ use crate::workload::access::{EXTERNAL, TENANT};
 #[derive(Debug)]
 pub(super) struct Targets<'a> {
     pub(super) rng: &'a mut Rng,
-    /// The leader's store.
-    pub(super) store: Store,
+    /// The model's latest state.
+    pub(super) store: &'a State,
     /// The names of all agents.
     pub(super) agents: Vec<String>,
     /// The configuration of the agent that receives the request.
@@ -149,7 +149,7 @@ impl Targets<'_> {
 
     pub(super) fn query_id(&mut self) -> String {
         let is_target = |name: &str| !self.spares_cluster || name.starts_with(TENANT) || name.starts_with(SHOP);
-        let queries = self.store.contents().queries.into_iter().filter(|query| is_target(&query.name));
+        let queries = self.store.queries.values().filter(|query| is_target(&query.name));
         let existing: Vec<String> = queries.map(|query| query.id.to_string()).collect();
         self.id_among(&existing)
     }

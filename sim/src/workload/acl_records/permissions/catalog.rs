@@ -47,7 +47,7 @@ impl Decisions<'_> {
     }
 
     fn sees_whole(&self, node: &str) -> bool {
-        self.rights.reads("node", node) && self.rights.has_below("service", "", Level::Read)
+        self.rights.reads("node", node) && self.rights.model.allows_all("service", "", Level::Read)
     }
 
     fn may_learn_absence(&self, node: &str, service: &str) -> bool {
@@ -199,8 +199,8 @@ fn draw_key_op(rng: &mut Rng, rights: &Rights) -> (Op, bool) {
     use Verb::{Cas, CheckIndex, CheckNotExists, CheckSession, Delete, DeleteCas, Get, GetOrEmpty, Set};
     let (key, prefix) = (*rng.pick(&KEYS), *rng.pick(&["p/", "p/a", "p/b/"]));
     match rng.below(4) {
-        0 => (key_op(Verb::GetTree, prefix), rights.has("key", prefix, Level::List)),
-        1 => (key_op(Verb::DeleteTree, prefix), rights.has_below("key", prefix, Level::Write)),
+        0 => (key_op(Verb::GetTree, prefix), rights.model.allows("key", prefix, Level::List)),
+        1 => (key_op(Verb::DeleteTree, prefix), rights.model.allows_all("key", prefix, Level::Write)),
         2 => (key_op(rng.pick(&[Set, Cas, Delete, DeleteCas]).clone(), key), rights.writes("key", key)),
         _ => {
             let verb = rng.pick(&[Get, GetOrEmpty, CheckIndex, CheckSession, CheckNotExists]).clone();

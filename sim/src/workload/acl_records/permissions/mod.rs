@@ -30,6 +30,7 @@ use crate::kernel::workload::{HostChange, Workload};
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
 use crate::stats::{Counts, counts};
+use crate::workload::client::Client;
 use catalog::Fault;
 use fixture::{Fixture, NODES};
 use rights::Rights;
@@ -121,7 +122,7 @@ struct Round {
 #[derive(Debug)]
 pub(super) struct Permissions {
     settings: Settings,
-    rng: Rng,
+    client: Client,
     fixture: Fixture,
     /// The number of rounds and fixture requests so far.
     attempts: u64,
@@ -138,7 +139,7 @@ impl Permissions {
     pub(super) fn new(settings: Settings) -> Self {
         Self {
             settings,
-            rng: Rng::seeded(0),
+            client: Client::new("permissions"),
             fixture: Fixture::default(),
             attempts: 0,
             round: None,
@@ -150,7 +151,7 @@ impl Permissions {
 
     fn send(&mut self, world: &mut World, token: &str, request: Request, expected: Option<Expected>) {
         let own = self.round.as_ref().filter(|_| matches!(request, Request::Agent(_))).map(|round| round.host);
-        let host = own.unwrap_or_else(|| self.rng.below(world.host_count() as u64) as usize);
+        let host = own.unwrap_or_else(|| self.client.pick_host(world));
         let ask = Ask::new(request).with_token(Some(token.to_owned())).within(TIMEOUT);
         // The standard checkers expect unfiltered results, except for hostile calls.
         let id = world.ask(host, if expected.is_some() { ask.hostile(false) } else { ask });
@@ -158,7 +159,8 @@ impl Permissions {
     }
 
     fn draw_round(&mut self, world: &World) -> Round {
-        let (rng, secret) = (&mut self.rng, uuid::Uuid::from_u128(u128::from(self.attempts) << 64).to_string());
+        let (rng, secret) =
+            (self.client.rng(world), uuid::Uuid::from_u128(u128::from(self.attempts) << 64).to_string());
         let (rights, name) = (Rights::draw(rng, self.settings), format!("round-{}", self.attempts));
         let policy = Policy { name: name.clone(), rules: RuleSet::new(rights.text(), Vec::new()), ..Policy::default() };
         let grants = Grants { policies: vec![Link { name, ..Link::default() }], ..Grants::default() };
@@ -261,9 +263,6 @@ impl Workload for Permissions {
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("permissions", 0);
-        // The kernel's token model knows only rules for keys and events.
-        world.record.model.ignores_tokens = true;
         world.set_timer(Duration::ZERO, 0);
         Ok(())
     }

@@ -86,7 +86,7 @@ fn of_keys(rng: &mut Rng, rights: &Rights) -> Probe {
                 if rng.one_in(2) { kv::Request::Get { key, read } } else { kv::Request::GetWithTtl { key, read } };
             return (request.into(), expected);
         }
-        2 if rights.has("key", prefix, Level::List) => {
+        2 if rights.model.allows("key", prefix, Level::List) => {
             return (txn::Request { ops: vec![key_op(Verb::GetTree, prefix)], read }.into(), rows(found()));
         }
         2 | 3 => (kv::Request::List { prefix: prefix.into(), read }, rows(found())),
@@ -97,7 +97,7 @@ fn of_keys(rng: &mut Rng, rights: &Rights) -> Probe {
         _ => (kv::Request::Keys { prefix: prefix.into(), separator: "/".into(), read }, rows(folded())),
     };
     let denied = Expected::allowed_if(false, &format!("key_prefix {prefix:?} {{ policy = \"list\" }}"));
-    (request.into(), if rights.has("key", prefix, Level::List) { expected } else { denied })
+    (request.into(), if rights.model.allows("key", prefix, Level::List) { expected } else { denied })
 }
 
 fn of_queries(rng: &mut Rng, rights: &Rights, fixture: &Fixture) -> Probe {

@@ -19,11 +19,11 @@ use crate::kernel::rng::RngExt as _;
 /// the expected denial names the missing rule.
 fn needs(rights: &Rights, kind: &str, name: &str, level: Level) -> Expected {
     let rule = match (kind, name) {
-        ("agent", _) => format!("{{ policy = {:?} }}", level.word()),
-        (_, "") => format!("{kind} = {:?}", level.word()),
-        _ => format!("{kind} {name:?} {{ policy = {:?} }}", level.word()),
+        ("agent", _) => format!("{{ policy = {:?} }}", level.to_string()),
+        (_, "") => format!("{kind} = {:?}", level.to_string()),
+        _ => format!("{kind} {name:?} {{ policy = {:?} }}", level.to_string()),
     };
-    Expected::allowed_if(rights.has(kind, name, level), &rule)
+    Expected::allowed_if(rights.model.allows(kind, name, level), &rule)
 }
 
 fn permit(rng: &mut Rng, rights: &Rights) -> Probe {
@@ -115,7 +115,7 @@ pub(super) fn draw(rng: &mut Rng, rights: &Rights, fixture: &Fixture) -> Probe {
         16 => (keyring::Request::Use("invalid".to_owned()).into(), needs(rights, "keyring", "", Level::Write)),
         17 => {
             let request = agent::Request::AuthorizeCertificate("x1".to_owned());
-            (request.into(), Expected::allowed_if(rights.granted("node", "x1") == Level::Write, "node \"x1\""))
+            (request.into(), Expected::allowed_if(rights.model.level("node", "x1") == Level::Write, "node \"x1\""))
         }
         18 => (fixture::coordinate_update("x2-absent"), needs(rights, "node", "x2-absent", Level::Write)),
         _ => {

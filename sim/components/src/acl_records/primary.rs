@@ -2,22 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::api::acl::{ANONYMOUS, Change, Grants, Kind, Query, RecordKey, Request, Token};
-use lictor_core::api::{Error, Read, ReadOptions, Reply, Response};
+use lictor_core::api::acl::{ANONYMOUS, Change, Kind, Query, RecordKey, Request, Token};
+use lictor_core::api::{Read, ReadOptions, Response};
+use lictor_core::config::Limits;
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::store::acl::{self, Stamp, TokenTopic};
 use lictor_core::store::{Command, QueryResult, Store, StoreChange, StoreQuery, Topic};
 use lictor_core::time::Duration;
-use uuid::Uuid;
+use lictor_model::acl::Tables;
+use lictor_model::acl::requests::Requests;
+use lictor_model::acl::validation::{self, INVALID_RULES};
 
-use super::super::requests::Requests;
-use super::super::tables::{Tables, is_outcome};
-use super::super::validation::{self, INVALID_RULES};
-use super::{apply, authority, new_store, same};
-use crate::check::CheckOutcome;
-use crate::kernel::rng::RngExt as _;
-use crate::require;
+use super::{apply, apply_to_both, authority, compare, new_store, new_tables};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 /// The length of the description that makes an ACL record large, in bytes. Four such records fill a replication page.
 pub(super) const LARGE_BYTES: usize = 130 << 10;
@@ -49,7 +47,7 @@ pub(super) fn notified(touched: &[StoreChange]) -> Vec<Topic> {
 
 impl Primary {
     pub(super) fn new() -> Result<Self, String> {
-        let (store, tables, never) = (new_store(), Tables::default(), Index(0));
+        let (store, tables, never) = (new_store(), new_tables(), Index(0));
         let mut primary =
             Self { store, tables, changed: never, policies_changed: never, tombstones: BTreeMap::new(), floor: never };
         for (id, kind) in [(ANONYMOUS, Kind::Client), ("root", Kind::Management)] {
@@ -58,70 +56,11 @@ impl Primary {
         Ok(primary)
     }
 
-    /// Returns the modify index of each stored record.
-    pub(super) fn versions(&self) -> BTreeMap<RecordKey, Index> {
-        let Tables { tokens, policies, roles, .. } = &self.tables;
-        // The built-in policy has index 1, and is not stored until it changes.
-        let policies = policies.values().filter(|it| it.modify_index > Index(1));
-        let all = policies.map(|it| (RecordKey::Policy(it.id), it.modify_index));
-        let all = all.chain(roles.values().map(|it| (RecordKey::Role(it.id), it.modify_index)));
-        all.chain(tokens.values().map(|it| (RecordKey::Token(it.id.clone()), it.modify_index))).collect()
-    }
-
-    /// Applies a command of the legacy API to the model.
-    fn apply_legacy(&mut self, index: Index, command: &acl::Command) -> Reply {
-        let tables = &mut self.tables;
-        let id = match command.clone() {
-            acl::Command::Provide(token) => {
-                let id = token.id.clone();
-                tables.provide(index, token);
-                id
-            }
-            acl::Command::Set(token) => {
-                let mut details = tables.tokens.get(&token.id).and_then(|before| before.details.clone());
-                details.iter_mut().for_each(|details| details.grants = Grants::default());
-                tables.write_token(index, Token { details, ..token.clone() });
-                token.id
-            }
-            acl::Command::Clone { source, id } => {
-                let mut token = tables.tokens.get(&source).ok_or(Error::NoTokenToClone)?.clone();
-                token
-                    .details
-                    .iter_mut()
-                    .for_each(|it| it.accessor = Uuid::new_v5(&it.accessor, &index.0.to_be_bytes()));
-                tables.write_token(index, Token { id: id.clone(), ..token });
-                id
-            }
-            acl::Command::Destroy { id } => {
-                tables.tokens.remove(&id);
-                return Ok(Response::Done(true));
-            }
-            acl::Command::Expire { until } => {
-                tables.expire(until);
-                return Ok(Response::Done(true));
-            }
-            other => unreachable!("{other:?} is not generated"),
-        };
-        Ok(Response::TokenSet { index: tables.tokens[&id].modify_index, id })
-    }
-
     fn apply(&mut self, command: &acl::Command) -> CheckOutcome {
-        let (before, index) = (self.versions(), self.store.index().next());
-        let applied = apply(&mut self.store, Command::Acl(command.clone()));
-        if let acl::Command::Change { change, stamp } = command.clone() {
-            let outcome = self.tables.apply(index, *change, stamp);
-            let has_index = match &applied.response {
-                Ok(Response::AclRecords(read)) => read.meta.index == index && read.meta.known_leader,
-                _ => true,
-            };
-            if !is_outcome(&applied.response, &outcome) || !has_index {
-                same("acl/reply-matches-model", command, &format!("{:?}", applied.response), &format!("{outcome:?}"))?;
-            }
-        } else {
-            let expected = self.apply_legacy(index, command);
-            same("acl/reply-matches-model", command, &applied.response, &expected)?;
-        }
-        let after = self.versions();
+        let before = self.tables.versions();
+        let applied = apply_to_both(&mut self.store, &mut self.tables, command)?;
+        let index = self.store.index();
+        let after = self.tables.versions();
         let changed: Vec<_> =
             before.keys().chain(after.keys()).filter(|key| before.get(key) != after.get(key)).collect();
         for key in changed.iter().copied() {
@@ -132,14 +71,7 @@ impl Primary {
             self.tombstones.remove(key);
             self.tombstones.extend((!after.contains_key(key)).then(|| (key.clone(), index)));
         }
-        same("acl/notified-topics", &command, &notified(&applied.touched), &topics(changed.into_iter()))?;
-        require!(
-            self.tables.matches(&self.store.contents()),
-            "acl/records-match-log",
-            [],
-            "wrong records after {command:?}"
-        );
-        Ok(())
+        compare("acl/notified-topics", &command, &notified(&applied.touched), &topics(changed.into_iter()))
     }
 
     fn secret(&self, rng: &mut Rng) -> String {
@@ -152,7 +84,7 @@ impl Primary {
         let rules = (*rng.pick(&["", "key \"0\" { policy = \"read\" }", INVALID_RULES])).to_owned();
         let kind = if rng.one_in(4) { Kind::Management } else { Kind::Client };
         let token = Token { id: id.clone(), kind, rules, ..Token::default() };
-        let reset_index = *rng.pick(&[Index(0), self.tables.reset_index]);
+        let reset_index = *rng.pick(&[Index(0), self.tables.reset_index()]);
         let stamp = Stamp { id: rng.uuid(), secret: rng.uuid(), time, reset_index };
         let mut change = match rng.below(30) {
             0 | 1 => return acl::Command::Set(token),
@@ -160,13 +92,14 @@ impl Primary {
             3 => return acl::Command::Clone { source: id, id: stamp.secret.to_string() },
             4 | 5 => return acl::Command::Destroy { id },
             6 => {
-                let expires = self.tables.tokens.get(&id).and_then(Token::expires).unwrap_or(time);
+                let expires = self.tables.token(&id).and_then(Token::expires).unwrap_or(time);
                 return acl::Command::Expire { until: expires.saturating_sub(Duration::from_nanos(rng.below(2))) };
             }
             7 => Change::Bootstrap { secret: String::new() },
             _ => loop {
-                let change = Requests { rng, tables: &self.tables, time_of_day: time }.change();
-                if validation::flaws(&change).is_empty() {
+                let change = Requests::new(rng, &self.tables, time).change();
+                if validation::flaws(&change, &Limits { token_ttl_min: Duration::ZERO, ..Limits::default() }).is_empty()
+                {
                     break validation::normalized(change);
                 }
             },
@@ -195,7 +128,7 @@ impl Primary {
         }
         let (store, all) = (&self.store, || self.tombstones.values().copied());
         let actual = (store.tombstone_len(), store.oldest_tombstone(), store.newest_tombstone());
-        same("acl/tombstones", &"the count and range", &actual, &(all().count(), all().min(), all().max()))?;
+        compare("acl/tombstones", &"the count and range", &actual, &(all().count(), all().min(), all().max()))?;
         if has_large_records {
             return Ok(());
         }
@@ -213,7 +146,7 @@ impl Primary {
     }
 
     fn check_query(&self, rng: &mut Rng) -> CheckOutcome {
-        let query = match (Requests { rng, tables: &self.tables, time_of_day: Duration::ZERO }).query() {
+        let query = match Requests::new(rng, &self.tables, Duration::ZERO).query() {
             Query::Own(secret) if secret.is_empty() => Query::Own("root".to_owned()),
             query => query,
         };
@@ -226,10 +159,10 @@ impl Primary {
             QueryResult { index, changed, reply: Ok(Response::AclRecords(Read::new(self.tables.query(&query)))) };
         let (is_list, count) = (matches!(query, Query::Tokens { .. }), self.tables.tokens.len());
         let request = Request::Query { query, read: ReadOptions::default() };
-        same("acl/query-matches-model", &request, &self.store.read(&request), &Some(expected))?;
+        compare("acl/query-matches-model", &request, &self.store.read(&request), &Some(expected))?;
         let scans = |rows| self.store.goes_through(StoreQuery::Acl(&request), rows);
         let actual = (self.store.changed(&request), scans(count), scans(count + 1));
-        same("acl/query-matches-model", &request, &actual, &(Some(changed), is_list, false))
+        compare("acl/query-matches-model", &request, &actual, &(Some(changed), is_list, false))
     }
 
     /// Checks the results of `List`, `Info` and `Resolve` for one token. The legacy API uses the first two requests,
@@ -249,15 +182,15 @@ impl Primary {
         let (listed_at, _, listed) = read(&Request::List { read: options() });
         let mut found = listed.unwrap_or_default();
         let ids = found.iter().map(|token| &token.id).collect::<Vec<_>>();
-        same("acl/token-list", &"the IDs", &(listed_at, ids), &(self.changed, self.tables.tokens.keys().collect()))?;
+        compare("acl/token-list", &"the IDs", &(listed_at, ids), &(self.changed, self.tables.tokens.keys().collect()))?;
         found.retain(|token| token.id == id);
         let info = read(&Request::Info { id: id.to_owned(), read: options() });
-        same("acl/token-list", &id, &info, &(index, changed, Some(found.clone())))?;
+        compare("acl/token-list", &id, &info, &(index, changed, Some(found.clone())))?;
         let current = found.first().map(|token| token.fingerprint());
         for known in [current, current.map(|fingerprint| fingerprint ^ 1)] {
             let expected = (known.is_none() || known != current).then(|| found.clone());
             let resolved = read(&Request::Resolve { id: id.to_owned(), known, read: options() });
-            same("acl/resolve", &id, &resolved, &(self.changed, changed, expected))?;
+            compare("acl/resolve", &id, &resolved, &(self.changed, changed, expected))?;
         }
         Ok(())
     }

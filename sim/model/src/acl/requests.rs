@@ -3,31 +3,46 @@
 
 use lictor_core::api::Error;
 use lictor_core::api::acl::{
-    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Link, NewToken, NodeIdentity, Policy, Query, Request, Role, RuleSet,
-    ServiceIdentity, Spelling, Syntax, Token, TokenSpec,
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Kind, Link, NewToken, NodeIdentity, Policy, Query, Request, Role,
+    RuleSet, ServiceIdentity, Spelling, Syntax, Token, TokenSpec,
 };
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use uuid::Uuid;
 
-use super::tables::Tables;
+use super::changes::BOOTSTRAP_NAME;
 use super::validation::{DATACENTER, INVALID_RULES, LIFETIME};
-use crate::kernel::rng::RngExt as _;
+use super::{Tables, rows};
+use crate::random::RngExt as _;
 
 /// The limit on the number of tokens. If there are more, clients delete tokens instead of creating them.
 const MAX_TOKENS: usize = 7;
 
-pub(super) struct Requests<'a> {
-    pub(super) rng: &'a mut Rng,
+/// Returns the secret of the oldest management token. The generated requests never change that token.
+#[must_use]
+pub fn root(tables: &Tables) -> Option<&str> {
+    let managers = rows(&tables.tokens).filter(|token| token.kind == Kind::Management || token.name == BOOTSTRAP_NAME);
+    managers.min_by_key(|token| token.create_index).map(|token| &*token.id)
+}
+
+/// A generator of requests.
+#[derive(Debug)]
+pub struct Requests<'a> {
+    rng: &'a mut Rng,
     /// The latest tables. Another client may change them before the request arrives.
-    pub(super) tables: &'a Tables,
+    tables: &'a Tables,
     /// The simulated wall-clock time. An agent's clock differs from this time only after a clock fault.
-    pub(super) time_of_day: Duration,
+    time_of_day: Duration,
 }
 
 impl<'a> Requests<'a> {
+    /// Creates a generator whose requests mostly refer to the records in `tables`.
+    pub const fn new(rng: &'a mut Rng, tables: &'a Tables, time_of_day: Duration) -> Self {
+        Self { rng, tables, time_of_day }
+    }
+
     /// Generates a change other than a bootstrap.
-    pub(super) fn change(&mut self) -> Change {
+    pub fn change(&mut self) -> Change {
         match self.rng.below(20) {
             0..7 if self.tables.tokens.len() > MAX_TOKENS => Change::DeleteToken(self.accessor()),
             0..6 => Change::CreateToken(self.new_token()),
@@ -41,7 +56,8 @@ impl<'a> Requests<'a> {
         }
     }
 
-    pub(super) fn query(&mut self) -> Query {
+    /// Generates a read of tokens, policies or roles.
+    pub fn query(&mut self) -> Query {
         match self.rng.below(7) {
             0 => Query::Own(self.token().map(|token| token.id.clone()).unwrap_or_default()),
             1 => Query::Token(self.accessor()),
@@ -57,7 +73,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Generates an invalid request to the legacy API, and returns it with the expected error.
-    pub(super) fn invalid_legacy(&mut self) -> (Request, Error) {
+    pub fn invalid_legacy(&mut self) -> (Request, Error) {
         let set = |id: &str, kind: &str| {
             Request::Set(NewToken { id: id.to_owned(), kind: kind.to_owned(), ..NewToken::default() })
         };
@@ -69,7 +85,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Generates the secret of a new token.
-    pub(super) fn secret(&mut self) -> String {
+    pub fn secret(&mut self) -> String {
         match self.rng.below(20) {
             0 => "no UUID".to_owned(),
             1 => self.rng.uuid().simple().to_string(),
@@ -101,7 +117,7 @@ impl<'a> Requests<'a> {
     /// Picks a random token other than the management token that the clients use.
     fn token(&mut self) -> Option<&'a Token> {
         let tables = self.tables;
-        self.one_of(tables.tokens.values().filter(|token| Some(&token.id) != tables.root.as_ref()))
+        self.one_of(rows(&tables.tokens).filter(|token| Some(&*token.id) != root(tables)))
     }
 
     fn accessor(&mut self) -> Uuid {

@@ -13,11 +13,10 @@ use lictor_core::store::{Command, Contents, Store};
 use uuid::Uuid;
 
 use super::replica::{next_page, replicate};
-use super::{apply, change, image, new_store, reload, same};
-use crate::check::CheckOutcome;
-use crate::kernel::rng::RngExt as _;
+use super::{apply, change, compare, image, new_store, reload};
+use crate::harness::{CheckOutcome, RngExt as _};
 
-/// The digest of the records in [`check_digest`]. Datacenters on different releases compare digests, so this value must
+/// The digest of the records in [`digest`]. Datacenters on different releases compare digests, so this value must
 /// never change.
 const DIGEST: u64 = 0xe0a5_2c71_71a7_2da6;
 
@@ -33,7 +32,7 @@ fn restore(store: &mut Store, snapshot: &Store, id: Uuid) {
 fn synchronize(primary: &Store, replica: &mut Store) -> CheckOutcome {
     let (page, ..) = next_page(primary, replica)?;
     apply(replica, replicate(&page));
-    same("acl/replica-cursor", &"after a complete page", &replica.replica_cursor(), &Some(&page.to))
+    compare("acl/replica-cursor", &"after a complete page", &replica.replica_cursor(), &Some(&page.to))
 }
 
 fn policy(id: Uuid, name: &str) -> Policy {
@@ -44,16 +43,21 @@ fn role(id: Uuid, name: &str) -> Role {
     Role { id, name: name.to_owned(), ..Role::default() }
 }
 
-fn check_digest() -> CheckOutcome {
+pub(super) fn digest(_: &mut Rng) -> CheckOutcome {
     let mut store = new_store();
     change(&mut store, Uuid::from_u128(1_001), Change::SetPolicy(policy(Uuid::nil(), "p")))?;
     change(&mut store, Uuid::from_u128(1_002), Change::SetRole(role(Uuid::nil(), "r")))?;
     set_token(&mut store, "t", Kind::Client);
-    same("acl/stable-digest", &"the digest of fixed records", &next_page(&store, &new_store())?.0.digest, &Some(DIGEST))
+    compare(
+        "acl/stable-digest",
+        &"the digest of fixed records",
+        &next_page(&store, &new_store())?.0.digest,
+        &Some(DIGEST),
+    )
 }
 
 /// Imports two records of one type. The store must accept them if and only if they are consistent.
-fn check_import(rng: &mut Rng) -> CheckOutcome {
+pub(super) fn import(rng: &mut Rng) -> CheckOutcome {
     let (created, modified) = *rng.pick(&[(1, 1), (1, 3), (2, 2), (3, 3), (0, 1), (3, 2), (1, 4)]);
     let (number, name) = (*rng.pick(&[0, 7, 8, 8, 8, 8]), *rng.pick(&["a", "A", "b", "b", "b", "b"]));
     let (mut contents, kind) = (Contents { index: Index(3), ..Contents::default() }, rng.below(3));
@@ -67,7 +71,7 @@ fn check_import(rng: &mut Rng) -> CheckOutcome {
     }
     let is_distinct = if kind == 0 { name != "a" } else { (number, name) == (8, "b") };
     let is_valid = is_distinct && [1, created, modified, 3].is_sorted();
-    same("acl/import", &contents, &contents.clone().into_store().is_ok(), &is_valid)
+    compare("acl/import", &contents, &contents.clone().into_store().is_ok(), &is_valid)
 }
 
 /// Draws a store, and returns whether its history proves that ACLs were bootstrapped.
@@ -91,21 +95,21 @@ fn draw_history(rng: &mut Rng, protocol: Protocol) -> (Store, bool) {
 }
 
 /// Checks that neither a restore nor an upgrade allows a second bootstrap.
-fn check_bootstrap(rng: &mut Rng) -> CheckOutcome {
+pub(super) fn bootstrap(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "acl/stays-bootstrapped";
     let protocol = Protocol(rng.between(8, 10) as u16);
     let ((mut store, was_bootstrapped), (snapshot, _)) = (draw_history(rng, protocol), draw_history(rng, protocol));
-    same(RULE, &store, &(store.reset_index() > Index(0)), &was_bootstrapped)?;
+    compare(RULE, &store, &(store.reset_index() > Index(0)), &was_bootstrapped)?;
     let anonymous = store.authority(rng.one_in(2).then_some(""), true).map(|caller| caller.may_read_key(b"k"));
-    same("acl/permissions", &"a caller without a token", &anonymous, &Ok(true))?;
+    compare("acl/permissions", &"a caller without a token", &anonymous, &Ok(true))?;
 
     let latest = store.reset_index().max(snapshot.reset_index());
     restore(&mut store, &snapshot, rng.uuid());
-    same("acl/tombstones", &"after a restore", &store.tombstone_len(), &0)?;
+    compare("acl/tombstones", &"after a restore", &store.tombstone_len(), &0)?;
     if protocol < Protocol::V10 {
         let result = store.read(&Request::Changes { cursor: Box::default(), read: ReadOptions::default() });
         let is_refused = result.as_ref().is_some_and(|it| matches!(it.reply, Err(Error::NotYet { .. })));
-        same("acl/page", &result, &is_refused, &true)?;
+        compare("acl/page", &result, &is_refused, &true)?;
     }
     // Before protocol 9, a restore can erase the evidence of a bootstrap, so the upgrade must assume one.
     let expected = match store.reset_index() {
@@ -114,7 +118,7 @@ fn check_bootstrap(rng: &mut Rng) -> CheckOutcome {
         index => index,
     };
     apply(&mut store, Command::Upgrade { to: Protocol::V10 });
-    same(RULE, &(protocol, &snapshot), &store.reset_index(), &expected)?;
+    compare(RULE, &(protocol, &snapshot), &store.reset_index(), &expected)?;
     reload(&mut store)
 }
 
@@ -134,10 +138,10 @@ fn add_local_tokens(rng: &mut Rng, store: &mut Store) -> Vec<&'static str> {
 }
 
 /// Checks that replication never changes a replica's local tokens, and that a restore changes only those tokens.
-fn check_local_tokens(rng: &mut Rng) -> CheckOutcome {
+pub(super) fn local_tokens(rng: &mut Rng) -> CheckOutcome {
     let expect = |when: &str, store: &Store, local: &[&str]| {
         let secrets: Vec<&str> = store.tokens().map(|token| token.id.as_str()).collect();
-        same("acl/local-tokens", &when, &secrets, &[local, &["global"]].concat())
+        compare("acl/local-tokens", &when, &secrets, &[local, &["global"]].concat())
     };
     let (mut primary, mut replica, mut snapshot) = (new_store(), new_store(), new_store());
     let (own, saved) = (add_local_tokens(rng, &mut replica), add_local_tokens(rng, &mut snapshot));
@@ -153,15 +157,15 @@ fn check_local_tokens(rng: &mut Rng) -> CheckOutcome {
     let list = Request::List { read: ReadOptions::default() };
     restore(&mut replica, &snapshot, rng.uuid());
     expect("after a restore", &replica, &saved)?;
-    same("acl/token-list", &"after a restore", &replica.changed(&list), &Some(replica.restored_at()))?;
+    compare("acl/token-list", &"after a restore", &replica.changed(&list), &Some(replica.restored_at()))?;
     reload(&mut replica)?;
     restore(&mut primary, &replica, rng.uuid());
-    same("acl/replica-cursor", &"after a primary restores a replica's snapshot", &primary.replica_cursor(), &None)
+    compare("acl/replica-cursor", &"after a primary restores a replica's snapshot", &primary.replica_cursor(), &None)
 }
 
 /// Replicates a policy and a role whose names still belong to other records. The former holders must remain until a
 /// later page deletes them, and the replica must be able to restart in between.
-fn check_name_collision(rng: &mut Rng) -> CheckOutcome {
+pub(super) fn name_collision(rng: &mut Rng) -> CheckOutcome {
     let (mut replica, ids) = (new_store(), [rng.uuid(), rng.uuid()]);
     for (step, count) in [1, 2, 1].into_iter().enumerate() {
         let mut page = Page::default();
@@ -176,15 +180,7 @@ fn check_name_collision(rng: &mut Rng) -> CheckOutcome {
         let Contents { policies, roles, .. } = replica.contents();
         let all = policies.iter().map(|it| (it.id, &it.name)).chain(roles.iter().map(|it| (it.id, &it.name)));
         let holders: Vec<Uuid> = all.filter(|it| it.1.eq_ignore_ascii_case(name)).map(|it| it.0).collect();
-        same("acl/name-collision", &page, &(holders, policies.len(), roles.len()), &(vec![id; 2], count, count))?;
+        compare("acl/name-collision", &page, &(holders, policies.len(), roles.len()), &(vec![id; 2], count, count))?;
     }
     Ok(())
-}
-
-pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    (0..32).try_for_each(|_| check_import(rng))?;
-    (0..8).try_for_each(|_| check_bootstrap(rng))?;
-    (0..4).try_for_each(|_| check_local_tokens(rng))?;
-    check_name_collision(rng)?;
-    check_digest()
 }
