@@ -7,10 +7,11 @@
 //! - A command can write only a bounded amount of output that is neither stored nor received by the user.
 //!
 //! [`intent`] checks which commands may start, [`deadline`] checks timeouts, and [`outages`] checks health-gated
-//! rollouts.
+//! rollouts. [`interference`] covers restores, rollbacks and other clients.
 
 pub(crate) mod deadline;
 pub(crate) mod intent;
+pub(crate) mod interference;
 pub(crate) mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use lictor_core::id::SessionId;
 
 use super::CheckOutcome;
 use super::model::Model;
+use crate::tally::exempts;
 use crate::{require, violation};
 use intent::Intent;
 
@@ -87,7 +89,7 @@ struct Received {
 #[derive(Debug)]
 pub(crate) struct Jobs {
     /// Maximum number of output bytes that an agent forwards per command.
-    limit: u64,
+    pub(crate) limit: u64,
     created: u64,
     paths: BTreeMap<u64, JobPath>,
     intents: BTreeMap<u64, Intent>,
@@ -133,6 +135,16 @@ impl Jobs {
         self.paths.insert(job, JobPath::new(&prefix, session));
     }
 
+    /// Returns whether `session` is the session of one of these jobs.
+    pub(crate) fn has_session(&self, session: SessionId) -> bool {
+        self.paths.values().any(|path| path.session() == session)
+    }
+
+    /// Returns whether a restore, a rollback or another client has changed the keys of a job.
+    pub(crate) fn is_rewritten(&self, job: u64, model: &Model) -> bool {
+        self.paths.get(&job).is_some_and(|path| interference::is_rewritten(model, path.session()))
+    }
+
     /// Records that an agent has acknowledged a job but must not run it, because the agent's configuration forbids the
     /// job.
     pub(crate) fn rejected(&mut self, run: Run) {
@@ -157,7 +169,10 @@ impl Jobs {
             "{run:?} started before the agent acknowledged the job"
         );
         let before = self.runs.insert(run.clone(), RunState::Unknown);
-        require!(before.is_none(), "exec/started-once", [], "{run:?} started twice");
+        // After a restart, an agent recognizes a job only by its acknowledgement.
+        if !exempts("exec/started-once", before.is_some() && self.is_rewritten(run.job, model)) {
+            require!(before.is_none(), "exec/started-once", [], "{run:?} started twice");
+        }
         Ok(())
     }
 
@@ -168,15 +183,16 @@ impl Jobs {
         self.runs.insert(run.clone(), fate);
     }
 
-    /// Checks an event that the coordinator reports to the user.
-    pub(crate) fn handle_event(&mut self, job: u64, event: CoordinatorEvent) -> CheckOutcome {
+    /// Checks an event that the coordinator reports to the user. Output may be missing only if the keys that held it
+    /// were rewritten.
+    pub(crate) fn handle_event(&mut self, job: u64, event: CoordinatorEvent, model: &Model) -> CheckOutcome {
         match event {
             CoordinatorEvent::Acknowledged(node) => {
                 let before = self.received.insert(Run { job, node: node.clone() }, Received::default());
                 require!(before.is_none(), "exec/acknowledged-once", [], "{node} acknowledged the job twice");
             }
-            CoordinatorEvent::Wrote { node, output } => self.wrote(&Run { job, node }, &output)?,
-            CoordinatorEvent::Ended { node, code } => self.exited(&Run { job, node }, code)?,
+            CoordinatorEvent::Wrote { node, output } => self.wrote(&Run { job, node }, &output, model)?,
+            CoordinatorEvent::Ended { node, code } => self.exited(&Run { job, node }, code, model)?,
             CoordinatorEvent::Expected { nodes, .. } => drop(self.expected.insert(job, nodes)),
             CoordinatorEvent::Finished(summary) => self.finished(job, &summary)?,
             _ => {}
@@ -216,7 +232,7 @@ impl Jobs {
         Ok(())
     }
 
-    fn wrote(&mut self, run: &Run, output: &Bytes) -> CheckOutcome {
+    fn wrote(&mut self, run: &Run, output: &Bytes, model: &Model) -> CheckOutcome {
         let (limit, is_rejected) = (self.limit, self.runs.get(run) == Some(&RunState::Rejected));
         let received = self.received(run)?;
         require!(
@@ -234,7 +250,12 @@ impl Jobs {
         received.output.extend_from_slice(output);
         let length = received.output.len() as u64;
         let expected = text(run, known, length.min(limit) - known);
-        let (own, rest) = received.output[known as usize..].split_at(expected.len());
+        let (own, rest) = self.received[run].output[known as usize..].split_at(expected.len());
+        // Only the truncation notice may follow the limit. Like any other output, the notice may be split into chunks.
+        let is_limited = rest.iter().zip(TRUNCATION_NOTICE).all(|(found, expected)| found == expected);
+        if exempts("exec/output-intact", (own != expected || !is_limited) && self.is_rewritten(run.job, model)) {
+            return Ok(());
+        }
         require!(
             own == expected,
             "exec/output-intact",
@@ -242,19 +263,12 @@ impl Jobs {
             "the output received from {} differs from its command's output within the first {length} bytes",
             run.node
         );
-        // Only the truncation notice may follow the limit. Like any other output, the notice may be split into chunks.
-        let notice_length = rest.len().min(TRUNCATION_NOTICE.len());
-        require!(
-            rest[..notice_length] == TRUNCATION_NOTICE[..notice_length],
-            "exec/output-limit",
-            [],
-            "{} forwarded more output than the limit allows",
-            run.node
-        );
+
+        require!(is_limited, "exec/output-limit", [], "{} forwarded more output than the limit allows", run.node);
         Ok(())
     }
 
-    fn exited(&mut self, run: &Run, code: i32) -> CheckOutcome {
+    fn exited(&mut self, run: &Run, code: i32, model: &Model) -> CheckOutcome {
         let (limit, fate) = (self.limit, self.runs.get(run).copied());
         let (has_expired, is_gated) = (self.expired.contains_key(run), self.intent(run.job).max_unhealthy.is_some());
         require!(
@@ -293,7 +307,7 @@ impl Jobs {
                     run.node
                 );
                 require!(
-                    length >= bytes.min(limit),
+                    length >= bytes.min(limit) || exempts("exec/output-complete", self.is_rewritten(run.job, model)),
                     "exec/output-complete",
                     [],
                     "the command on {} wrote {bytes} bytes, but only {length} were received",
@@ -376,10 +390,10 @@ impl Jobs {
         Ok(())
     }
 
-    /// Checks a job that was reported as successful. Every expected agent must have reported exit code 0, unless
-    /// `takes_part` returns `false` for that agent.
-    pub(crate) fn succeeded(&self, job: u64, takes_part: impl Fn(&str) -> bool) -> CheckOutcome {
-        for node in self.expected.get(&job).into_iter().flatten().filter(|node| takes_part(node)) {
+    /// Checks a job that was reported as successful. Each target for which `must_answer` returns `true` must have
+    /// reported exit code 0.
+    pub(crate) fn succeeded(&self, job: u64, must_answer: impl Fn(&str) -> bool) -> CheckOutcome {
+        for node in self.expected.get(&job).into_iter().flatten().filter(|node| must_answer(node)) {
             let code = self.received.get(&Run { job, node: node.clone() }).and_then(|received| received.code);
             require!(
                 code == Some(0),
@@ -388,13 +402,6 @@ impl Jobs {
                 "the job was reported as successful, but the exit code from {node} is {code:?}"
             );
         }
-        Ok(())
-    }
-
-    /// Checks that the keys of all jobs have been deleted.
-    pub(crate) fn left_no_keys(&self, model: &Model) -> CheckOutcome {
-        let left = model.key_under(DEFAULT_PREFIX.as_bytes());
-        require!(left.is_none(), "exec/keys-removed", [], "the key {left:?} was not deleted after its job ended");
         Ok(())
     }
 }
@@ -407,7 +414,7 @@ mod tests {
     /// output limit is ten bytes.
     fn acknowledged() -> (Jobs, Run) {
         let (mut jobs, run) = (Jobs::new(10), Run { job: 1, node: "n1".to_owned() });
-        jobs.handle_event(run.job, CoordinatorEvent::Acknowledged(run.node.clone())).unwrap();
+        jobs.handle_event(run.job, CoordinatorEvent::Acknowledged(run.node.clone()), &Model::default()).unwrap();
         (jobs, run)
     }
 
@@ -415,6 +422,7 @@ mod tests {
         jobs.handle_event(
             run.job,
             CoordinatorEvent::Wrote { node: run.node.clone(), output: Bytes::copy_from_slice(output) },
+            &Model::default(),
         )
     }
 

@@ -1,213 +1,396 @@
-//! Checks gossip key rotation. Every agent must be able to decrypt every other agent's messages at all times, and
-//! keyring commands must report their results accurately.
+//! Tracks the keyrings of all gossip pools in all datacenters, and checks the commands that change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::agent::Agent;
 use lictor_core::api::keyring::{Request, Ring};
-use lictor_core::api::{self, Response};
-use lictor_core::gossip::Key;
-use lictor_core::id::CallId;
+use lictor_core::api::{self, Error, Response};
+use lictor_core::error::Busy;
+use lictor_core::gossip::{Gossip, Key};
+use lictor_core::id::{CallId, PeerId};
+use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::keyring::{format_key, parse_key};
+use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker};
-use crate::event_log;
-use crate::event_log::name;
+use crate::check::{CheckOutcome, Checker};
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// The maximum delay before a command with an unknown outcome takes effect.
 const LATE_EFFECT: Duration = Duration::from_secs(60);
 
-/// Returns an agent's keys, with the primary key first.
-pub(crate) fn keys_of(agent: &Agent) -> Vec<Key> {
-    agent.gossip().encryption().map_or_else(Vec::new, |encryption| encryption.keyring.keys().to_vec())
+/// Maximum number of concurrent keyring operations on a server.
+pub(crate) const MAX_OPERATIONS: usize = 16;
+
+/// A gossip pool. The WAN pool sorts first, followed by the LAN pools by name. Keyring replies from the first
+/// datacenter use the same order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pool {
+    Wan,
+    /// The LAN pool of the datacenter with this name.
+    Lan(String),
 }
 
-/// The history of a host's keyring.
+impl Pool {
+    fn of(ring: &Ring) -> Self {
+        if ring.wan { Self::Wan } else { Self::Lan(ring.datacenter.clone()) }
+    }
+}
+
+/// The keyring history of one member of a pool.
 #[derive(Debug, Default)]
 struct History {
-    /// Every version of the keyring, with the time at which it took effect.
+    /// Each keyring, with the time at which it took effect. The primary key comes first in a keyring.
     rings: Vec<(Instant, Vec<Key>)>,
-    /// The time at which the agent last started.
-    started: Instant,
+    is_running: bool,
     /// The time of the agent's last step.
     active: Instant,
 }
 
 impl History {
-    /// Returns the keyring as it was at `time`.
     fn at(&self, time: Instant) -> &[Key] {
         self.rings.iter().rev().find(|(since, _)| *since <= time).map_or(&[], |(_, ring)| ring)
     }
 
-    /// Returns whether the keyring satisfied the predicate at least once between `begin` and now.
-    fn was(&self, begin: Instant, predicate: impl Fn(&[Key]) -> bool) -> bool {
-        predicate(self.at(begin)) || self.rings.iter().any(|(since, ring)| *since >= begin && predicate(ring))
+    fn current(&self) -> &[Key] {
+        self.at(Instant::NEVER)
     }
 }
 
-/// A keyring command.
+/// A command of an operator.
 #[derive(Debug)]
 struct Command {
     request: Request,
-    /// The time at which the command ended. If its outcome is unknown, this is the latest time at which it can take
-    /// effect.
+    /// The time at which the operator's call ended.
     end: Instant,
-    /// The names of the agents that have not confirmed the command. These agents may still apply it later.
-    unconfirmed: BTreeSet<String>,
+    /// The results, or `None` if the outcome is unknown.
+    rings: Option<Vec<Ring>>,
+    /// Whether this is a list command that was resent. A duplicate of such a command may still be running after the
+    /// reply.
+    may_have_copy: bool,
 }
 
-/// A checker for all keyrings and for the responses to keyring commands.
+impl Command {
+    /// Returns whether the command may have changed a member's keyring at or after `since`.
+    fn may_affect(&self, since: Instant, pool: &Pool, member: &str) -> bool {
+        let is_unconfirmed = || self.rings.as_ref().is_none_or(|rings| reports(rings, pool, member));
+        self.end >= since || self.end + LATE_EFFECT >= since && is_unconfirmed()
+    }
+}
+
+/// Returns whether the results report an error for a member or for its whole pool.
+fn reports(rings: &[Ring], pool: &Pool, member: &str) -> bool {
+    rings.iter().any(|ring| Pool::of(ring) == *pool && (ring.refused.is_some() || ring.errors.contains_key(member)))
+}
+
+/// Returns whether a request names a malformed key.
+pub(crate) fn is_invalid(request: &Request) -> bool {
+    matches!(request, Request::Install(key) | Request::Use(key) | Request::Remove(key) if parse_key(key).is_err())
+}
+
+/// Returns whether a keyring reflects the change that `request` makes.
+fn is_applied(request: &Request, ring: &[Key]) -> bool {
+    let has = |text: &str, keys: &[Key]| parse_key(text).is_ok_and(|key| keys.contains(&key));
+    match request {
+        Request::List => true,
+        Request::Install(key) => has(key, ring),
+        Request::Use(key) => has(key, &ring[..ring.len().min(1)]),
+        Request::Remove(key) => !has(key, ring),
+    }
+}
+
+/// The state that the operators and checkers of all datacenters share.
 #[derive(Debug, Default)]
-pub(crate) struct Keyrings {
-    hosts: BTreeMap<usize, History>,
-    commands: BTreeMap<CallId, Command>,
+pub(crate) struct Ledger {
+    pools: BTreeMap<Pool, BTreeMap<String, History>>,
+    /// All commands, by datacenter and call.
+    commands: BTreeMap<(usize, CallId), Command>,
+    /// The keyring list requests that agents have forwarded. Each entry holds the sender's peer ID, the sender's run ID
+    /// and the call ID.
+    forwarded_lists: BTreeSet<(PeerId, u64, CallId)>,
+    /// The last time at which any keyring changed.
+    pub(crate) last_change: Instant,
+    /// The last time at which any agent started or stopped.
+    last_restart: Instant,
+    /// The datacenters in which every agent has saved its complete member list since `last_departure`.
+    pub(crate) ready: BTreeSet<usize>,
+    /// The last time at which a member left, was removed or lost its disk. Commands do not reach such a member.
+    pub(crate) last_departure: Option<Instant>,
+    /// The datacenters whose operators have stopped.
+    pub(crate) stopped: BTreeSet<usize>,
 }
 
-impl Keyrings {
-    /// Checks that all running agents can still decrypt each other's packets. `changed` is the host whose keyring was
-    /// just modified.
-    fn check_all(&self, world: &World, changed: usize) -> CheckOutcome {
-        let ours = self.hosts[&changed].at(world.now());
-        for (other, _) in world.agents().filter(|(other, _)| *other != changed) {
-            let Some(theirs) = self.hosts.get(&other).map(|history| history.at(world.now())) else { continue };
-            for (one, [sender, receiver]) in [(changed, [ours, theirs]), (other, [theirs, ours])] {
+impl Ledger {
+    /// Records a member's keyring, and checks that the running members of its pool can decrypt each other's packets.
+    fn observe(&mut self, now: Instant, pool: &Pool, gossip: &Gossip) -> CheckOutcome {
+        let (member, ours) = (gossip.name().as_str(), gossip.encryption().map_or(&[][..], |it| it.keyring.keys()));
+        let members = self.pools.entry(pool.clone()).or_default();
+        if let Some(history) = members.get_mut(member).filter(|history| history.is_running && history.current() == ours)
+        {
+            history.active = now;
+            return Ok(());
+        }
+        let history = members.entry(member.to_owned()).or_default();
+        history.is_running = true;
+        history.active = now;
+        history.rings.push((now, ours.to_vec()));
+        self.last_change = now;
+        for (other, history) in members.iter().filter(|(_, history)| history.is_running) {
+            let can_read = |sender: &[Key], receiver: &[Key]| sender.first().is_some_and(|key| receiver.contains(key));
+            require!(
+                can_read(ours, history.current()) && can_read(history.current(), ours),
+                "keyring/primary-key-installed",
+                [],
+                "{member} and {other} cannot decrypt each other's packets in the pool {pool:?}: they have {:?} and {:?}",
+                ours.iter().map(format_key).collect::<Vec<_>>(),
+                history.current().iter().map(format_key).collect::<Vec<_>>()
+            );
+        }
+        Ok(())
+    }
+
+    /// Records that the agent on a host has stopped.
+    pub(crate) fn handle_stop(&mut self, world: &World, host: usize) {
+        let config = &world.hosts[host].config;
+        self.last_restart = world.now();
+        let lan = Pool::Lan(config.datacenter.clone());
+        for (pool, member) in [(lan, config.name.clone()), (Pool::Wan, config.wan_name(&config.name))] {
+            if let Some(history) = self.pools.get_mut(&pool).and_then(|members| members.get_mut(&member)) {
+                history.is_running = false;
+            }
+        }
+    }
+
+    /// Records that a member has left its pool or lost its disk.
+    pub(crate) fn handle_departure(&mut self, now: Instant) {
+        self.last_departure = Some(now);
+        self.ready.clear();
+    }
+
+    /// Records that all agents of a datacenter are running and know each other. Forgets the names that they no longer use.
+    pub(crate) fn handle_ready(&mut self, datacenter: usize) {
+        self.ready.insert(datacenter);
+        let name = datacenter_name(datacenter);
+        for (pool, members) in &mut self.pools {
+            let is_local = *pool == Pool::Lan(name.clone());
+            members.retain(|member, history| history.is_running || !(is_local || member.ends_with(&name)));
+        }
+    }
+
+    /// Returns the next step of a rotation to `key`, or `None` if every keyring has only that key.
+    pub(crate) fn next_step(&self, key: &str) -> Option<Request> {
+        let rings = || self.pools.values().flat_map(BTreeMap::values).map(History::current);
+        let steps = [Request::Install(key.to_owned()), Request::Use(key.to_owned())];
+        let step = steps.into_iter().find(|step| !rings().all(|ring| is_applied(step, ring)));
+        step.or_else(|| rings().flatten().map(format_key).find(|other| other != key).map(Request::Remove))
+    }
+
+    /// Records the start of a command.
+    pub(crate) fn begin(&mut self, id: (usize, CallId), request: Request) {
+        self.commands.entry(id).or_insert(Command { request, end: Instant::NEVER, rings: None, may_have_copy: false });
+    }
+
+    /// Checks the results of a command that began at `begin`.
+    fn check_results(&self, id: (usize, CallId), begin: Instant, request: &Request, rings: &[Ring]) -> CheckOutcome {
+        if is_invalid(request) {
+            require!(
+                !rings.is_empty() && rings.iter().all(|ring| ring.refused.is_some()),
+                "keyring/invalid-key-rejected",
+                [],
+                "{request:?} has an invalid key, but was not rejected in every pool: {rings:?}"
+            );
+            return Ok(());
+        }
+        let is_success = rings.iter().all(|ring| ring.error().is_none());
+        let rule = if is_success { "keyring/done-everywhere" } else { "keyring/failure-rolled-back" };
+        if exempts(rule, !self.ready.contains(&id.0) || self.last_departure >= Some(begin)) {
+            return Ok(());
+        }
+        if is_success {
+            self.check_success(id, begin, request, rings)
+        } else {
+            self.check_failure(id, begin, request, rings)
+        }
+    }
+
+    /// Records that an agent has forwarded a command to list keys, and detects resends.
+    ///
+    /// A resend can start a duplicate operation, which the server finishes even if the sender cancels the call. The
+    /// message does not show which of the operator's commands was resent. This method therefore sets `may_have_copy` on
+    /// all pending list commands when it sees a resend.
+    fn record_forwarded_list(&mut self, from: PeerId, forward: &Forward) {
+        if self.forwarded_lists.insert((from, forward.origin, forward.id)) {
+            return;
+        }
+        for command in self.commands.values_mut() {
+            command.may_have_copy |= command.request == Request::List && command.end == Instant::NEVER;
+        }
+    }
+
+    /// Returns whether any operator is waiting for a reply.
+    pub(crate) fn has_open_command(&self) -> bool {
+        self.commands.values().any(|command| command.end == Instant::NEVER)
+    }
+
+    /// Returns the number of commands that a server may have been running at or after `since`.
+    fn count_running(&self, since: Instant) -> usize {
+        let may_linger = |command: &Command| {
+            command.may_have_copy
+                || command.rings.as_ref().is_none_or(|rings| rings.iter().any(|ring| ring.refused.is_some()))
+        };
+        let is_running =
+            |command: &&Command| command.end >= since || may_linger(command) && command.end + LATE_EFFECT >= since;
+        self.commands.values().filter(is_running).count()
+    }
+
+    /// Checks that a successful command has reached every member of every pool.
+    fn check_success(&self, id: (usize, CallId), begin: Instant, request: &Request, rings: &[Ring]) -> CheckOutcome {
+        // A server without a WAN pool reports one of which it is the only member.
+        let rings: Vec<&Ring> = rings.iter().filter(|ring| !ring.wan || self.pools.contains_key(&Pool::Wan)).collect();
+        let mut reached: Vec<(Pool, usize)> = rings.iter().map(|ring| (Pool::of(ring), ring.nodes)).collect();
+        reached.sort();
+        let all: Vec<(Pool, usize)> = self.pools.iter().map(|(pool, members)| (pool.clone(), members.len())).collect();
+        require!(
+            reached == all,
+            "keyring/done-in-all-pools",
+            [],
+            "{request:?} reported success for the pools and member counts {reached:?}, expected {all:?}"
+        );
+        // A sole member may apply one command and undo it for another within a single step.
+        let overlaps = || self.commands.iter().any(|(other, command)| *other != id && command.end >= begin);
+        for ring in rings {
+            let pool = Pool::of(ring);
+            let mut keys = BTreeMap::<String, usize>::new();
+            for (member, history) in &self.pools[&pool] {
                 require!(
-                    sender.first().is_none_or(|primary| receiver.contains(primary)),
-                    "keyring/primary-key-installed",
-                    [Host(one)],
-                    "{} encrypts with the key {}, which is not installed on {}; keyrings: {}",
-                    name(one),
-                    format_key(&sender[0]),
-                    name(if one == changed { other } else { changed }),
-                    self.show()
+                    history.active >= begin,
+                    "keyring/done-is-real",
+                    [],
+                    "{request:?} reported success, but {member} was not running at any time during the request"
+                );
+                let later = history.rings.iter().filter(|(since, _)| *since >= begin).map(|(_, ring)| &ring[..]);
+                require!(
+                    later.chain([history.at(begin)]).any(|ring| is_applied(request, ring))
+                        || exempts("keyring/done-everywhere", ring.nodes == 1 && overlaps()),
+                    "keyring/done-everywhere",
+                    [],
+                    "{request:?} reported success, but was not applied on {member} in the pool {pool:?}"
+                );
+                history.current().iter().for_each(|key| *keys.entry(format_key(key)).or_default() += 1);
+            }
+            require!(
+                *request != Request::List || self.last_change >= begin || ring.keys == keys,
+                "keyring/list-is-exact",
+                [],
+                "the pool {pool:?} listed the keys {:?}, but its members have {keys:?}",
+                ring.keys
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that a failed change was rolled back on every member. A member is exempt if the reply reports an error
+    /// for it.
+    fn check_failure(&self, id: (usize, CallId), begin: Instant, request: &Request, rings: &[Ring]) -> CheckOutcome {
+        // An install is never rolled back, and a stopped agent cannot roll anything back.
+        if matches!(request, Request::List | Request::Install(_))
+            || exempts("keyring/failure-rolled-back", self.last_restart >= begin)
+        {
+            return Ok(());
+        }
+        // Other datacenters roll back to the primary key of the requesting datacenter. That key may be the same as the
+        // requested key.
+        let home = Pool::Lan(datacenter_name(id.0));
+        let restores_requested_key = matches!(request, Request::Use(_))
+            && self.pools[&home].values().any(|history| is_applied(request, history.at(begin)));
+        let has_same_effect =
+            |other: &Request| other == request || matches!((other, request), (Request::Use(_), Request::Use(_)));
+        let others = || self.commands.iter().filter(|(other, it)| **other != id && has_same_effect(&it.request));
+        for (pool, members) in &self.pools {
+            for (member, history) in members {
+                let is_exempt = reports(rings, pool, member)
+                    || restores_requested_key && ![&home, &Pool::Wan].contains(&pool)
+                    || others().any(|(_, other)| other.may_affect(begin, pool, member));
+                require!(
+                    is_exempt || is_applied(request, history.at(begin)) || !is_applied(request, history.current()),
+                    "keyring/failure-rolled-back",
+                    [],
+                    "{request:?} failed, but was not rolled back on {member} in the pool {pool:?}: {rings:?}"
                 );
             }
         }
         Ok(())
     }
-
-    fn show(&self) -> String {
-        let ring = |ring: &[Key]| ring.iter().map(format_key).collect::<Vec<_>>().join(" ");
-        let shown =
-            self.hosts.iter().map(|(host, history)| format!("{}: {}", name(*host), ring(history.at(Instant::NEVER))));
-        shown.collect::<Vec<_>>().join(", ")
-    }
-
-    /// Checks that every agent has applied a keyring command, after the command has reported success.
-    fn check_done(&self, world: &World, begin: Instant, request: &Request, ring: &Ring) -> CheckOutcome {
-        require!(
-            ring.nodes == world.host_count(),
-            "keyring/done-on-all",
-            [],
-            "{request:?} reported success after reaching only {} of {} hosts",
-            ring.nodes,
-            world.host_count()
-        );
-        for (host, history) in &self.hosts {
-            require!(
-                history.active >= begin,
-                "keyring/done-is-real",
-                [Host(*host)],
-                "{request:?} reported success, but {} was not running at any time during the request",
-                name(*host)
-            );
-            require!(
-                history.was(begin, |keys| is_done(request, keys)),
-                "keyring/done-everywhere",
-                [Host(*host)],
-                "{request:?} reported success, but was not applied on {}",
-                name(*host)
-            );
-        }
-        Ok(())
-    }
-
-    /// Checks a failed command. Every agent must have rolled it back, unless the command's error names that agent.
-    fn check_failed(&self, world: &World, begin: Instant, request: &Request, ring: &Ring) -> CheckOutcome {
-        for (host, history) in &self.hosts {
-            let name = &world.hosts[*host].config.name;
-            let may_be_late =
-                |command: &Command| command.end + LATE_EFFECT >= begin && command.unconfirmed.contains(name);
-            let is_named = ring.errors.contains_key(name) || self.commands.values().any(may_be_late);
-            let [before, after] = [begin, world.now()].map(|time| is_done(request, history.at(time)));
-            require!(
-                is_named || before || !after,
-                "keyring/failure-rolled-back",
-                [Host(*host)],
-                "{request:?} failed, but was not rolled back on {}, and the error does not mention that host",
-                event_log::name(*host)
-            );
-        }
-        Ok(())
-    }
 }
 
-/// Returns whether a keyring is in the state that `request` asks for.
-fn is_done(request: &Request, ring: &[Key]) -> bool {
-    let is = |text: &String, key: &Key| parse_key(text).is_ok_and(|wanted| wanted == *key);
-    match request {
-        Request::List => true,
-        Request::Install(key) => ring.iter().any(|known| is(key, known)),
-        Request::Use(key) => ring.first().is_some_and(|primary| is(key, primary)),
-        Request::Remove(key) => !ring.iter().any(|known| is(key, known)),
-    }
-}
+/// A checker that reports the keyrings and keyring commands of one datacenter to the [`Ledger`].
+#[derive(Debug)]
+pub(crate) struct Keyrings;
 
 impl Checker for Keyrings {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        self.hosts.entry(host).or_default().started = world.now();
+        world.record.shared.lock::<Ledger>().last_restart = world.now();
         self.handle_step(world, host)
     }
 
-    fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        let Some(ring) = world.agent(host).map(keys_of) else { return Ok(()) };
-        let history = self.hosts.entry(host).or_default();
-        history.active = world.now();
-        let has_started = history.rings.is_empty();
-        if history.rings.last().is_none_or(|(_, known)| *known != ring) {
-            history.rings.push((world.now(), ring));
-            return if has_started { Ok(()) } else { self.check_all(world, host) };
+    fn handle_notice(&mut self, world: &mut World, _: usize, notice: &Notice) -> CheckOutcome {
+        let has_departed = match notice {
+            Notice::Pool(event) | Notice::Wan(event) => {
+                matches!(event, PoolEvent::Left { .. } | PoolEvent::Reaped { .. })
+            }
+            other => matches!(other, Notice::Left),
+        };
+        if has_departed {
+            world.record.shared.lock::<Ledger>().handle_departure(world.now());
         }
         Ok(())
     }
 
-    fn handle_call(&mut self, _: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
+    fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         if let api::Request::Keyring(request) = &call.call.request {
-            let command = Command { request: request.clone(), end: Instant::NEVER, unconfirmed: BTreeSet::new() };
-            self.commands.insert(id, command);
+            world.record.shared.lock::<Ledger>().begin((world.datacenter_number(), id), request.clone());
         }
         Ok(())
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let api::Request::Keyring(request) = &call.call.request else { return Ok(()) };
-        let Answer::Reply(Ok(Response::Keyrings(rings))) = answer else {
-            self.commands.entry(id).and_modify(|command| command.end = world.now() + LATE_EFFECT);
-            return Ok(());
-        };
-        let Some(ring) = rings.iter().find(|ring| !ring.wan) else { return Ok(()) };
-        self.commands.entry(id).and_modify(|command| command.end = world.now());
-        let overlaps = |(other, command): &(&CallId, &Command)| **other != id && command.end >= call.invoked;
-        if rings.iter().all(|ring| ring.error().is_none()) {
-            // Within a single step, an agent may apply one command and then undo it for another.
-            let is_undone = call.invoked == world.now() && self.commands.iter().any(|command| overlaps(&command));
-            return if is_undone { Ok(()) } else { self.check_done(world, call.invoked, request, ring) };
+        let id = (world.datacenter_number(), id);
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        ledger.begin(id, request.clone());
+        let rings = if let Answer::Reply(Ok(Response::Keyrings(rings))) = answer { Some(rings) } else { None };
+        if let Some(command) = ledger.commands.get_mut(&id) {
+            command.end = world.now();
+            command.rings = if is_invalid(request) { rings.map(|_| Vec::new()) } else { rings.cloned() };
         }
-        // Skip the rollback check in two cases. A concurrent command or its rollback may have had the same effect. Or
-        // an agent may have stopped before it could roll back.
-        let may_lead_there =
-            |other: &Request| other == request || matches!((other, request), (Request::Use(_), Request::Use(_)));
-        let mut others = self.commands.iter().filter(overlaps);
-        let is_alone = !others.any(|(_, other)| may_lead_there(&other.request));
-        let have_ended = self.hosts.iter().any(|(host, it)| it.started >= call.invoked || world.agent(*host).is_none());
-        if is_alone && !have_ended && matches!(request, Request::Use(_) | Request::Remove(_)) {
-            self.check_failed(world, call.invoked, request, ring)?;
+        let is_busy = matches!(answer, Answer::Reply(Err(Error::Busy { what: Busy::KeyOperations, .. })));
+        require!(
+            !is_busy || ledger.count_running(call.invoked) > MAX_OPERATIONS,
+            "keyring/busy-at-limit",
+            [],
+            "{request:?} was rejected, although fewer than {MAX_OPERATIONS} other keyring commands were running"
+        );
+        // The hostile client does not wait until the pools have formed.
+        rings
+            .filter(|_| !call.is_hostile)
+            .map_or(Ok(()), |rings| ledger.check_results(id, call.invoked, request, rings))
+    }
+
+    fn handle_message(&mut self, world: &mut World, _: usize, envelope: &Envelope) -> CheckOutcome {
+        if let Body::Forward(forward) = &envelope.body
+            && matches!(forward.call.request, api::Request::Keyring(Request::List))
+        {
+            world.record.shared.lock::<Ledger>().record_forwarded_list(envelope.from, forward);
         }
-        let unconfirmed = ring.errors.keys().cloned().collect();
-        self.commands.entry(id).and_modify(|command| command.unconfirmed = unconfirmed);
         Ok(())
+    }
+
+    fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let Some(agent) = world.agent(host) else { return Ok(()) };
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        ledger.observe(world.now(), &Pool::Lan(world.hosts[host].config.datacenter.clone()), agent.gossip())?;
+        agent.wan().map_or(Ok(()), |wan| ledger.observe(world.now(), &Pool::Wan, wan))
     }
 }

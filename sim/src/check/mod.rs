@@ -26,6 +26,7 @@ pub(crate) mod keyring;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod linear;
+pub(crate) mod locks;
 pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
@@ -38,7 +39,6 @@ pub(crate) mod session_queries;
 pub(crate) mod snapshot;
 pub(crate) mod store_history;
 pub(crate) mod stores;
-pub(crate) mod txn;
 pub(crate) mod wakes;
 pub(crate) mod watch;
 pub(crate) mod window;
@@ -54,6 +54,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
         Box::new(session_log::SessionLog),
+        Box::new(locks::Locks::default()),
         Box::new(elections::Elections),
         Box::new(leases::Leases::default()),
         Box::new(fast_paths::FastPaths::new(plan)),

@@ -1,7 +1,10 @@
-//! Checks the timing of sessions and lock delays in the committed log. No session may expire too early or too late,
-//! even across leader changes, and no lock may be acquired before its lock delay ends.
+//! Checks the timing of sessions and lock delays in the committed log. No session may expire too early, even across
+//! leader changes and restores, and no lock may be acquired before its lock delay ends.
 
-use lictor_core::id::Index;
+mod promises;
+
+use lictor_core::api::{Request, Response, session};
+use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::Duration;
 
 use super::lock::delay_is_over;
@@ -9,10 +12,11 @@ use super::model::{Model, SessionEvent};
 use super::session::End;
 use super::{CheckOutcome, Checker};
 use crate::event_log::Kind;
-use crate::kernel::{World, log_event};
+use crate::kernel::{Answer, OpenCall, World, log_event};
+pub(super) use promises::Promises;
 
-/// Extra time allowed for a session to expire, beyond the allowances for clock drift and leader changes.
-const SLACK: Duration = Duration::from_secs(4);
+/// The time for which a renewal from another datacenter may still be on its way to the leader.
+const LATE_RENEWAL: Duration = Duration::from_secs(30);
 
 /// A checker that follows the committed changes to sessions and locks.
 #[derive(Debug, Default)]
@@ -29,18 +33,21 @@ impl SessionLog {
             {
                 log_event!(world, Kind::Session, "at index {index}, {text}");
             }
-            let (counts, record) = (&mut world.stats.sessions, &mut world.record);
+            let counts = &mut world.stats.sessions;
+            let record = &world.record;
+            let here = &world.hosts[0].config.datacenter;
+            let mut promises = record.shared.lock::<Promises>();
             let at = record.committed_at(index);
             match event {
                 SessionEvent::Created(id) => {
                     if let Some(created) = record.model.sessions.record(id) {
-                        record.promises.created(&created.session, at);
+                        promises.begin(here, id, created.session.ttl.duration().unwrap_or_default(), at);
                     }
                     counts.created += 1;
                 }
                 SessionEvent::Ended(id, why, term_start) => {
                     let term_start = record.committed_at(term_start);
-                    record.promises.ended(id, at, why, term_start)?;
+                    promises.get(here, id).map_or(Ok(()), |promise| promise.end(at, why, term_start))?;
                     *(match why {
                         End::Destroyed => &mut counts.destroyed,
                         End::Expired => &mut counts.expired,
@@ -95,14 +102,22 @@ impl Checker for SessionLog {
         Self::follow(world)
     }
 
-    /// Checks that unrenewed sessions expire on time once the faults have ended.
-    fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
-        // The sessions of remote execution jobs are renewed without the renewals being recorded.
-        let Some(liveness) =
-            world.record.liveness_since.filter(|_| !world.plan.has("exec") && !world.plan.has("rollouts"))
-        else {
-            return Ok(());
-        };
-        world.record.promises.none_outlives(world.now(), liveness + world.settling_time(), SLACK)
+    fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
+        follow_renewal(world, call, false)
     }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        follow_renewal(world, call, matches!(answer, Answer::Reply(Ok(Response::Renewed(_)))))
+    }
+}
+
+/// Records the start or the end of a call, if the call renews a session.
+fn follow_renewal(world: &World, call: &OpenCall, has_succeeded: bool) -> CheckOutcome {
+    let Request::Session(session::Request::Renew { id }) = &call.call.request else { return Ok(()) };
+    let datacenter = call.call.datacenter.as_ref().unwrap_or(&world.hosts[0].config.datacenter);
+    let mut promises = world.record.shared.lock::<Promises>();
+    let Some(promise) = SessionId::parse(id).and_then(|id| promises.get(datacenter, id)) else { return Ok(()) };
+    let is_local = *datacenter == world.hosts[0].config.datacenter && call.remote.is_none();
+    promise.restarted = promise.restarted.max(world.now() + if is_local { Duration::ZERO } else { LATE_RENEWAL });
+    if has_succeeded { promise.renew(call.invoked) } else { Ok(()) }
 }

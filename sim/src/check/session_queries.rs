@@ -26,10 +26,12 @@ pub(crate) struct SessionQueries {
 
 /// Returns the session that a query asks for. The result is `Some(Some(id))` for one session, `Some(None)` for all
 /// sessions, and `None` if the call is not a session query.
-fn subject(call: &OpenCall) -> Option<Option<SessionId>> {
+fn subject(world: &World, call: &OpenCall) -> Option<Option<SessionId>> {
+    let config = &world.hosts[call.host].config;
     match &call.call.request {
         // ACLs filter the results of a hostile client's query.
         _ if call.is_hostile => None,
+        _ if call.call.datacenter.as_ref().is_some_and(|name| *name != config.datacenter) => None,
         Request::Session(Sessions::List { .. }) => Some(None),
         Request::Session(Sessions::Info { id, .. }) => Some(Some(SessionId(id.parse().ok()?))),
         _ => None,
@@ -47,8 +49,8 @@ fn is_stale(call: &OpenCall) -> bool {
 }
 
 impl Checker for SessionQueries {
-    fn handle_call(&mut self, _: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
-        if subject(call).is_some() && blocks(call).is_some() {
+    fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
+        if subject(world, call).is_some() && blocks(call).is_some() {
             self.blocked.insert(id, call.clone());
         }
         Ok(())
@@ -66,9 +68,9 @@ impl Checker for SessionQueries {
         let liveness = world.record.liveness_since.map(|since| since + world.settling_time());
         let model = &world.record.model;
         for call in self.blocked.values().filter(|call| call.host == host) {
-            let (Some(of), Some((index, _))) = (subject(call), blocks(call)) else { continue };
+            let (Some(of), Some((index, _))) = (subject(world, call), blocks(call)) else { continue };
             let up_to = if is_stale(call) { applied } else { model.applied() };
-            let Some(change) = model.sessions.must_wake(of, index, up_to) else { continue };
+            let Some(change) = model.sessions.must_wake(of, model.log_index(index), up_to) else { continue };
             let since = |liveness| world.record.committed_at(change).max(call.invoked).max(liveness);
             let may_block = !is_stale(call) && liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
             require!(
@@ -84,7 +86,9 @@ impl Checker for SessionQueries {
     }
 
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
-        let (Some(of), Answer::Reply(Ok(Response::Sessions(read)))) = (subject(call), answer) else { return Ok(()) };
+        let (Some(of), Answer::Reply(Ok(Response::Sessions(read)))) = (subject(world, call), answer) else {
+            return Ok(());
+        };
         let sessions = &world.record.model.sessions;
         let (low, high) = (call.low(), world.record.model.applied());
         let is_found = match of {
@@ -100,7 +104,7 @@ impl Checker for SessionQueries {
         let Some((index, wait)) = blocks(call) else { return Ok(()) };
         let took = world.now().since(call.invoked);
         if took < wait * (100 - DRIFT_PERCENT) / 100 {
-            let (change, result) = (sessions.may_wake(of, index, high), read.meta.index);
+            let (change, result) = (sessions.may_wake(of, world.record.model.log_index(index), high), read.meta.index);
             require!(
                 change.is_some() && result > index,
                 "session/no-spurious-wake-up",

@@ -66,7 +66,7 @@ impl Follower {
         versions.sort_by_key(|(_, version)| version.index);
         for (key, version) in versions {
             let row = version.row.as_ref();
-            let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| Some(row.held()?.0)));
+            let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| row.holder));
             let previous = match holder {
                 Some(session) => self.holders.insert(key.clone(), session),
                 None => self.holders.remove(key),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Consistency, Request, Response, snapshot};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::store::{self, Command};
 
@@ -20,7 +20,7 @@ use crate::check::linear::{self, Finding};
 use crate::check::{invariants, leases, needless_failures, session_log, session_queries, stores, wakes};
 use crate::kernel::history::{Op, OpId, Outcome, read_options, value_of};
 use crate::kernel::plan::Plan;
-use crate::kernel::{Answer, Ask, CheckOutcome, Checker, OpenCall, World};
+use crate::kernel::{Ask, CheckOutcome, Checker, World};
 use crate::{require, violation};
 
 /// The names of the checkers that compare responses with the store model. That model does not support snapshot
@@ -36,7 +36,6 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
         Box::new(session_log::SessionLog),
-        Box::new(Renewals),
         Box::new(leases::Leases::default()),
         Box::new(Keys::new(plan)),
         Box::new(session_queries::SessionQueries::default()),
@@ -48,23 +47,7 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
 
 /// Returns the checkers to use when the cluster serves external clients.
 pub(super) fn session_checkers() -> Vec<Box<dyn Checker>> {
-    vec![Box::new(session_log::SessionLog), Box::new(Renewals)]
-}
-
-/// A checker that records successful session renewals. The expiry check uses these records to determine each session's
-/// guaranteed lifetime.
-#[derive(Debug)]
-struct Renewals;
-
-impl Checker for Renewals {
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
-        match answer {
-            Answer::Reply(Ok(Response::Renewed(session))) if !call.is_hostile => {
-                world.record.promises.renewed(session.id, call.invoked)
-            }
-            _ => Ok(()),
-        }
-    }
+    vec![Box::new(session_log::SessionLog)]
 }
 
 impl Cluster {

@@ -6,8 +6,8 @@ use std::io;
 use bytes::Bytes;
 use http::Method;
 use lictor_api::{Api, Options, Peer, Question, Translation};
-use lictor_core::api::{Request, Response, kv, session};
-use lictor_core::id::{CallId, SessionId};
+use lictor_core::api::{Request, Response, kv};
+use lictor_core::id::CallId;
 
 use super::history::quote;
 use super::mailbox::{HttpResult, RequestId};
@@ -79,9 +79,6 @@ impl Gateway {
         };
         let call = world.ask(host, ask.by(guest)).expect("the agent should be running");
         observer.handle_call(guest, call, &question.call.request);
-        if let Some(session) = renewed_session(&question.call.request) {
-            world.record.promises.renewal_begins(session, call.0);
-        }
         self.open.insert(call, Open { id, method, path, question });
         None
     }
@@ -99,32 +96,16 @@ impl Gateway {
     }
 
     /// Translates a call's outcome into the response for the guest.
-    ///
-    /// # Errors
-    /// Fails if an agent renewed a session that had ended.
-    pub(super) fn finish(
-        &mut self,
-        world: &mut World,
-        id: CallId,
-        call: &OpenCall,
-        answer: Answer,
-    ) -> Result<Delivery, String> {
+    pub(super) fn finish(&mut self, id: CallId, call: &OpenCall, answer: Answer) -> Delivery {
         let open = self.open.remove(&id).expect("a call should complete only once");
-        if let Some(session) = renewed_session(&call.call.request) {
-            let now = world.now();
-            world.record.promises.renewal_ends(session, id.0, now);
-            if matches!(answer, Answer::Reply(Ok(Response::Renewed(_)))) {
-                world.record.promises.renewed(session, call.invoked)?;
-            }
-        }
         let (id, guest) = (open.id, call.client);
         let Answer::Reply(reply) = answer else {
-            return Ok(Delivery {
+            return Delivery {
                 id,
                 guest,
                 result: Err(io::ErrorKind::ConnectionReset.into()),
                 kind: ResponseKind::Other,
-            });
+            };
         };
         let kind = match (&call.call.request, &reply) {
             (Request::Kv(kv::Request::Get { key, .. }), Ok(Response::KvEntries(read))) => {
@@ -137,19 +118,12 @@ impl Gateway {
             (_, Ok(Response::Txn(outcome))) if outcome.read.is_some() => ResponseKind::Read(None),
             (_, Ok(_)) => ResponseKind::Applied(format!("{} {}", open.method, open.path)),
         };
-        Ok(Delivery { id, guest, result: Ok(open.question.respond(reply)), kind })
+        Delivery { id, guest, result: Ok(open.question.respond(reply)), kind }
     }
 }
 
 impl std::fmt::Debug for Gateway {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Gateway").field("open", &self.open.keys()).finish_non_exhaustive()
-    }
-}
-
-fn renewed_session(request: &Request) -> Option<SessionId> {
-    match request {
-        Request::Session(session::Request::Renew { id }) => id.parse().ok().map(SessionId),
-        _ => None,
     }
 }

@@ -12,6 +12,7 @@ use super::history::{Change, Invariant, When, quote};
 use super::story::{Story, Topic};
 use crate::kernel::effect::Effect;
 use crate::kernel::history::Outcome;
+use crate::kernel::oracle::lock::is_replacement;
 use crate::kernel::oracle::session::End;
 use crate::kernel::{Answer, CheckOutcome, World};
 use crate::violation::Violation;
@@ -100,7 +101,7 @@ impl Observer {
             let held_before = self.held.clone();
             for (key, version) in entry {
                 let row = version.row.as_ref();
-                let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| Some(row.held()?.0)));
+                let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| row.holder));
                 if let Some(session) = holder
                     && row.is_some_and(|row| row.flags == SEMAPHORE_FLAGS)
                     && let Some(prefix) = key.strip_suffix(session.to_string().as_bytes())
@@ -129,6 +130,7 @@ impl Observer {
         let explains = |(_, effects): &&(usize, Vec<Effect>)| effects.iter().any(|effect| effect.explains(key, value));
         let writers: Vec<usize> = match end {
             Some(_) => Vec::new(),
+            None if is_replacement(&world.record.model, index) => Vec::new(),
             None => self.writes.values().filter(explains).map(|(guest, _)| *guest).collect(),
         };
         let writer = writers.last().copied();

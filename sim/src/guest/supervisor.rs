@@ -487,7 +487,7 @@ impl Workload for Supervisor {
             self.schedule(world, world.now(), Step::Fail(violation));
         }
         self.observer.handle_answer(world, call.client, id, &answer);
-        let delivery = self.gateway().finish(world, id, &call, answer)?;
+        let delivery = self.gateway().finish(id, &call, answer);
         self.schedule(world, world.now() + LATENCY, Step::Deliver(delivery));
         Ok(())
     }

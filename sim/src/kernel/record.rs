@@ -12,7 +12,7 @@ use super::CheckOutcome;
 use super::history::{Op, OpId};
 use super::oracle::model::Model;
 use super::oracle::raft::Watcher;
-use super::oracle::session::Promises;
+
 use super::oracle::stale::Reads;
 use super::plan::Plan;
 use super::shared::Shared;
@@ -31,8 +31,6 @@ pub(crate) struct Record {
     committed_at: Vec<Instant>,
     /// The indexes that clients have seen.
     pub(crate) reads: Reads,
-    /// The guarantees that clients have received about their sessions.
-    pub(crate) promises: Promises,
     /// The time at which the last fault ended.
     pub(crate) liveness_since: Option<Instant>,
     /// The key-value operations, whose ordering is checked at the end of the run.
@@ -51,7 +49,7 @@ impl Record {
             model: Model::default(),
             committed_at: Vec::new(),
             reads: Reads::new(plan.servers()),
-            promises: Promises::default(),
+
             liveness_since: None,
             history: Vec::new(),
             next_writer: FIRST_WRITER,

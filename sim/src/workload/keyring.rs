@@ -1,42 +1,50 @@
-//! Simulates several operators who rotate the gossip keys concurrently and disagree about which key to use.
-//! Occasionally, the agent that runs a command crashes partway through. `check/keyring.rs` checks the results.
+//! Simulates operators who rotate the gossip keys of all pools, concurrently and without agreeing on a key. Agents
+//! crash or pause in the middle of a command. `check/keyring.rs` checks the results.
+//!
+//! A member that is absent during a rotation cannot rejoin with its old keys. If members can leave or lose their disks,
+//! the operators therefore change the primary key only after the faults.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
-use lictor_core::api::Response;
 use lictor_core::api::keyring::Request;
-use lictor_core::gossip::Key;
+use lictor_core::api::{self, Response};
+use lictor_core::gossip::{Gossip, Key, Status};
 use lictor_core::id::CallId;
 use lictor_core::keyring::format_key;
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
+use lictor_core::state_file;
+use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Workload, json, read};
-use crate::check::keyring::{Keyrings, keys_of};
+use super::client::{Client, Step};
+use super::{HostChange, Kind, Workload, json, read};
+use crate::check::keyring::{Keyrings, Ledger, MAX_OPERATIONS, is_invalid};
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::machines::Crash;
-use crate::fault::{Fault as _, Severity, Target};
+use crate::fault::{Fault as _, Needs, Severity, Target};
+use crate::kernel::remote::{TIME_TO_MEET, datacenter_at};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::require;
 use crate::stats::{Counts, counts};
-use crate::violation;
-
-/// The maximum number of polls while waiting for a command to change a keyring.
-const MAX_POLLS: u32 = 100;
+use crate::tally::exempts;
 
 /// The registry entry of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "keyring",
     draw: |rng, _| json(&KeyringPlan::draw(rng)),
-    build: |_, settings| Ok(Box::new(Operators::new(read(settings)?))),
+    build: |_, settings| Ok(Operators::boxed("keyring", read(settings)?, false)),
 };
 
-/// The file in which an agent stores the members that it knows.
-const MEMBERS: &str = "agent/members";
-/// The pause between two attempts to install the final key.
+/// The maximum number of polls while waiting for a command to change a keyring.
+const MAX_POLLS: u32 = 100;
+
+/// The number of the key to which all agents rotate at the end of a run.
+const LAST_KEY: u8 = u8::MAX;
+
+/// The pause between two commands after the faults.
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The settings of the keyring workload.
@@ -82,6 +90,8 @@ counts! {
         listed: "listed",
         /// Commands that failed.
         failed: "failed",
+        /// Commands with an invalid key.
+        invalid: "invalid keys",
         /// Commands with an unknown outcome.
         unknown: "unknown",
         /// Agents that crashed during a command.
@@ -89,219 +99,261 @@ counts! {
     }
 }
 
-/// The keyring workload.
+/// Whether members can leave or lose their disks in any datacenter.
+#[derive(Debug, Default)]
+struct Turnover(bool);
+
+/// The operators of one datacenter.
 #[derive(Debug)]
-struct Operators {
+pub(super) struct Operators {
+    name: &'static str,
     plan: KeyringPlan,
-    rng: Rng,
-    /// The initial key from the agents' configuration.
-    first: Option<Key>,
-    /// Whether the simulated operators may start sending keyring commands. This becomes true once every agent knows all
-    /// other agents and would still know them after a restart.
-    may_begin: bool,
-    open: BTreeMap<CallId, usize>,
+    /// Whether an operator sends a command only when no other command is pending.
+    takes_turns: bool,
+    client: Client,
+    /// The number of the key that the operators are rotating to.
+    target: u64,
     commands: Commands,
 }
 
+/// Returns the key with the given number. Key 0 is the initial key.
+fn key(world: &World, number: u8) -> String {
+    let first = world.hosts[0].config.gossip.encryption.key.clone().filter(|_| number == 0);
+    format_key(&first.unwrap_or_else(|| Key::new(&[number; 16]).expect("16 bytes should be a valid key length")))
+}
+
+fn datacenter_count(world: &World) -> usize {
+    world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters)
+}
+
 impl Operators {
-    fn new(plan: KeyringPlan) -> Self {
-        Self {
-            plan,
-            rng: Rng::seeded(0),
-            first: None,
-            may_begin: false,
-            open: BTreeMap::new(),
-            commands: Commands::default(),
+    pub(super) fn boxed(name: &'static str, plan: KeyringPlan, takes_turns: bool) -> Box<dyn Workload> {
+        Box::new(Self { name, plan, takes_turns, client: Client::new(name), target: 1, commands: Commands::default() })
+    }
+
+    /// Returns an operator's next command, which may not be valid for the current keyrings.
+    fn draw_request(&mut self, world: &World) -> Option<Request> {
+        let ledger = world.record.shared.lock::<Ledger>();
+        let must_wait = (self.takes_turns || !world.has_clients()) && ledger.has_open_command();
+        if must_wait || ledger.ready.len() < datacenter_count(world) {
+            return None;
         }
-    }
-
-    /// Returns the key with the given number. Key 0 is the initial key.
-    fn key(&self, number: u8) -> String {
-        let first = self.first.as_ref().filter(|_| number == 0);
-        format_key(
-            &first.cloned().unwrap_or_else(|| Key::new(&[number; 16]).expect("16 bytes should be a valid key length")),
-        )
-    }
-
-    /// Generates a random command, which may not be valid for the current keyrings.
-    fn draw_request(&mut self) -> Request {
-        let number =
-            u8::try_from(self.rng.below(u64::from(self.plan.keys) + 1)).expect("the key number should fit in a u8");
-        let key = self.key(number);
-        match self.rng.below(20) {
+        if !world.has_clients() {
+            return ledger.next_step(&key(world, LAST_KEY)).filter(|_| ledger.stopped.len() == ledger.ready.len());
+        }
+        let rng = self.client.rng(world);
+        let keys = u64::from(self.plan.keys) + 1;
+        let any = if rng.one_in(20) { "not a key".to_owned() } else { key(world, rng.below(keys) as u8) };
+        // Several operators interfere with each other most if their commands are random.
+        let request = match rng.below(if self.plan.operators > 1 { 12 } else { 20 }) {
             0 => Request::List,
-            1..=7 => Request::Install(key),
-            8..=13 => Request::Use(key),
-            _ => Request::Remove(key),
-        }
-    }
-
-    /// Returns the next keyring command needed to rotate all agents to the run's final key. Returns `None` once every
-    /// keyring holds only that key.
-    fn last_request(&self, world: &World) -> Option<Request> {
-        let last = self.key(self.plan.keys + 1);
-        let rings: Vec<Vec<String>> =
-            world.agents().map(|(_, agent)| keys_of(agent).iter().map(format_key).collect()).collect();
-        if rings.iter().any(|ring| !ring.contains(&last)) {
-            return Some(Request::Install(last));
-        }
-        if rings.iter().any(|ring| ring[0] != last) {
-            return Some(Request::Use(last));
-        }
-        rings.into_iter().flatten().find(|key| *key != last).map(Request::Remove)
+            1..=3 => Request::Install(any),
+            4..=6 => Request::Use(any),
+            7..=9 => Request::Remove(any),
+            _ => ledger.next_step(&key(world, (self.target % keys) as u8)).unwrap_or_else(|| {
+                self.target += 1;
+                Request::List
+            }),
+        };
+        Some(request).filter(|it| !matches!(it, Request::Use(_)) || !world.record.shared.lock::<Turnover>().0)
     }
 
     fn pause(&mut self, world: &mut World, operator: usize) {
         let (low, high) = self.plan.pause_ms;
-        let pause = Duration::from_millis(self.rng.between(low, high));
+        let pause = Duration::from_millis(self.client.rng(world).between(low, high).max(1));
         world.set_timer(if world.phase() == Phase::Faults { pause } else { LAST_PAUSE }, operator as u64);
     }
 
-    fn send(&mut self, world: &mut World, operator: usize, request: Request) {
-        let host = self.rng.below(world.host_count() as u64) as usize;
+    /// Sends a command. Returns `false` if the agent is down.
+    fn send(&mut self, world: &mut World, operator: usize, host: usize, request: &Request) -> Result<bool, String> {
         let (low, high) = self.plan.timeout_ms;
-        let timeout = Duration::from_millis(self.rng.between(low, high));
-        let Some(id) = world.ask(host, Ask::new(request).by(operator).within(timeout)) else {
-            return self.pause(world, operator);
-        };
-        self.open.insert(id, operator);
-        let has_full_faults = Severity::of(&world.plan.faults) == Severity::Full;
-        if world.phase() == Phase::Faults && has_full_faults && self.rng.percent(self.plan.crash_percent) {
+        let timeout = Duration::from_millis(self.client.rng(world).between(low, high));
+        let step = Step::from(Ask::new(request.clone()).by(operator).within(timeout)).at(host);
+        let Some(id) = self.client.send(world, step)? else { return Ok(false) };
+        world.record.shared.lock::<Ledger>().begin((world.datacenter_number(), id), request.clone());
+        Ok(true)
+    }
+
+    /// Sometimes crashes the agent that runs a command, or pauses another agent.
+    fn disrupt(&mut self, world: &mut World, host: usize) {
+        let other = self.client.pick_host(world);
+        let rng = self.client.rng(world);
+        if rng.percent(self.plan.crash_percent) {
             self.commands.crashed += 1;
-            // Each step of a command takes a few network round trips. A round trip takes from microseconds to tens of
-            // milliseconds.
-            let after = Duration::from_micros(1 << self.rng.between(8, 18));
-            let down_ms = self.rng.between(100, 3_000);
-            world.schedule(
-                after,
-                format!("the agent on {} crashes during a keyring command", name(host)),
-                move |world| {
-                    let is_over = world.phase() != Phase::Faults || world.agent(host).is_none();
-                    if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
-                },
-            );
-        } else if world.phase() == Phase::Faults && has_full_faults && self.rng.one_in(8) {
-            let other = self.rng.below(world.host_count() as u64) as usize;
-            let pause = Duration::from_millis(self.rng.between(2_000, 8_000));
-            pause_at_change(world, (other, pause), all_keys(world), MAX_POLLS);
+            // Each step of a command takes a few round trips, of microseconds to tens of milliseconds.
+            let after = Duration::from_micros(1 << rng.between(8, 18));
+            let crash = Crash { target: Target::Host(host), down_ms: rng.between(100, 3_000) };
+            world.schedule(after, format!("{} crashes during a keyring command", name(host)), move |world| {
+                if world.phase() == Phase::Faults && world.agent(host).is_some() { crash.begin(world) } else { Ok(()) }
+            });
+        } else if rng.one_in(6) {
+            pause_at_change(world, other, Duration::from_millis(rng.between(2_000, 8_000)), world.now(), MAX_POLLS);
         }
     }
 }
 
-fn all_keys(world: &World) -> Vec<Vec<Key>> {
-    world.agents().map(|(_, agent)| keys_of(agent)).collect()
+/// Pauses `host` as soon as any keyring changes after `since`. The host has then agreed to the change, but cannot
+/// confirm it.
+fn pause_at_change(world: &mut World, host: usize, pause: Duration, since: Instant, polls_left: u32) {
+    let after = if datacenter_count(world) > 1 { Duration::from_millis(10) } else { world.net.round_trip() / 4 };
+    world.schedule(after, format!("{} will be paused if a keyring has changed", name(host)), move |world| {
+        let has_changed = world.record.shared.lock::<Ledger>().last_change > since;
+        match world.phase() {
+            Phase::Faults if has_changed => world.pause_host(host, pause),
+            Phase::Faults if polls_left > 0 => pause_at_change(world, host, pause, since, polls_left - 1),
+            _ => {}
+        }
+        Ok(())
+    });
 }
 
-/// Pauses `host` as soon as any agent's keyring changes. This catches the host after it has agreed to the keyring
-/// change, and prevents it from acknowledging the change.
-fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, polls_left: u32) {
-    let after = world.net.round_trip() / 4;
-    world.schedule(
-        after,
-        format!("{} will be paused if the keyring of any agent has changed", name(host)),
-        move |world| {
-            match world.phase() {
-                Phase::Faults if all_keys(world) != before => world.pause_host(host, pause),
-                Phase::Faults if polls_left > 0 => pause_at_change(world, (host, pause), before, polls_left - 1),
-                _ => {}
-            }
-            Ok(())
-        },
-    );
+/// The content of `agent/wan`.
+#[derive(Debug, Deserialize)]
+struct WanFile {
+    left: bool,
+    servers: BTreeSet<SocketAddr>,
 }
 
-/// Returns whether all agents know each other and have saved their member lists to disk. Key rotation waits for this,
-/// because an agent that is new to a pool may have a different key.
-pub(super) fn know_each_other(world: &mut World) -> bool {
-    let names: Vec<String> = world.hosts.iter().map(|host| host.config.name.clone()).collect();
-    world.agents().filter(|(_, agent)| agent.gossip().live() == names.len()).count() == names.len()
-        && world.hosts.iter_mut().enumerate().all(|(number, host)| {
-            let file = host.disk.contents(MEMBERS).unwrap_or_default();
-            let is_there = |name: &String| file.windows(name.len()).any(|bytes| bytes == name.as_bytes());
-            names.iter().enumerate().all(|(other, name)| other == number || is_there(name))
-        })
+/// Returns whether a pool has exactly `size` members, all of them alive.
+fn is_complete(pool: &Gossip, size: usize) -> bool {
+    pool.live() == size && pool.members().all(|member| matches!(member.status(), Status::Alive | Status::Left))
+}
+
+/// Returns whether this datacenter's agents know all members of their pools, and would know them after a restart.
+fn is_ready(world: &mut World) -> bool {
+    let directory = world.remote_mut().map(|remote| remote.directory.clone()).unwrap_or_default();
+    let all_servers = directory.concat().len();
+    let remote_servers = all_servers.saturating_sub(world.plan.servers());
+    let here = world.datacenter_number();
+    let members = world.hosts.iter().filter(|host| !host.left_for_good);
+    let names: Vec<String> = members.map(|host| host.config.name.clone()).collect();
+    world.hosts.iter_mut().filter(|host| !host.left_for_good).all(|host| {
+        let Some(agent) = host.agent.as_ref().filter(|it| is_complete(it.gossip(), names.len())) else { return false };
+        let file = host.disk.contents("agent/members").unwrap_or_default();
+        let is_saved = |name: &String| file.windows(name.len()).any(|bytes| bytes == name.as_bytes());
+        let wan_file = host.disk.contents("agent/wan").and_then(|bytes| state_file::open::<WanFile>(&bytes).ok());
+        let saved = wan_file.iter().filter(|file| !file.left).flat_map(|file| &file.servers);
+        names.iter().all(|name| *name == host.config.name || is_saved(name))
+            && agent.wan().is_none_or(|wan| {
+                is_complete(wan, all_servers)
+                    && agent.datacenter_ids().count() + 1 == directory.len()
+                    && saved.filter(|address| datacenter_at(**address) != Some(here)).count() == remote_servers
+            })
+    })
 }
 
 impl Workload for Operators {
     fn name(&self) -> &'static str {
-        "keyring"
+        self.name
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(Keyrings::default())]
+        vec![Box::new(Keyrings)]
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        self.rng = world.rng("keyring", 0);
-        self.first = world.agents().next().and_then(|(_, agent)| keys_of(agent).first().cloned());
+        let plan = &world.plan;
         require!(
-            self.first.is_some(),
+            plan.pool.as_ref().is_some_and(|pool| pool.encrypted),
             "run/valid-plan",
             [],
-            "the `keyring` workload requires gossip encryption: set `encrypted` in the plan's `pool`"
+            "rotating gossip keys requires encryption: set `encrypted` in the plan's `pool`"
         );
+        let has_leaves = Severity::of(&plan.faults) == Severity::Full && (plan.has("pools") || plan.has("rollouts"));
+        let has_newcomers = plan.hosts.iter().any(|host| host.joins)
+            || plan.faults.iter().any(|fault| !matches!(fault.needs(), Needs::Nothing | Needs::Encryption));
+        world.record.shared.lock::<Turnover>().0 |= has_leaves || has_newcomers;
         (0..self.plan.operators).for_each(|operator| self.pause(world, operator));
         Ok(())
     }
 
     fn handle_timer(&mut self, world: &mut World, operator: u64) -> CheckOutcome {
         let operator = operator as usize;
-        if !self.may_begin {
-            self.may_begin = know_each_other(world);
-            world.set_timer(Duration::from_millis(100), operator as u64);
-            return Ok(());
+        let here = world.datacenter_number();
+        let was_ready = world.record.shared.lock::<Ledger>().ready.contains(&here);
+        if !was_ready && is_ready(world) {
+            world.record.shared.lock::<Ledger>().handle_ready(here);
         }
-        if world.phase() == Phase::Faults {
-            let request = self.draw_request();
-            self.send(world, operator, request);
-        } else if operator == 0 {
-            // After the faults, one operator rotates all agents to the final key.
-            match self.last_request(world) {
-                Some(request) => self.send(world, operator, request),
-                None => world.set_timer(LAST_PAUSE, 0),
+        let host = self.client.pick_host(world);
+        match self.draw_request(world) {
+            Some(request) if self.send(world, operator, host, &request)? => {
+                if request == Request::List && self.client.rng(world).one_in(4) {
+                    // The burst exceeds the limit on concurrent commands. No operator waits for its answers.
+                    for _ in 0..=MAX_OPERATIONS {
+                        self.send(world, self.plan.operators, host, &request)?;
+                    }
+                } else if world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full {
+                    self.disrupt(world, host);
+                }
             }
+            _ => self.pause(world, operator),
         }
         Ok(())
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        let Some(operator) = self.open.remove(&id) else { return Ok(()) };
-        let lictor_core::api::Request::Keyring(request) = &call.call.request else { return Ok(()) };
-        match answer {
+        self.client.receive(id, &call, &answer)?;
+        let api::Request::Keyring(request) = &call.call.request else { return Ok(()) };
+        *match answer {
+            _ if is_invalid(request) => &mut self.commands.invalid,
             Answer::Reply(Ok(Response::Keyrings(rings))) if rings.iter().all(|ring| ring.error().is_none()) => {
                 match request {
-                    Request::List => self.commands.listed += 1,
-                    Request::Install(_) => self.commands.installed += 1,
-                    Request::Use(_) => self.commands.used += 1,
-                    Request::Remove(_) => self.commands.removed += 1,
+                    Request::List => &mut self.commands.listed,
+                    Request::Install(_) => &mut self.commands.installed,
+                    Request::Use(_) => &mut self.commands.used,
+                    Request::Remove(_) => &mut self.commands.removed,
                 }
             }
-            Answer::Reply(Ok(_)) => self.commands.failed += 1,
-            _ => self.commands.unknown += 1,
+            Answer::Reply(Ok(_)) => &mut self.commands.failed,
+            _ => &mut self.commands.unknown,
+        } += 1;
+        if call.client < self.plan.operators {
+            self.pause(world, call.client);
         }
-        self.pause(world, operator);
         Ok(())
     }
 
-    /// Checks that a key rotation completes after all faults have ended.
-    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        match self.last_request(world).filter(|_| self.may_begin) {
-            Some(request) => Err(violation!(
-                "keyring/rotation-completes",
-                [],
-                "the key rotation has not finished: the next step is {request:?}"
-            )),
-            None => Ok(()),
+    fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        if change == HostChange::Stopped {
+            ledger.handle_stop(world, host);
         }
+        if change == HostChange::Wiped || world.hosts[host].left_for_good {
+            ledger.handle_departure(world.now());
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        ledger.stopped.insert(world.datacenter_number());
+        // The last rotation must not begin before every member is back.
+        ledger.ready.remove(&world.datacenter_number());
+        Ok(())
+    }
+
+    /// Checks that a rotation completes in all datacenters once the faults have ended. A member that has failed for good
+    /// blocks every rotation until it is removed.
+    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        let ledger = world.record.shared.lock::<Ledger>();
+        let is_blocked = ledger.ready.len() < datacenter_count(world) && world.record.shared.lock::<Turnover>().0;
+        let step = ledger.next_step(&key(world, LAST_KEY)).filter(|_| self.plan.operators > 0);
+        require!(
+            step.is_none() || exempts("keyring/rotation-completes", is_blocked),
+            "keyring/rotation-completes",
+            [],
+            "the key rotation has not finished: the next step is {step:?}"
+        );
+        Ok(())
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
-        // Allow each command to fail once, because a member may not have rejoined yet.
-        let commands = u32::from(self.plan.keys) + 4;
-        world.time_to_see_all() + (LAST_PAUSE + Duration::from_secs(12)) * commands
+        // Allow each command to fail once.
+        let commands = (LAST_PAUSE + Duration::from_secs(12)) * (u32::from(self.plan.keys) + 4);
+        commands + if datacenter_count(world) > 1 { TIME_TO_MEET } else { world.time_to_see_all() }
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("keyring", self.commands.named())]
+        vec![(self.name, self.commands.named())]
     }
 }

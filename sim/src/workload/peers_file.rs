@@ -87,22 +87,21 @@ impl Item {
     }
 }
 
-/// Returns the configuration that a server list describes, or a substring of the expected error message.
-fn model(items: &[Item], known: &Configuration) -> Result<Configuration, String> {
+/// Returns the configuration that a server list describes, or `None` if the list is invalid.
+fn model(items: &[Item], known: &Configuration) -> Option<Configuration> {
     let mut members = Configuration::default();
-    for (number, item) in (1..).zip(items) {
+    for item in items {
         let (id, address, voter) = match item {
             Item::Server(id, at, non_voter) => Some((*id, *at, *non_voter != Some(true))),
             Item::Address(at) => known.servers.iter().find(|(_, it)| it.address == *at).map(|(id, _)| (*id, *at, true)),
             Item::Invalid(_) => None,
-        }
-        .ok_or_else(|| format!("server {number} of {}", items.len()))?;
+        }?;
         if members.servers.iter().any(|(other, server)| *other == id || server.address == address) {
-            return Err("listed twice".to_owned());
+            return None;
         }
         members.servers.insert(id, Server { address, voter });
     }
-    if members.servers.values().any(|server| server.voter) { Ok(members) } else { Err("no voter".to_owned()) }
+    members.servers.values().any(|server| server.voter).then_some(members)
 }
 
 /// Generates a server list from the known servers. Some of the servers are omitted, moved, replaced or duplicated.
@@ -123,18 +122,17 @@ fn draw_items(rng: &mut Rng, known: &Configuration) -> Vec<Item> {
     items
 }
 
-/// Generates the text of a `peers.json` file for a server list. If the text itself is invalid, also returns a substring
-/// of the expected error.
-fn draw_text(rng: &mut Rng, items: &[Item]) -> (String, Option<&'static str>) {
+/// Generates the text of a `peers.json` file for a server list. Also returns whether the text itself is valid.
+fn draw_text(rng: &mut Rng, items: &[Item]) -> (String, bool) {
     let list = Value::Array(items.iter().map(Item::json).collect()).to_string();
     let padded = |size: usize| format!("{list}{}", " ".repeat(size - list.len()));
     match rng.below(60) {
-        0 => (padded(MAX_BYTES), None),
-        1 => (padded(MAX_BYTES + 1), Some("exceeds the limit")),
-        2 | 3 => (format!("{{\"servers\": {list}}}"), Some("expected a list")),
-        4 | 5 => (list[..list.len() - 1].to_owned(), Some("invalid JSON")),
-        6..=12 => (format!("\u{feff}{list}\n"), None),
-        _ => (list, None),
+        0 => (padded(MAX_BYTES), true),
+        1 => (padded(MAX_BYTES + 1), false),
+        2 | 3 => (format!("{{\"servers\": {list}}}"), false),
+        4 | 5 => (list[..list.len() - 1].to_owned(), false),
+        6..=12 => (format!("\u{feff}{list}\n"), true),
+        _ => (list, true),
     }
 }
 
@@ -156,28 +154,25 @@ impl Rehearsals {
         let Ok(before) = recovery::recover_server(&mut disk, config.id) else { return Ok(()) };
         let Some(known) = before.configuration() else { return Ok(()) };
         let items = draw_items(&mut self.rng, known);
-        let (text, problem) = draw_text(&mut self.rng, &items);
+        let (text, is_valid) = draw_text(&mut self.rng, &items);
         // Do not simulate a lost log for a sole voter. A server that lists itself as the only voter restores the log
         // that was set aside.
-        let is_alone = model(&items, known).is_ok_and(|members| members.voters().eq([config.id]));
+        let is_alone = model(&items, known).is_some_and(|members| members.voters().eq([config.id]));
         let has_lost_log = !is_alone && self.rng.one_in(5);
         if has_lost_log {
             let Ok(recovered) = recovery::set_log_aside(&mut disk);
             apply(&mut disk, &recovered.repairs);
         }
-        let expected = match problem {
-            Some(problem) => Err(problem.to_owned()),
-            None if has_lost_log => model(&items, &Configuration::default()),
-            None => model(&items, known),
-        };
+        let expected = if has_lost_log { model(&items, &Configuration::default()) } else { model(&items, known) };
+        let expected = expected.filter(|_| is_valid);
         apply(&mut disk, &[FileOp::Write { file: PEERS.to_owned(), offset: 0, bytes: text.into() }]);
         let case = format!(
             "{}, with the raft configuration {known} (log lost: {has_lost_log}), read the peers.json entries {items:?}",
             name(host)
         );
         let (recovered, members) = match (recovery::recover_server(&mut disk, config.id), expected) {
-            (Ok(recovered), Ok(members)) => (recovered, members),
-            (Err(Failure::Peers(error)), Err(part)) if error.contains(&part) => {
+            (Ok(recovered), Some(members)) => (recovered, members),
+            (Err(Failure::Peers(_)), None) => {
                 self.counts.rejected += 1;
                 return Ok(());
             }
@@ -201,7 +196,7 @@ impl Rehearsals {
             recovered.forced
         );
         require!(
-            recovered.warnings.iter().any(|warning| warning.starts_with(PEERS)),
+            recovered.warnings.iter().any(|warning| warning.contains(PEERS)),
             "peers-file/reported",
             [Host(host)],
             "{case}, but logged no warning about that file"

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use lictor_core::config::Exec;
 use lictor_core::exec::layout::CommandSpec;
 use lictor_core::time::Duration;
 
@@ -44,23 +45,17 @@ pub(crate) struct Intent {
     pub(crate) max_unhealthy: Option<usize>,
 }
 
-/// The commands that an agent's configuration allows.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Accepted {
-    pub(crate) names: &'static [&'static str],
-    pub(crate) shell: bool,
-}
-
 impl Intent {
     /// Returns whether an agent must reject the job.
-    pub(crate) fn is_rejected_by(&self, accepted: Accepted) -> bool {
-        let is_known = self.name.map_or(accepted.shell, |name| accepted.names.contains(&name));
+    pub(crate) fn is_rejected_by(&self, accepted: &Exec) -> bool {
+        let is_known =
+            self.name.map_or(!accepted.commands.only_named, |name| accepted.commands.defined.contains_key(name));
         !is_known || self.has_invalid_params || self.is_forbidden
     }
 
     /// Checks that an agent was allowed to run this job, and that it started the right command. `order` is the command
     /// that the agent started.
-    pub(crate) fn check_start(&self, run: &Run, order: &CommandSpec, accepted: Accepted) -> CheckOutcome {
+    pub(crate) fn check_start(&self, run: &Run, order: &CommandSpec, accepted: &Exec) -> CheckOutcome {
         let Run { job, node } = run;
         require!(
             !self.is_forbidden,
@@ -72,7 +67,7 @@ impl Intent {
             !self.is_rejected_by(accepted),
             "exec/command-accepted",
             [Subject::name(node)],
-            "{node} ran {order:?}, although its configuration ({accepted:?}) rejects job {job}: {self:?}"
+            "{node} ran {order:?}, although its configuration rejects job {job}: {self:?}"
         );
         let expected = match self.name {
             Some(name) => CommandSpec::Program(args_of(name, &job.to_string())),

@@ -1,100 +1,136 @@
-//! Checks two guarantees that a lock gives its holder: the lock delay and the fencing token. A fencing token lets an
-//! external resource reject a former holder.
+//! Checks the guarantees that a lock gives its holder: mutual exclusion, the lock delay and the fencing token. The
+//! token is the key's `ModifyIndex` after the acquisition. It lets an external resource reject a former holder.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
-use lictor_core::api::kv::Entry;
 use lictor_core::id::{Index, SessionId};
+use lictor_core::store::Command;
 use lictor_core::time::{Duration, Instant};
 
 use super::CheckOutcome;
+use super::model::Model;
 use super::session::DRIFT_PERCENT;
 use crate::require;
+use crate::tally::{checked, exempts};
 
 /// The keys that are used as locks. A plan uses the first few.
 pub const LOCKS: [&str; 3] = ["lock/a", "lock/b", "lock/c"];
 
-/// A fencing token, made of a key's create index and lock index. The token increases each time that the key gets a new
-/// holder.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Token {
-    created: Index,
-    locked: u64,
+/// A client's request for a lock.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(crate) key: Bytes,
+    pub(crate) session: SessionId,
+    /// The highest fencing token that any client knew before the request.
+    floor: Index,
+    /// The number of restores before the request.
+    restores: usize,
 }
 
-impl Token {
-    /// Returns the fencing token of a locked key.
-    pub(crate) fn of(entry: &Entry) -> Self {
-        Self { created: entry.create_index, locked: entry.lock_index }
+/// A lock that a client has acquired, and may since have lost.
+#[derive(Clone, Debug)]
+pub(crate) struct Hold {
+    pub(crate) key: Bytes,
+    pub(crate) session: SessionId,
+    token: Index,
+}
+
+impl Hold {
+    /// Returns the log entry that took the lock away.
+    fn lost_at(&self, model: &Model) -> Option<Index> {
+        let acquired = model.log_index(self.token);
+        let mut later = model.versions(&self.key).iter().filter(|version| version.index > acquired);
+        later.find(|it| it.row.as_ref().is_none_or(|row| row.holder != Some(self.session))).map(|it| it.index)
     }
 
-    /// Creates a fencing token from a key's create index and lock index.
-    pub(crate) fn new(created: Index, locked: u64) -> Self {
-        Self { created, locked }
+    /// Checks a new lock against the locks of the clients whose last renewal is less than one TTL ago. An earlier lock
+    /// on the same key must have been revoked by a request, a failing check or a restore.
+    pub(crate) fn check_exclusion<'a>(&self, model: &Model, others: impl Iterator<Item = &'a Self>) -> CheckOutcome {
+        let is_expiry =
+            |index| matches!(model.step(index).command, Some(Command::DestroySession { expired: true, .. }));
+        let mut earlier = others.filter(|other| other.key == self.key && other.token < self.token);
+        let rival = earlier.find(|other| other.lost_at(model).is_none_or(is_expiry)).unwrap_or(self).session;
+        require!(
+            rival == self.session,
+            "lock/mutual-exclusion",
+            [Subject::session(rival), Subject::session(self.session), Subject::key(&self.key)],
+            "the clients of the sessions {rival} and {} both believe that they hold {:?}",
+            self.session,
+            self.key
+        );
+        Ok(())
     }
 }
 
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "(created={} locked={})", self.created, self.locked)
-    }
-}
-
-/// The fencing tokens that have been issued for one key.
+/// The resources that the locks protect, and the fencing tokens that clients have received for them.
 #[derive(Debug, Default)]
-struct Key {
-    holders: BTreeMap<Token, SessionId>,
-    /// The highest fencing token that any client has received for this key.
-    known: Token,
-    /// The highest fencing token that has been presented to the protected resource.
-    seen: Token,
+pub(crate) struct Resources {
+    issued: BTreeMap<Bytes, BTreeMap<Index, SessionId>>,
+    /// The highest fencing token that each resource has seen.
+    seen: BTreeMap<Bytes, Index>,
+    /// A lock whose token was rejected although the lock was still held.
+    wrongly_rejected: Option<Hold>,
 }
 
-/// All locked keys, and the resources that the locks protect.
-#[derive(Debug, Default)]
-pub(crate) struct Locks {
-    keys: BTreeMap<Bytes, Key>,
-}
-
-impl Locks {
-    /// Returns the highest fencing token that any client has received for a key.
-    pub(crate) fn known(&self, key: &Bytes) -> Token {
-        self.keys.get(key).map(|key| key.known).unwrap_or_default()
+impl Resources {
+    /// Begins a request for a lock.
+    pub(crate) fn attempt(&self, model: &Model, key: Bytes, session: SessionId) -> Attempt {
+        let floor = self.issued.get(&key).and_then(|tokens| tokens.keys().next_back().copied()).unwrap_or_default();
+        Attempt { key, session, floor, restores: model.restores().len() }
     }
 
-    /// Checks the fencing token that a client received with a lock. `floor` is the highest token that any client knew
-    /// before the lock was requested.
-    pub(crate) fn gained(&mut self, name: &Bytes, token: Token, session: SessionId, floor: Token) -> CheckOutcome {
-        let key = self.keys.entry(name.clone()).or_default();
-        let holder = *key.holders.entry(token).or_insert(session);
-        let text = String::from_utf8_lossy(name);
+    /// Checks the fencing token that a client read after it had acquired a lock. Returns `None` if a restore came in
+    /// between, because the client may then have read an older acquisition from the snapshot.
+    pub(crate) fn check_token(
+        &mut self,
+        model: &Model,
+        attempt: Attempt,
+        token: Index,
+    ) -> Result<Option<Hold>, String> {
+        let Attempt { key, session, floor, restores } = attempt;
+        let holder = *self.issued.entry(key.clone()).or_default().entry(token).or_insert(session);
         require!(
             holder == session,
             "lock/unique-fencing-token",
-            [Subject::session(holder), Subject::session(session), Subject::key(name)],
-            "sessions {holder} and {session} both held {text:?} with the fencing token {token:?}"
+            [Subject::session(holder), Subject::session(session), Subject::key(&key)],
+            "sessions {holder} and {session} both held {key:?} with the fencing token {token}"
         );
+        if exempts("lock/fencing-token-grows", model.restores().len() > restores) {
+            return Ok(None);
+        }
         require!(
-            token >= floor,
+            token > floor,
             "lock/fencing-token-grows",
-            [Subject::session(session), Subject::key(name)],
-            "session {session} holds {text:?} with the fencing token {token:?}, but a client had already received the \
-             higher token {floor:?} before this session requested the lock"
+            [Subject::session(session), Subject::key(&key)],
+            "session {session} acquired {key:?} with the fencing token {token}, but an earlier holder had {floor}"
         );
-        key.known = key.known.max(token);
-        Ok(())
+        Ok(Some(Hold { key, session, token }))
     }
 
-    /// Simulates an access to the protected resource, and returns whether the resource accepts the token. The resource
-    /// rejects the token if it has already seen a higher one.
-    pub(crate) fn work(&mut self, name: &Bytes, token: Token) -> bool {
-        let key = self.keys.entry(name.clone()).or_default();
-        let is_accepted = token >= key.seen;
-        key.seen = key.seen.max(token);
-        is_accepted
+    /// Presents a fencing token to its resource, which rejects the token if it has seen a higher one.
+    pub(crate) fn accepts(&mut self, model: &Model, hold: &Hold) -> bool {
+        checked("lock/holder-not-fenced");
+        let seen = self.seen.entry(hold.key.clone()).or_default();
+        *seen = hold.token.max(*seen);
+        if hold.token < *seen && hold.lost_at(model).is_none() {
+            self.wrongly_rejected = Some(hold.clone());
+        }
+        hold.token == *seen
     }
+
+    /// Checks that the resources have rejected only former holders.
+    pub(crate) fn check_rejections(&self) -> CheckOutcome {
+        let hold = &self.wrongly_rejected;
+        require!(hold.is_none(), "lock/holder-not-fenced", [], "a resource rejected the current holder: {hold:?}");
+        Ok(())
+    }
+}
+
+/// Returns whether a log entry is a restore, a rollback or a purge. Locks do not block these operations.
+pub(crate) fn is_replacement(model: &Model, index: Index) -> bool {
+    let step = model.step(index);
+    step.effect.is_restore || matches!(step.command, Some(Command::History(_)))
 }
 
 /// Checks that a key's lock delay was honored. `ended` is the time at which the previous holder's session ended. `at`
@@ -114,46 +150,23 @@ pub(crate) fn delay_is_over(name: &Bytes, at: Instant, ended: Instant, delay: Du
 
 #[cfg(test)]
 mod tests {
-    use lictor_core::id::PeerId;
-
     use super::*;
 
-    fn session(n: u64) -> SessionId {
-        SessionId(PeerId::numbered(n).0)
+    #[test]
+    fn fencing_tokens_must_grow_and_belong_to_one_session() {
+        let model = Model::default();
+        let mut resources = Resources::default();
+        let attempt =
+            |resources: &Resources, id| resources.attempt(&model, "k".into(), SessionId(uuid::Uuid::from_u128(id)));
+        let concurrent = attempt(&resources, 2);
+        assert!(resources.check_token(&model, attempt(&resources, 1), Index(5)).is_ok());
+        assert!(resources.check_token(&model, concurrent, Index(5)).unwrap_err().contains("unique-fencing-token"));
+        assert!(resources.check_token(&model, attempt(&resources, 3), Index(4)).unwrap_err().contains("token-grows"));
     }
 
     #[test]
-    fn fencing_tokens_grow_and_are_unique() {
-        let (key, mut locks) = (Bytes::from_static(b"k"), Locks::default());
-        let token = |created, locked| Token::new(Index(created), locked);
-        let (first, second) = (token(3, 1), token(3, 2));
-        assert_eq!(locks.gained(&key, first, session(1), locks.known(&key)), Ok(()));
-        assert_eq!(locks.gained(&key, first, session(1), locks.known(&key)), Ok(()), "taken again");
-        assert!(locks.gained(&key, first, session(2), Token::default()).unwrap_err().contains("both held"));
-        let floor = locks.known(&key);
-        assert_eq!(locks.gained(&key, second, session(2), floor), Ok(()));
-        let late = locks.gained(&key, token(2, 9), session(3), floor);
-        assert!(
-            late.unwrap_err().contains("had already received the higher token"),
-            "a later request gets a higher token"
-        );
-        assert_eq!(locks.gained(&key, token(4, 1), session(3), locks.known(&key)), Ok(()), "a new key");
-    }
-
-    #[test]
-    fn resource_rejects_older_tokens() {
-        let (key, mut locks) = (Bytes::from_static(b"k"), Locks::default());
-        let token = |locked| Token::new(Index(3), locked);
-        assert!(locks.work(&key, token(1)) && locks.work(&key, token(1)) && locks.work(&key, token(2)));
-        assert!(!locks.work(&key, token(1)));
-        assert!(locks.work(&Bytes::from_static(b"other"), token(1)));
-    }
-
-    #[test]
-    fn lock_delay_check_allows_for_clock_drift() {
-        let (key, delay) = (Bytes::from_static(b"k"), Duration::from_secs(10));
-        let begin = Instant::from_millis(5_000);
-        assert_eq!(delay_is_over(&key, Instant::from_millis(14_800), begin, delay), Ok(()));
-        assert!(delay_is_over(&key, Instant::from_millis(14_600), begin, delay).is_err());
+    fn lock_delay_allows_only_for_clock_drift() {
+        let after = |ms| delay_is_over(&"k".into(), Instant::from_millis(ms), Instant::ZERO, Duration::from_secs(10));
+        assert!(after(9_700).is_ok() && after(9_699).is_err());
     }
 }

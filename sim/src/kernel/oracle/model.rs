@@ -18,7 +18,6 @@ use lictor_core::time::Duration;
 use lictor_model::{State, Step, Timeline};
 
 use super::CheckOutcome;
-use super::lock::Token;
 use super::session::{End, Sessions};
 use crate::kernel::history::writer_of;
 use crate::{require, violation};
@@ -50,11 +49,6 @@ impl Row {
         let Entry { flags, create_index: created, modify_index: modified, lock_index: locked, session: holder, .. } =
             *entry;
         Self { value: entry.value.clone(), flags, created, modified, locked, holder }
-    }
-
-    /// Returns the session that holds the key's lock, and the fencing token.
-    pub(crate) fn held(&self) -> Option<(SessionId, Token)> {
-        self.holder.map(|holder| (holder, Token::new(self.created, self.locked)))
     }
 
     /// Returns whether an entry's metadata matches this row. `written` is the index at which the row was written. Does
@@ -315,11 +309,6 @@ impl Model {
         rows.map(|row| row.value.len() as u64).max()
     }
 
-    /// Returns an existing key with this prefix.
-    pub(crate) fn key_under(&self, prefix: &[u8]) -> Option<&Bytes> {
-        self.keys().find(|key| key.starts_with(prefix))
-    }
-
     /// Returns the row that a key had at log index `at`, and its modify index.
     pub(crate) fn row_at(&self, key: &Bytes, at: Index) -> Option<(Index, &Row)> {
         let versions = self.keys.get(key)?;
@@ -330,14 +319,6 @@ impl Model {
     /// Returns a key's latest committed row, and its modify index.
     pub(crate) fn row(&self, key: &Bytes) -> Option<(Index, &Row)> {
         self.versions(key).last()?.row.as_ref().map(|row| (row.modified, row))
-    }
-
-    /// Returns whether the key has been either unlocked or held by `session` at all times since index `since`.
-    pub(crate) fn is_free_for(&self, key: &Bytes, session: SessionId, since: Index) -> bool {
-        let versions = self.keys.get(key).map(Vec::as_slice).unwrap_or_default();
-        let before = versions.partition_point(|version| version.index <= since).saturating_sub(1);
-        let holder = |version: &Version| version.row.as_ref().and_then(|row| row.holder);
-        versions[before..].iter().all(|version| holder(version).is_none_or(|holder| holder == session))
     }
 
     /// Returns whether [`Self::take_session_events`] has any events to return.

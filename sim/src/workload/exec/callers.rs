@@ -62,17 +62,16 @@ impl Caller {
     }
 }
 
-/// Requests the missing policies and tokens. Returns whether any were missing.
-pub(super) fn create_tokens(world: &mut World) -> bool {
+/// Requests the missing policies and tokens.
+pub(super) fn create_tokens(world: &mut World) {
     let changes: Vec<Change> = {
         let ledger = world.record.shared.lock::<Ledger>();
         [Caller::Operator, Caller::Forger].iter().filter_map(|caller| caller.missing(&ledger)).collect()
     };
-    let is_missing = !changes.is_empty();
+
     if let Some(leader) = world.leader() {
         for change in changes {
             world.ask(leader, Ask::new(Request::Change(Box::new(change))).within(TIMEOUT));
         }
     }
-    is_missing
 }

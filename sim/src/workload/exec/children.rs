@@ -9,10 +9,10 @@ use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::{Executors, Step};
+use super::{Executors, Step, session_of};
 use crate::check::CheckOutcome;
 use crate::check::exec::deadline::Deadline;
-use crate::check::exec::intent::Accepted;
+
 use crate::check::exec::{Run, job_of, text};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
@@ -73,7 +73,8 @@ impl Child {
 
     /// Makes the simulated command succeed with little output, so that a rollout continues beyond its first nodes.
     fn make_routine(&mut self) {
-        (self.total, self.code) = (self.total.min(self.burst), Some(0));
+        self.total = self.total.min(self.burst);
+        self.code = Some(0);
     }
 }
 
@@ -82,6 +83,9 @@ impl Executors {
     pub(super) fn perform_action(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
         log_event!(world, event_log::Kind::Detail, "{} requests a child process action: {action:?}", name(host));
         match action {
+            // Another workload has submitted this job.
+            Action::Start { order, env, .. }
+                if job_of(order).is_none() && session_of(env).is_some_and(|id| !self.jobs.has_session(id)) => {}
             Action::Start { id, order, credit, .. } => {
                 return self.start_child(world, host, *id, order, *credit as u64);
             }
@@ -110,7 +114,7 @@ impl Executors {
         credit: u64,
     ) -> CheckOutcome {
         require!(
-            !self.plan.disabled.contains(&host),
+            world.hosts[host].config.exec.enabled,
             "exec/stays-disabled",
             [Host(host)],
             "{} ran a command, although remote execution is disabled on that agent",
@@ -127,7 +131,7 @@ impl Executors {
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };
         let intent = self.jobs.intent(job).clone();
-        intent.check_start(&run, order, self.accepted_on(host))?;
+        intent.check_start(&run, order, &world.hosts[host].config.exec)?;
         self.jobs.started(&run, &world.record.model)?;
         self.counts.started += 1;
         self.control_counts.named += u64::from(intent.name.is_some());
@@ -140,7 +144,7 @@ impl Executors {
         let mut child = Child::draw(&mut self.rng, run.clone(), credit);
         if let Some(allowed) = intent.max_unhealthy {
             self.outages.begin(world.now(), &run, host, allowed)?;
-            if !self.control_rng.one_in(6) {
+            if !self.rng.one_in(6) {
                 child.make_routine();
             }
         }
@@ -152,11 +156,6 @@ impl Executors {
         self.children.insert((host, id), child);
         self.schedule_child(world, host, id);
         Ok(())
-    }
-
-    /// Returns the commands that the agent on a host accepts.
-    pub(super) fn accepted_on(&self, host: usize) -> Accepted {
-        self.controls.as_ref().map_or(Accepted { names: &[], shell: true }, |controls| controls.accepted_on(host))
     }
 
     /// Checks a command's deadline, and schedules the next check while the command runs.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::Executors;
 use super::callers::Caller;
 use crate::check::CheckOutcome;
-use crate::check::exec::intent::{Accepted, Intent, PARAMETER, args_of};
+use crate::check::exec::intent::{Intent, PARAMETER, args_of};
 use crate::check::exec::{Run, command_of};
 use crate::kernel::World;
 use crate::kernel::host::FROM_FILE;
@@ -33,7 +33,10 @@ const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The name of the service that rollouts restart. It starts with `many-` because the simulated ACLs require that prefix
 /// for services defined in configuration files.
-const SERVICE: &str = "many-web";
+const SERVICE: &str = "many-app";
+
+/// The address of the service's health check.
+pub(super) const CHECK_ADDRESS: &str = "exec.app:80";
 
 /// The agents' settings for named commands, timeouts and health-gated rollouts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,24 +97,20 @@ impl Controls {
     }
 
     pub(super) fn configure(&self, host: usize, config: &mut Config) {
-        let accepted = self.accepted_on(host);
-        config.exec.commands.only_named = !accepted.shell;
-        config.exec.commands.defined = accepted.names.iter().map(|&name| (name.to_owned(), definition(name))).collect();
+        config.exec.commands.only_named = self.only_named.contains(&host);
+        if !self.without_commands.contains(&host) {
+            config.exec.commands.defined.extend([GRANTED, RESTRICTED].map(|name| (name.to_owned(), definition(name))));
+        }
         if self.without_service.contains(&host) {
             return;
         }
         let interval = Duration::from_millis(self.check_interval_ms);
         config.local.definitions.services.push(ServiceDefinition {
-            id: format!("{FROM_FILE}web"),
+            id: format!("{FROM_FILE}app"),
             name: SERVICE.to_owned(),
-            checks: vec![CheckDefinition { tcp: "localhost:80".to_owned(), interval, ..CheckDefinition::default() }],
+            checks: vec![CheckDefinition { tcp: CHECK_ADDRESS.to_owned(), interval, ..CheckDefinition::default() }],
             ..ServiceDefinition::default()
         });
-    }
-
-    pub(super) fn accepted_on(&self, host: usize) -> Accepted {
-        let names: &[&str] = if self.without_commands.contains(&host) { &[] } else { &[GRANTED, RESTRICTED] };
-        Accepted { names, shell: !self.only_named.contains(&host) }
     }
 }
 
@@ -153,7 +152,8 @@ impl Draft {
 
     fn add_gate(&mut self, rng: &mut Rng) {
         let options = &mut self.options;
-        (options.service, options.service_name) = (String::new(), SERVICE.to_owned());
+        options.service.clear();
+        SERVICE.clone_into(&mut options.service_name);
         options.wait_healthy = Some(Duration::from_secs(*rng.pick(&[4, 8])));
         options.max_parallel = *rng.pick(&[None, Some(1), Some(2)]);
         options.max_failures = *rng.pick(&[0, 0, 1, 2]);
@@ -184,7 +184,7 @@ impl Draft {
 impl Executors {
     /// Generates the command and the optional features of a job.
     pub(super) fn draw_job(&mut self, world: &World, job: u64, options: Options) -> Draft {
-        let (mut draft, rng) = (Draft::shell(job, options), &mut self.control_rng);
+        let (mut draft, rng) = (Draft::shell(job, options), &mut self.rng);
         let has_access_control = world.plan.has_access_control();
         match self.controls {
             Some(_) if has_access_control && rng.one_in(8) => draft.smuggle(),
@@ -199,7 +199,7 @@ impl Executors {
     pub(super) fn check_controls(&mut self, world: &World, job: u64, event: &CoordinatorEvent) -> CheckOutcome {
         match event {
             CoordinatorEvent::Acknowledged(node) => {
-                let accepted = self.hosts.get(node).map(|host| self.accepted_on(*host));
+                let accepted = self.hosts.get(node).map(|host| &world.hosts[*host].config.exec);
                 if accepted.is_some_and(|accepted| self.jobs.intent(job).is_rejected_by(accepted)) {
                     self.jobs.rejected(Run { job, node: node.clone() });
                 }

@@ -28,7 +28,8 @@ impl Draft {
     /// the keys and the event of an ordinary shell job.
     pub(super) fn smuggle(&mut self) {
         self.options.token = Some(Caller::Forger.secret());
-        (self.intent.name, self.intent.is_forbidden) = (Some(GRANTED), true);
+        self.intent.name = Some(GRANTED);
+        self.intent.is_forbidden = true;
     }
 }
 
@@ -46,13 +47,13 @@ impl Executors {
                 }
                 None
             }
-            _ if is_forbidden || !world.plan.has_access_control() || !self.control_rng.one_in(3) => None,
+            _ if is_forbidden || !world.plan.has_access_control() || !self.rng.one_in(3) => None,
             Request::Kv(kv::Request::Put { key, value, mode, .. }) => self.altered(key, value, mode, name),
             Request::Event(event::Request::Fire(event)) => self.replayed(event),
             _ => None,
         };
         if let Some(forged) = forged {
-            let delay = self.control_rng.duration(Duration::from_millis(1), Duration::from_millis(300));
+            let delay = self.rng.duration(Duration::from_millis(1), Duration::from_millis(300));
             self.timers.set(world, delay, Step::Forge(Box::new(forged)));
         }
     }
@@ -61,14 +62,14 @@ impl Executors {
     fn altered(&mut self, key: &Bytes, value: &Bytes, mode: &PutMode, name: &'static str) -> Option<Request> {
         let forged = self.jobs.create();
         *self.jobs.intent(forged) = Intent { name: Some(name), is_forbidden: true, ..Intent::default() };
-        let mode = if self.control_rng.one_in(2) { mode.clone() } else { PutMode::Set };
+        let mode = if self.rng.one_in(2) { mode.clone() } else { PutMode::Set };
         let value = with_command(value, named(name, forged))?;
         Some(kv::Request::Put { key: key.clone(), value, flags: 0, mode }.into())
     }
 
     /// Returns an event that announces a named job to all nodes.
     fn replayed(&mut self, genuine: &event::Event) -> Option<Request> {
-        let (name, payload) = match self.control_rng.below(4) {
+        let (name, payload) = match self.rng.below(4) {
             0 => (EVENT.to_owned(), genuine.payload.clone()),
             1 => (EVENT.to_owned(), Announcement::parse(&genuine.name, &genuine.payload).ok()?.path.event_payload()),
             _ => (genuine.name.clone(), genuine.payload.clone()),
@@ -78,7 +79,7 @@ impl Executors {
 
     /// Sends a forged request to a random agent.
     pub(super) fn forge(&mut self, world: &mut World, request: Request) {
-        let host = self.control_rng.below(world.host_count() as u64) as usize;
+        let host = self.rng.below(world.host_count() as u64) as usize;
         let sent = world.ask(host, Ask::new(request).with_token(Some(Caller::Forger.secret())).within(TIMEOUT));
         self.control_counts.forgeries += u64::from(sent.is_some());
     }

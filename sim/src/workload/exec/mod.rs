@@ -20,26 +20,28 @@ use lictor_core::exec::child::Action;
 use lictor_core::exec::coordinator::{
     Coordinator, CoordinatorEvent, Options, Outcome, Output, RequestError, RequestId,
 };
-use lictor_core::exec::layout::JobPath;
-use lictor_core::exec::{JobEvent, Loss};
-use lictor_core::id::{CallId, CheckRunId, RunId};
-use lictor_core::io::{CheckResult, Input, Notice};
+
+use lictor_core::check_run::CheckKind;
+use lictor_core::exec::JobEvent;
+use lictor_core::id::{CallId, CheckRunId, RunId, SessionId};
+use lictor_core::io::{CheckResult, CheckRun, Input, Notice};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::timers::Timers;
 use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
-use crate::check::access::{AccessPlan, DownPolicy};
 use crate::check::exec::Jobs;
 use crate::check::exec::deadline::Deadline;
 use crate::check::exec::intent::SOME_NODES;
+use crate::check::exec::interference::{check_keys_removed, is_undisturbed, is_valid_reason, may_be_denied};
 use crate::check::exec::outages::Outages;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 use crate::{require, violation};
 use children::Child;
 use controls::{ControlCounts, Controls, Draft};
@@ -50,6 +52,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The interval between attempts to create the ACL tokens that the simulated users still lack.
 const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The size to which an agent raises a smaller `inbox_bytes`.
+const MIN_INBOX_BYTES: usize = 64 << 10;
 
 /// The maximum number of concurrent jobs.
 const MAX_JOBS: usize = 3;
@@ -156,9 +161,6 @@ pub struct Executors {
     children: BTreeMap<(usize, RunId), Child>,
     counts: Executed,
     controls: Option<Controls>,
-    /// A separate random number generator for the optional features in `controls`: named commands, timeouts and
-    /// health-gated rollouts.
-    control_rng: Rng,
     control_counts: ControlCounts,
     /// The timeout of each command, keyed by host and run ID. Entries outlive their commands, because a timeout may
     /// still fire before the agent learns that the command has exited.
@@ -173,6 +175,9 @@ pub struct Executors {
 struct Executor {
     host: usize,
     machine: Coordinator,
+    began: Instant,
+    /// The members that advertised remote execution when the coordinator listed them.
+    advertising: BTreeSet<String>,
     /// The time of the next scheduled wake-up.
     armed: Instant,
     /// Whether the user sometimes stops reading for a while.
@@ -232,12 +237,12 @@ impl Workload for Executors {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(Collected { most: self.plan.inbox_bytes })]
+        vec![Box::new(Collected)]
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("exec", 0);
-        self.control_rng = world.rng("exec", 1);
+        self.jobs.limit = world.hosts[0].config.exec.output_bytes;
         self.hosts.extend(world.hosts.iter().enumerate().map(|(number, host)| (host.config.name.clone(), number)));
         if self.controls.is_some() && world.plan.has_access_control() {
             self.timers.set(world, TOKEN_INTERVAL, Step::CreateTokens);
@@ -285,7 +290,9 @@ impl Workload for Executors {
                 Ok(())
             }
             Step::CreateTokens => {
-                if world.phase() == Phase::Faults && callers::create_tokens(world) {
+                // A restore can remove the tokens again.
+                if world.phase() == Phase::Faults {
+                    callers::create_tokens(world);
                     self.timers.set(world, TOKEN_INTERVAL, Step::CreateTokens);
                 }
                 Ok(())
@@ -303,7 +310,9 @@ impl Workload for Executors {
     }
 
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
-        if let (CheckRunEvent::Started(run), Some(_)) = (event, &self.controls) {
+        if let CheckRunEvent::Started(run) = event
+            && connects_to(run, controls::CHECK_ADDRESS)
+        {
             self.probe(world, host, run);
         }
         Ok(())
@@ -318,6 +327,13 @@ impl Workload for Executors {
         match &reply {
             Ok(Response::Collected(pieces)) => {
                 self.counts.collected += pieces.iter().map(|piece| piece.output.len() as u64).sum::<u64>();
+            }
+            Ok(Response::Members(members)) => {
+                let enabled =
+                    members.iter().filter(|member| member.tags.get(config::EXEC_TAG).is_some_and(|tag| tag == "1"));
+                self.open
+                    .entry(job)
+                    .and_modify(|user| user.advertising.extend(enabled.map(|member| member.name.clone())));
             }
             Ok(Response::KvEntries(read)) => {
                 self.counts.read += read.value.iter().map(|entry| entry.value.len() as u64).sum::<u64>();
@@ -338,7 +354,7 @@ impl Workload for Executors {
             Notice::Exec(JobEvent::Uncollected { .. }) => self.counts.turned_back += 1,
             Notice::Exec(JobEvent::Lost { place, why }) => {
                 require!(
-                    is_valid_reason(world, host, place, why),
+                    is_valid_reason(world, host, place.session(), why),
                     "exec/gives-up-with-reason",
                     [Host(host)],
                     "{} abandoned the job {place:?} for a reason that does not apply: {why:?}",
@@ -379,18 +395,10 @@ impl Workload for Executors {
                 run.job
             ));
         }
-        for (host, target) in world.servers() {
-            let Some(agent) = &target.agent else { continue };
-            let session = agent.store().sessions().find(|session| session.name.starts_with("Remote Exec"));
-            require!(
-                session.is_none(),
-                "exec/sessions-end",
-                [Host(host)],
-                "{} still has the session {session:?} of a finished job",
-                name(host)
-            );
-        }
-        self.jobs.left_no_keys(&world.record.model)
+        let model = &world.record.model;
+        let left = model.sessions.alive().find(|session| self.jobs.has_session(session.id));
+        require!(left.is_none(), "exec/sessions-end", [], "the session {left:?} of a finished job still exists");
+        check_keys_removed(model)
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
@@ -415,7 +423,7 @@ impl Executors {
             children: BTreeMap::new(),
             counts: Executed::default(),
             controls,
-            control_rng: Rng::seeded(0),
+
             control_counts: ControlCounts::default(),
             deadlines: BTreeMap::new(),
             outages: Outages::default(),
@@ -463,7 +471,15 @@ impl Executors {
         let machine = Coordinator::new(command, options)
             .map_err(|why| violation!("exec/job-accepted", [], "job {job} was rejected: {why}"))?;
         let is_slow = self.rng.one_in(4);
-        let executor = Executor { host, machine, armed: Instant::NEVER, is_slow, undelivered: VecDeque::new() };
+        let executor = Executor {
+            host,
+            machine,
+            began: world.now(),
+            advertising: BTreeSet::new(),
+            armed: Instant::NEVER,
+            is_slow,
+            undelivered: VecDeque::new(),
+        };
         self.open.insert(job, executor);
         self.counts.begun += 1;
         match user_action {
@@ -503,14 +519,20 @@ impl Executors {
         // An interrupted job ends without waiting for its user to read the remaining events.
         let over = executor.machine.outcome();
         if over == Some(Outcome::Interrupted) || (over.is_some() && executor.undelivered.is_empty()) {
+            let advertising = std::mem::take(&mut executor.advertising);
             self.open.remove(&job);
             self.drop_calls_of(job);
             if over == Some(Outcome::Success) {
-                let takes_part =
-                    |node: &str| world.hosts.iter().any(|host| host.config.name == node && host.config.exec.enabled);
+                // Only an agent without a token may leave open whether it takes part.
+                let must_answer = |node: &str| {
+                    advertising.contains(node)
+                        || world.hosts.iter().any(|host| {
+                            host.config.name == node && host.config.exec.enabled && !host.config.acl.is_on()
+                        })
+                };
                 return self
                     .jobs
-                    .succeeded(job, takes_part)
+                    .succeeded(job, must_answer)
                     .map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"));
             }
             return Ok(());
@@ -588,8 +610,17 @@ impl Executors {
             CoordinatorEvent::Ended { .. } => counts.ended += 1,
             CoordinatorEvent::Finished(summary) => {
                 counts.finished += 1;
+                let is_disturbed = || {
+                    self.open.get(&job).is_none_or(|user| !is_undisturbed(world, user.began))
+                        || self.jobs.is_rewritten(job, &world.record.model)
+                        || summary
+                            .unfinished
+                            .iter()
+                            .filter_map(|node| self.hosts.get(node))
+                            .any(|host| may_be_denied(world, *host))
+                };
                 require!(
-                    summary.unfinished.is_empty() || !world.plan.is_flawless(),
+                    summary.unfinished.is_empty() || exempts("exec/no-needless-give-up", is_disturbed()),
                     "exec/no-needless-give-up",
                     [],
                     "job {job} stopped waiting for the nodes {:?} before their commands finished, although there are \
@@ -600,22 +631,22 @@ impl Executors {
             CoordinatorEvent::Failed(_) => counts.failed += 1,
             _ => {}
         }
-        self.jobs.handle_event(job, event).map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"))
+        self.jobs
+            .handle_event(job, event, &world.record.model)
+            .map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"))
     }
 }
 
 /// A checker that verifies that each agent's buffered job output stays within the size limit.
 #[derive(Debug)]
-struct Collected {
-    most: usize,
-}
+struct Collected;
 
 impl Checker for Collected {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         let held = agent.collector().holds().max().unwrap_or(0);
         require!(
-            held <= self.most,
+            held <= world.hosts[host].config.exec.inbox_bytes.max(MIN_INBOX_BYTES),
             "exec/bounded-buffer",
             [Host(host)],
             "{} is buffering {held} bytes of a job's output, which exceeds the buffer limit",
@@ -647,29 +678,12 @@ pub(super) fn is_transient(error: &Error) -> bool {
     )
 }
 
-/// Returns whether an agent's reason for abandoning a job is consistent with the state of the simulation.
-pub(super) fn is_valid_reason(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
-    match why {
-        Loss::SessionEnded => !world.record.model.sessions.is_alive(place.session()),
-        Loss::ServersUnreachable(_) => !world.plan.is_flawless(),
-        Loss::Denied(error) => is_caused_by_primary(world, error),
-        Loss::Leaving => world.hosts[host].leaving.is_some(),
-    }
+/// Returns the session of a job, given the environment of its command.
+pub(super) fn session_of(env: &[(String, String)]) -> Option<SessionId> {
+    env.iter().find(|(name, _)| name == "LICTOR_JOB_ID").and_then(|(_, id)| SessionId::parse(id))
 }
 
-/// Returns whether a fault in the primary datacenter can explain why an agent was refused access to a job's keys.
-///
-/// Every agent's token may read and write the keys of all jobs. However, a secondary datacenter depends on the primary
-/// for that token, and the secondary's plan does not list the primary's faults.
-pub(super) fn is_caused_by_primary(world: &World, error: &Error) -> bool {
-    world.plan.is_secondary()
-        && match error {
-            // The primary datacenter has not created the token yet.
-            Error::UnknownToken => true,
-            // The primary datacenter is unreachable.
-            Error::PermissionDenied => {
-                matches!(AccessPlan::of(&world.plan), Ok(Some(access)) if access.down_policy != DownPolicy::Allow)
-            }
-            _ => false,
-        }
+/// Returns whether a health check connects to `target`.
+pub(super) fn connects_to(run: &CheckRun, target: &str) -> bool {
+    matches!(&run.question, CheckKind::Tcp { address } if address == target)
 }

@@ -15,15 +15,15 @@ impl Executors {
     pub(super) fn probe(&mut self, world: &mut World, host: usize, run: &CheckRun) {
         let is_down = self.outages.is_down(world.now(), host);
         let result = if is_down { CheckResult::TimedOut } else { CheckResult::Connected };
-        let longest = Duration::from_millis(if self.control_rng.one_in(3) { 1_500 } else { 10 });
-        let delay = self.control_rng.duration(Duration::from_millis(1), longest);
+        let longest = Duration::from_millis(if self.rng.one_in(3) { 1_500 } else { 10 });
+        let delay = self.rng.duration(Duration::from_millis(1), longest);
         self.timers.set(world, delay, Step::Probed(host, world.hosts[host].generation, run.id, result));
     }
 
     /// Schedules an instance's recovery after its command has ended. Some instances recover so slowly that every
     /// rollout times out.
     pub(super) fn recover(&mut self, world: &World, run: &Run) {
-        let millis = if self.control_rng.one_in(5) { 15_000 } else { self.control_rng.between(0, 2_500) };
+        let millis = if self.rng.one_in(5) { 15_000 } else { self.rng.between(0, 2_500) };
         self.outages.end_at(run, world.now() + Duration::from_millis(millis));
     }
 }

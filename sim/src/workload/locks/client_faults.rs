@@ -1,96 +1,59 @@
-//! Faults of lock clients. A client may pause, lose its connections, fail its health check, stop renewing its session,
-//! or destroy its own or another client's session. Sometimes the client reads the session list instead of suffering a
-//! fault.
+//! Faults of lock clients. A client may pause, fail its health check, stop renewing its session, release a lock that it
+//! does not hold, or destroy any session. Sometimes the client reads sessions instead.
 
 use bytes::Bytes;
+use lictor_core::api::Request;
 use lictor_core::api::catalog::{self, Deregistration};
 use lictor_core::api::health::CRITICAL;
-use lictor_core::api::{Consistency, ReadOptions, session};
-use lictor_core::id::{Index, SessionId};
-use lictor_core::time::Duration;
+use lictor_core::api::session::Request as Sessions;
+use lictor_core::api::txn::Verb;
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+use lictor_core::time::{Duration, Instant};
 
-use super::calls::Kind;
-use super::{LOCKS, LockClients, Stage, Tie};
-use crate::check::CheckOutcome;
-use crate::event_log;
+use super::{LockClient, SESSION_NAME, Stage, Tie, lock_request, read_options};
+use crate::event_log::Kind;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
 
-impl LockClients {
-    /// Injects a random fault into client `n`.
-    pub(super) fn inject_client_fault(&mut self, world: &mut World, n: usize) -> CheckOutcome {
-        self.counts.client_faults += 1;
-        let others: Vec<SessionId> =
-            self.all.iter().filter_map(|client| client.session.as_ref()).map(|mine| mine.id).collect();
-        let locks = self.plan.locks;
-        let client = &mut self.all[n];
-        let own = client.session.as_ref().map(|mine| mine.id);
-        let is_tied = client.plan.tie == Tie::Own;
-        match (client.rng.below(9), own) {
+impl LockClient {
+    /// Injects a random fault, and returns the request that it causes. `key` is a random lock.
+    pub(super) fn misbehave(&mut self, world: &mut World, rng: &mut Rng, key: Bytes) -> Option<Request> {
+        let is_any = rng.one_in(4);
+        let sessions = world.record.model.sessions.alive().filter(|session| is_any || session.name == SESSION_NAME);
+        let ids: Vec<_> = sessions.map(|session| session.id).collect();
+        let other = (!ids.is_empty()).then(|| rng.pick(&ids).to_string());
+        match (rng.below(9), &mut self.session) {
             (0 | 1, _) => {
-                let ttl = client.ttl().unwrap_or(Duration::from_secs(10));
-                let until = world.now() + client.rng.duration(ttl / 2, ttl * 3);
-                client.paused_until = until;
-                client.is_paused_before_work = matches!(client.stage, Stage::Holding { left: 1.., .. });
-                log_event!(world, event_log::Kind::Client, "lock client {n} pauses until {until}");
-                self.act_soon(world, n);
-                Ok(())
+                let ttl = Duration::from_secs(self.plan.ttl_s.max(10));
+                self.paused_until = world.now() + rng.duration(ttl / 2, ttl * 3);
+                log_event!(world, Kind::Client, "{} pauses until {}", self.node, self.paused_until);
+                None
             }
-            (2, _) => {
-                self.lose_connections(world, n);
-                self.act_soon(world, n);
-                Ok(())
+            (2, Some(lease)) => {
+                log_event!(world, Kind::Client, "{} stops renewing its session", self.node);
+                lease.renews_at = Instant::NEVER;
+                None
             }
-            (3, Some(_)) => {
-                log_event!(world, event_log::Kind::Client, "lock client {n} stops renewing its session");
-                if let Some(mine) = &mut self.all[n].session {
-                    mine.is_forgotten = true;
-                }
-                self.act_soon(world, n);
-                Ok(())
+            (3, _) if self.plan.tie == Tie::Own => Some(self.registration(rng, CRITICAL)),
+            (4, _) if self.plan.tie == Tie::Own => {
+                let what = Deregistration { node: self.node.clone(), ..Deregistration::default() };
+                Some(catalog::Request::Deregister(what).into())
             }
-            (4, _) if is_tied => {
-                client.is_registered = false;
-                let request = client.registration(CRITICAL);
-                self.ask(world, n, request, Kind::Register { is_healthy: false })
+            (5, Some(_)) => self.destroy_session(),
+            (6, Some(lease)) => {
+                self.stage = Stage::Releasing;
+                Some(lock_request(world, rng, Verb::Unlock, key, lease.id))
             }
-            (5, _) if is_tied => {
-                client.is_registered = false;
-                let node = client.node.clone();
-                let what = Deregistration { node, ..Deregistration::default() };
-                self.ask(world, n, catalog::Request::Deregister(what), Kind::Register { is_healthy: false })
+            (7, _) => Some(Sessions::Destroy { id: other? }.into()),
+            _ => {
+                let index = *rng.pick(&[Index(0), self.listed]);
+                let read = read_options(rng, index);
+                Some(match other.filter(|_| rng.one_in(2)) {
+                    Some(id) => Sessions::Info { id, read }.into(),
+                    None => Sessions::List { read }.into(),
+                })
             }
-            (6, Some(id)) => {
-                client.forget_session();
-                self.ask(world, n, session::Request::Destroy { id: id.to_string() }, Kind::Destroy)
-            }
-            (7, Some(id)) => {
-                // Release a random lock, whether or not the client holds it.
-                let key = Bytes::from_static(client.rng.pick(&LOCKS[..locks]).as_bytes());
-                client.stage = Stage::Idle;
-                self.release(world, n, key, id)
-            }
-            (8, _) if !others.is_empty() => {
-                let id = client.rng.pick(&others).to_string();
-                self.ask(world, n, session::Request::Destroy { id }, Kind::Destroy)
-            }
-            _ => self.read_sessions(world, n, &others),
         }
-    }
-
-    /// Reads sessions, or blocks until they change.
-    fn read_sessions(&mut self, world: &mut World, n: usize, sessions: &[SessionId]) -> CheckOutcome {
-        let client = &mut self.all[n];
-        let stale = ReadOptions { consistency: Consistency::Stale, ..client.read() };
-        let mut read = if client.rng.one_in(3) { stale } else { client.read() };
-        if client.listed > Index(0) && client.rng.one_in(2) {
-            read.index = client.listed;
-            read.wait = Some(Duration::from_millis(*client.rng.pick(&[1_000, 5_000, 20_000])));
-        }
-        if !sessions.is_empty() && client.rng.one_in(2) {
-            let id = *client.rng.pick(sessions);
-            return self.ask(world, n, session::Request::Info { id: id.to_string(), read }, Kind::List);
-        }
-        self.ask(world, n, session::Request::List { read }, Kind::List)
     }
 }

@@ -1,58 +1,57 @@
 //! A workload of clients that use locks. Each client creates a session, renews it, acquires a lock, uses the protected
-//! resource, and releases the lock. The resource is outside the cluster and sees only the locks' fencing tokens. Some
-//! clients pause for longer than their session's TTL, lose their connections, stop renewing, fail their health check,
-//! or destroy other clients' sessions.
+//! resource, and releases the lock. The resource is outside the cluster and sees only the locks' fencing tokens.
 //!
-//! This file contains the clients' locking logic. `calls.rs` sends their calls, `client_faults.rs` injects their
-//! faults, `money.rs` builds their transactions, and `verify.rs` checks the responses.
+//! `client_faults.rs` makes the clients misbehave, and `money.rs` generates their transactions.
 
-mod calls;
 mod client_faults;
 mod money;
 mod plan;
-mod verify;
-
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_core::api::catalog::{self, Check, Node, Registration};
 use lictor_core::api::health::PASSING;
 use lictor_core::api::kv::{PutMode, Request as Kv};
-use lictor_core::api::session::{self, NewSession, Ttl};
-use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record, Verb};
+use lictor_core::api::session::{NewSession, Request as Sessions, Ttl};
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
 use lictor_core::api::{Consistency, Error, ReadOptions, Request, Response};
-use lictor_core::id::{CallId, Index, SessionId};
+use lictor_core::id::{Index, SessionId};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use super::timers::Timers;
-use super::{Kind as WorkloadKind, Workload, json, read};
+use super::client::{Clients, Habits, Step, Traffic, Turn};
+use super::{Kind, Workload, json, read};
 use crate::check::CheckOutcome;
-use crate::check::lock::{Locks, Token};
-use crate::event_log;
-use crate::kernel::history::{Outcome, entries_of, index_of};
+use crate::check::lock::{Attempt, Hold, Resources};
+use crate::kernel::history::{Outcome, entries_of, index_of, value_of};
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Answer, OpenCall, World, log_event};
+use crate::kernel::{Answer, Ask, OpenCall, World, log_event};
+use crate::plan::KEYS;
 use crate::stats::{Counts, counts};
-use calls::{CallResult, Kind, as_done};
+use crate::{event_log, require};
 pub use plan::{ACCOUNTS, LOCKS, LockClientPlan, LockClientsPlan, Tie};
 
 /// The registry entry of the `lockers` workload.
-pub(super) const KIND: WorkloadKind = WorkloadKind {
+pub(super) const KIND: Kind = Kind {
     key: "lockers",
     draw: |rng, cluster| json(&LockClientsPlan::draw(rng, cluster.agents)),
     build: |plan, settings| {
         let settings: LockClientsPlan = read(settings)?;
         settings.check(plan.hosts.len())?;
-        Ok(Box::new(LockClients::new(settings)))
+        Ok(LockClients::boxed(&settings))
     },
 };
 
 /// ID of the health check that a client registers on its own node (see `Tie::Own`).
 const CHECK: &str = "alive";
 
-/// Pause before a failed renewal is retried.
-const RENEWAL_RETRY: Duration = Duration::from_millis(500);
+/// The name of the clients' sessions.
+const SESSION_NAME: &str = "locker";
+
+/// The range of the pause between two attempts of a client that retries eagerly, in milliseconds.
+const EAGER_MS: (u64, u64) = (2, 40);
+
+/// The range of the interval at which a client checks whether a renewal is due, in milliseconds.
+const RENEWAL_MS: (u64, u64) = (200, 500);
 
 counts! {
     /// Counts of the lock clients' actions.
@@ -85,101 +84,245 @@ counts! {
 pub struct LockClients {
     plan: LockClientsPlan,
     all: Vec<LockClient>,
-    /// The purpose of each pending call.
-    open: BTreeMap<CallId, Kind>,
-    timers: Timers<(usize, Step)>,
-    locks: Locks,
-    /// The writes of failed transactions, which must never take effect.
-    failed: Vec<calls::Writes>,
+    resources: Resources,
     counts: Locked,
 }
 
-/// A scheduled step of a lock client.
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    /// Perform the client's next action. The field is a sequence number. If it differs from the client's `acts`
-    /// counter, a newer step has replaced this one, and this step is ignored.
-    Act(u64),
-    /// Renew this session.
-    Renew(SessionId),
-    /// Process received responses.
-    Receive,
-}
-
-/// A lock client.
 #[derive(Debug)]
 struct LockClient {
     plan: LockClientPlan,
-    rng: Rng,
-    host: usize,
     /// The name of the client's own node, used only with `Tie::Own`.
     node: String,
     /// Whether the client believes that its node and check are registered and healthy.
     is_registered: bool,
-    session: Option<OwnSession>,
+    session: Option<Lease>,
     stage: Stage,
-    /// The pending call, if any. A client sends one call at a time, apart from renewals.
-    busy: Option<CallId>,
-    renewing: Option<CallId>,
-    /// The time of the next session renewal.
-    renews_at: Option<Instant>,
-    /// The time at which the client's pause ends.
+    /// The end of a pause in which the client neither acts nor renews its session.
     paused_until: Instant,
-    /// Whether the client was paused just before using the lock-protected resource. On resuming, the client uses the
-    /// resource without checking whether its session has expired.
-    is_paused_before_work: bool,
-    /// Responses that the client has received but not yet processed.
-    results: Vec<CallResult>,
-    /// Number of actions scheduled so far.
-    acts: u64,
-    /// Number of sessions that the client has requested.
-    sessions: u64,
+    /// The earliest time of the client's next step while it holds a lock.
+    works_at: Instant,
     /// The index of the last session list that the client received.
     listed: Index,
 }
 
 /// A client's view of its session.
-#[derive(Clone, Debug)]
-struct OwnSession {
+#[derive(Clone, Copy, Debug)]
+struct Lease {
     id: SessionId,
-    /// The time at which the last successful renewal was sent.
-    renewed: Instant,
-    ttl: Option<Duration>,
-    /// Whether the client has stopped renewing the session.
-    is_forgotten: bool,
+    /// The time until which the client may assume that the session has not expired.
+    until: Instant,
+    renews_at: Instant,
 }
 
-impl OwnSession {
-    /// Returns whether the client may assume that the session is still alive at `now`.
-    fn lasts(&self, now: Instant) -> bool {
-        self.ttl.is_none_or(|ttl| now < self.renewed + ttl)
-    }
-}
-
-/// The state of a lock client.
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 enum Stage {
-    /// The client holds no lock and will try to acquire one.
+    #[default]
     Idle,
-    /// The client's attempt to lock this key has failed. Its next step is to read the key.
-    Checking(Bytes),
-    /// The client waits for the key to change. The `Index` is the `?index=` of the blocking query.
-    Waiting(Bytes, Index),
-    /// The client holds the lock and will use the resource `left` more times.
-    Holding { key: Bytes, token: Token, left: u64 },
+    /// The client has requested a lock.
+    Acquiring(Attempt),
+    /// The client has acquired a lock, and reads its fencing token.
+    Acquired(Attempt),
+    /// The client was refused the lock on this key, and waits for the holder.
+    Waiting(Bytes),
+    /// The client holds a lock, and will use the resource this many more times.
+    Holding(Hold, u64),
+    Releasing,
 }
 
 impl LockClients {
-    fn new(plan: LockClientsPlan) -> Self {
-        Self {
-            plan,
-            all: Vec::new(),
-            open: BTreeMap::new(),
-            timers: Timers::default(),
-            locks: Locks::default(),
-            failed: Vec::new(),
-            counts: Locked::default(),
+    /// Creates the workload. Each client has a second connection, on which it renews its session.
+    fn boxed(plan: &LockClientsPlan) -> Box<dyn Workload> {
+        let client = |(number, plan): (usize, &LockClientPlan)| LockClient {
+            plan: plan.clone(),
+            node: format!("locker-{number}"),
+            is_registered: false,
+            session: None,
+            stage: Stage::Idle,
+            paused_until: Instant::ZERO,
+            works_at: Instant::ZERO,
+            listed: Index(0),
+        };
+        let habits = |client: &LockClientPlan, (low, high): (u64, u64)| Habits {
+            pause_us: (low.saturating_mul(1_000), high.max(1).saturating_mul(1_000)),
+            host: client.host,
+            switches_percent: 3,
+        };
+        let steps = plan.clients.iter().map(|it| habits(it, if it.retries_eagerly { EAGER_MS } else { it.step_ms }));
+        let renewals = plan.clients.iter().map(|it| habits(it, RENEWAL_MS));
+        let all = plan.clients.iter().enumerate().map(client).collect();
+        let traffic = Self { plan: plan.clone(), all, resources: Resources::default(), counts: Locked::default() };
+        Clients::with_habits(traffic, steps.chain(renewals))
+    }
+
+    /// Picks a lock, or occasionally a key that the other workloads write.
+    fn pick_key(&self, rng: &mut Rng) -> Bytes {
+        let keys = if rng.one_in(40) { &KEYS[..] } else { &LOCKS[..self.plan.locks] };
+        Bytes::from(*rng.pick(keys))
+    }
+
+    /// Uses the protected resource if client `n` believes that it holds the lock.
+    fn work(&mut self, world: &mut World, n: usize) {
+        let Stage::Holding(hold, left @ 1..) = &mut self.all[n].stage else { return };
+        *left -= 1;
+        if self.resources.accepts(&world.record.model, hold) {
+            self.counts.worked += 1;
+        } else {
+            log_event!(
+                world,
+                event_log::Kind::Client,
+                "the protected resource rejects the fencing token of lock client {n}"
+            );
+            self.counts.fenced += 1;
+            self.all[n].stage = Stage::Idle;
         }
+    }
+
+    fn next_request(&mut self, world: &mut World, rng: &mut Rng, n: usize) -> Option<Request> {
+        // The work precedes the look at the clock, so after a pause only the fencing token protects the resource.
+        self.work(world, n);
+        let key = self.pick_key(rng);
+        let client = &mut self.all[n];
+        if client.session.is_some_and(|lease| lease.until <= world.now()) {
+            log_event!(world, event_log::Kind::Client, "lock client {n} abandons its session");
+            self.counts.given_up += 1;
+            client.forget_session();
+        }
+        if rng.percent(client.plan.fault_percent) {
+            self.counts.client_faults += 1;
+            return client.misbehave(world, rng, key);
+        }
+        if rng.percent(client.plan.moves_percent) {
+            return Some(money::read_accounts(rng));
+        }
+        let Some(Lease { id, .. }) = client.session else { return Some(client.create_session(rng)) };
+        match &client.stage {
+            Stage::Holding(hold, 0) => {
+                let release = lock_request(world, rng, Verb::Unlock, hold.key.clone(), id);
+                client.stage = Stage::Releasing;
+                Some(release)
+            }
+            Stage::Holding(..) => {
+                client.works_at = world.now() + Duration::from_millis(client.plan.step_ms.0);
+                None
+            }
+            _ => {
+                client.stage = Stage::Acquiring(self.resources.attempt(&world.record.model, key.clone(), id));
+                Some(lock_request(world, rng, Verb::Lock, key, id))
+            }
+        }
+    }
+
+    /// Advances client `n` after a request that acquires, reads or releases a lock.
+    fn continue_locking(
+        &mut self,
+        world: &mut World,
+        rng: &mut Rng,
+        n: usize,
+        outcome: &Outcome,
+    ) -> Result<Option<Request>, String> {
+        let client = &mut self.all[n];
+        let response = match (&client.stage, outcome) {
+            (_, Outcome::Answer(response)) => response,
+            // A delayed release could take effect after the session has acquired the lock again.
+            (Stage::Releasing, Outcome::Unknown(_)) | (_, Outcome::Refused(Error::InvalidSession(_))) => {
+                return Ok(client.destroy_session());
+            }
+            _ => {
+                client.stage = Stage::Idle;
+                return Ok(None);
+            }
+        };
+        let entry = entries_of(response).and_then(|entries| entries.first());
+        match std::mem::take(&mut client.stage) {
+            Stage::Acquiring(attempt) => {
+                let consistency = *rng.pick(&[Consistency::Default, Consistency::Consistent]);
+                let get =
+                    Kv::Get { key: attempt.key.clone(), read: ReadOptions { consistency, ..ReadOptions::default() } };
+                if has_succeeded(response) {
+                    self.counts.taken += 1;
+                    client.stage = Stage::Acquired(attempt);
+                } else if client.plan.retries_eagerly {
+                    return Ok(None);
+                } else {
+                    client.stage = Stage::Waiting(attempt.key);
+                }
+                Ok(Some(get.into()))
+            }
+            Stage::Waiting(key) if entry.is_some_and(|entry| entry.session.is_some()) => {
+                Ok(Some(Kv::Get { key, read: read_options(rng, index_of(response).unwrap_or_default()) }.into()))
+            }
+            Stage::Acquired(attempt) => {
+                let Some(entry) = entry.filter(|entry| entry.session == Some(attempt.session)) else { return Ok(None) };
+                let Some(hold) = self.resources.check_token(&world.record.model, attempt, entry.modify_index)? else {
+                    return Ok(None);
+                };
+                log_event!(
+                    world,
+                    event_log::Kind::Client,
+                    "lock client {n} holds {:?} with the fencing token {}",
+                    String::from_utf8_lossy(&hold.key),
+                    entry.modify_index
+                );
+                self.counts.held += 1;
+                hold.check_exclusion(&world.record.model, self.all.iter().filter_map(|other| other.hold(world.now())))?;
+                self.all[n].stage = Stage::Holding(hold, rng.between(1, 12));
+                Ok(None)
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+impl Traffic for LockClients {
+    fn next(&mut self, world: &mut World, Turn { rng, client: connection, .. }: Turn<'_>) -> Option<Step> {
+        let n = connection % self.all.len();
+        let client = &self.all[n];
+        let now = world.now();
+        let request = if now < client.paused_until {
+            None
+        } else if connection != n {
+            let due = client.session.filter(|lease| (lease.renews_at..lease.until).contains(&now));
+            due.map(|lease| Sessions::Renew { id: lease.id.to_string() }.into())
+        } else if now < client.works_at {
+            None
+        } else {
+            self.next_request(world, rng, n)
+        };
+        request.map(|request| self.all[n].step(rng, request))
+    }
+
+    fn answered(
+        &mut self,
+        world: &mut World,
+        Turn { rng, client, .. }: Turn<'_>,
+        call: OpenCall,
+        answer: Answer,
+    ) -> Result<Option<Step>, String> {
+        let n = client % self.all.len();
+        let client = &mut self.all[n];
+        let next = match (&call.call.request, answer.outcome()) {
+            (Request::Session(request), outcome) => {
+                self.counts.renewed += u64::from(matches!(outcome, Outcome::Answer(Response::Renewed(_))));
+                client.learn(request, call.invoked, &outcome);
+                None
+            }
+            (Request::Txn(request), outcome) if money::concerns(request) => match outcome {
+                Outcome::Answer(Response::Txn(seen)) if call.call.request.read_options().is_some() => {
+                    self.counts.counted += 1;
+                    let hold = client.hold(world.now());
+                    Some(money::transfer(world, rng, self.plan.accounts, &seen, hold)?)
+                }
+                Outcome::Answer(response) => {
+                    self.counts.moved += u64::from(has_succeeded(&response));
+                    self.counts.failed += u64::from(!has_succeeded(&response));
+                    None
+                }
+                _ => None,
+            },
+            _ if matches!(client.stage, Stage::Holding(..)) => None,
+            (_, outcome) => self.continue_locking(world, rng, n, &outcome)?,
+        };
+        Ok(next.map(|request| self.all[n].step(rng, request)))
     }
 }
 
@@ -188,44 +331,27 @@ impl Workload for LockClients {
         "lock"
     }
 
-    fn begin(&mut self, world: &mut World) -> CheckOutcome {
-        let client = |(n, plan): (usize, &LockClientPlan)| LockClient::new(plan, n, world.rng("locks", n));
-        self.all = self.plan.clients.iter().enumerate().map(client).collect();
-        (0..self.all.len()).for_each(|n| self.act_soon(world, n));
-        Ok(())
-    }
-
-    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
-        let (n, step) = self.timers.take(timer);
-        self.handle_step(world, n, step)
-    }
-
-    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        self.call_ended(world, id, &call, answer)
-    }
-
-    fn stop(&mut self, world: &mut World) -> CheckOutcome {
-        self.open.keys().for_each(|call| world.cancel(*call));
-        Ok(())
-    }
-
     /// Returns the time needed for all session TTLs and lock delays to expire.
     fn time_to_finish(&self, _: &World) -> Duration {
-        self.time_to_unlock()
+        (self.plan.longest_ttl() * 2 + self.plan.longest_delay()) * 11 / 10 + Duration::from_secs(8)
     }
 
+    /// Keeps the run going until the clients' sessions and lock delays have ended. `check/locks.rs` has the deadlines.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        self.check_locks_ended(world)
+        let model = &world.record.model;
+        let left = model.sessions.alive().find(|it| it.name == SESSION_NAME && it.ttl.duration().is_some());
+        require!(left.is_none(), "session/expires", [], "the session {left:?} has not expired");
+        let delayed = LOCKS.iter().find(|key| model.delay(&Bytes::from(**key), model.applied()).is_some());
+        require!(delayed.is_none(), "lock/delays-end", [], "the lock delay of {delayed:?} has not ended");
+        Ok(())
     }
 
-    /// Returns the time limit for convergence. The limit also covers the sessions of guest programs, because the
-    /// convergence check includes those sessions.
     fn time_to_converge(&self, world: &World) -> Duration {
-        self.time_to_unlock().max(world.time_to_finish())
+        self.time_to_finish(world) + world.time_to_finish() + Duration::from_secs(600)
     }
 
-    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.check_failed_transfers(world)
+    fn check_end(&mut self, _: &mut World) -> CheckOutcome {
+        self.resources.check_rejections()
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
@@ -234,34 +360,32 @@ impl Workload for LockClients {
 }
 
 impl LockClient {
-    fn new(plan: &LockClientPlan, number: usize, rng: Rng) -> Self {
-        Self {
-            plan: plan.clone(),
-            rng,
-            host: plan.host,
-            node: format!("m{number}"),
-            is_registered: false,
-            session: None,
-            stage: Stage::Idle,
-            busy: None,
-            renewing: None,
-            renews_at: None,
-            paused_until: Instant::ZERO,
-            is_paused_before_work: false,
-            results: Vec::new(),
-            acts: 0,
-            sessions: 0,
-            listed: Index(0),
-        }
+    /// Adds the client's timeout to a request. Some connections break almost at once.
+    fn step(&self, rng: &mut Rng, request: Request) -> Step {
+        let wait = request.read_options().and_then(|read| read.wait).unwrap_or_default();
+        let (low, high) = self.plan.timeout_ms;
+        let timeout = if rng.percent(self.plan.fault_percent) && rng.one_in(8) {
+            rng.micros((1, 20_000))
+        } else {
+            rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1)) + wait * 9 / 8
+        };
+        let ask = match request {
+            Request::Kv(request) if is_recorded(&request) => Ask::operation(request),
+            other => Ask::new(other).leaves_silently_if(rng.one_in(2)),
+        };
+        ask.within(timeout).into()
     }
 
-    /// Returns the parameters of the client's next session.
-    fn wanted(&mut self) -> NewSession {
-        self.sessions += 1;
+    /// Returns the request that creates a session, or the registration that must precede it.
+    fn create_session(&mut self, rng: &mut Rng) -> Request {
         let LockClientPlan { ttl_s, lock_delay_ms, ephemeral, tie, .. } = self.plan;
+        if tie == Tie::Own && !std::mem::replace(&mut self.is_registered, true) {
+            return self.registration(rng, PASSING);
+        }
         let text = if ttl_s == 0 { String::new() } else { format!("{ttl_s}s") };
-        NewSession {
-            name: format!("{}-{}", self.node, self.sessions),
+        let nanos = i64::try_from(ttl_s * 1_000_000_000).expect("plan validation should have limited the TTL");
+        let session = NewSession {
+            name: SESSION_NAME.to_owned(),
             node: (tie == Tie::Own).then(|| self.node.clone()),
             checks: match tie {
                 Tie::Nothing => Some(Vec::new()),
@@ -270,33 +394,23 @@ impl LockClient {
             },
             lock_delay: Duration::from_millis(lock_delay_ms),
             behavior: if ephemeral { "delete" } else { "release" }.to_owned(),
-            ttl: Ttl {
-                text,
-                nanos: i64::try_from(ttl_s * 1_000_000_000).expect("plan validation should have limited the TTL"),
-            },
+            ttl: Ttl { text, nanos },
             check_lists: None,
-        }
+        };
+        Sessions::Create(session).into()
     }
 
-    fn ttl(&self) -> Option<Duration> {
-        (self.plan.ttl_s > 0).then(|| Duration::from_secs(self.plan.ttl_s))
-    }
-
-    /// Returns a random pause before the client's next step.
-    fn pause(&mut self) -> Duration {
-        let (low, high) = self.plan.step_ms;
-        let is_eager = self.plan.retries_eagerly && matches!(self.stage, Stage::Idle);
-        let (low, high) = if is_eager { (2, 40) } else { (low, high) };
-        self.rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1))
-    }
-
-    /// Returns a request that registers the client's node and check. Consecutive sessions alternate between a catalog
-    /// registration and a transaction.
-    fn registration(&self, status: &str) -> Request {
+    /// Returns a catalog registration or a transaction that writes the client's node and check.
+    fn registration(&self, rng: &mut Rng, status: &str) -> Request {
         let node = Node { name: self.node.clone(), address: "elsewhere".to_owned(), ..Node::default() };
-        let check =
-            Check { node: self.node.clone(), id: CHECK.to_owned(), status: status.to_owned(), ..Check::default() };
-        if self.sessions.is_multiple_of(2) {
+        let check = Check {
+            node: self.node.clone(),
+            id: CHECK.to_owned(),
+            name: CHECK.to_owned(),
+            status: status.to_owned(),
+            ..Check::default()
+        };
+        if rng.one_in(2) {
             let registration = Registration { node, service: None, checks: vec![check] };
             return catalog::Request::Register(Box::new(registration)).into();
         }
@@ -305,336 +419,72 @@ impl LockClient {
         txn::Request { ops, read: ReadOptions::default() }.into()
     }
 
-    /// Forgets the client's session, and with it any lock that the client holds.
+    /// Updates the client's session from the outcome of a request that was sent at `sent`.
+    fn learn(&mut self, request: &Sessions, sent: Instant, outcome: &Outcome) {
+        let after = |percent: u64| match self.plan.ttl_s {
+            0 => Instant::NEVER,
+            ttl => sent + Duration::from_millis(percent.saturating_mul(ttl * 10)),
+        };
+        let lease = |id| Some(Lease { id, until: after(100), renews_at: after(self.plan.renews_percent) });
+        match (request, outcome) {
+            (Sessions::Renew { id }, _) if self.session.is_none_or(|lease| lease.id.to_string() != *id) => {}
+            (Sessions::Renew { .. }, Outcome::Refused(Error::NoSuchSession(_))) => self.forget_session(),
+            (_, Outcome::Answer(Response::Renewed(session))) => self.session = lease(session.id),
+            (_, Outcome::Answer(Response::SessionCreated(id))) => self.session = lease(*id),
+            (_, Outcome::Answer(Response::Sessions(read))) => self.listed = read.meta.index,
+            (Sessions::Create(_), Outcome::Refused(_)) => self.is_registered = false,
+            _ => {}
+        }
+    }
+
+    /// Returns the lock that the client believes it holds.
+    fn hold(&self, now: Instant) -> Option<&Hold> {
+        let Stage::Holding(hold, _) = &self.stage else { return None };
+        self.session.filter(|lease| now < lease.until).map(|_| hold)
+    }
+
     fn forget_session(&mut self) {
         self.session = None;
         self.stage = Stage::Idle;
     }
 
-    fn read(&mut self) -> ReadOptions {
-        let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Consistent]);
-        ReadOptions { consistency, index: Index(0), wait: None }
+    fn destroy_session(&mut self) -> Option<Request> {
+        let id = self.session?.id.to_string();
+        self.forget_session();
+        Some(Sessions::Destroy { id }.into())
     }
 }
 
-impl LockClients {
-    /// Performs a step of client `n`, or postpones it if the client is paused.
-    fn handle_step(&mut self, world: &mut World, n: usize, step: Step) -> CheckOutcome {
-        let still = self.all[n].paused_until;
-        if let Step::Renew(_) = step {
-            // Each failure schedules an additional, earlier renewal. Run only the most recently scheduled renewal,
-            // because the number of timers would otherwise keep doubling.
-            if self.all[n].renews_at != Some(world.now()) {
-                return Ok(());
-            }
-            if still > world.now() {
-                self.all[n].renews_at = Some(still);
-            }
-        }
-        if still > world.now() {
-            self.timers.set_at(world, still, (n, step));
-            return Ok(());
-        }
-        match step {
-            Step::Act(number) if number == self.all[n].acts => self.act(world, n),
-            Step::Act(_) => Ok(()),
-            Step::Renew(id) => self.renew_session(world, n, id),
-            Step::Receive => {
-                for results in std::mem::take(&mut self.all[n].results) {
-                    self.handle_result(world, n, results)?;
-                }
-                Ok(())
-            }
-        }
-    }
-
-    pub(super) fn act_soon(&mut self, world: &mut World, n: usize) {
-        let client = &mut self.all[n];
-        client.acts += 1;
-        let (step, pause) = (Step::Act(client.acts), client.pause());
-        self.timers.set(world, pause, (n, step));
-    }
-
-    fn act(&mut self, world: &mut World, n: usize) -> CheckOutcome {
-        if !world.has_clients() || self.all[n].busy.is_some() {
-            return Ok(());
-        }
-        let now = world.now();
-        let client = &mut self.all[n];
-        let is_paused_before_work = std::mem::take(&mut client.is_paused_before_work);
-        if client.session.as_ref().is_some_and(|mine| !mine.lasts(now)) && !is_paused_before_work {
-            log_event!(world, event_log::Kind::Client, "lock client {n} abandons its session");
-            self.counts.given_up += 1;
-            self.all[n].forget_session();
-        }
-        let client = &mut self.all[n];
-        if !is_paused_before_work && client.rng.percent(client.plan.fault_percent) {
-            return self.inject_client_fault(world, n);
-        }
-        if !is_paused_before_work && client.rng.percent(client.plan.moves_percent) {
-            return self.read_accounts(world, n);
-        }
-        let Some(mine) = &client.session else { return self.create_session(world, n) };
-        let id = mine.id;
-        match client.stage.clone() {
-            Stage::Idle => {
-                let locks = self.plan.locks;
-                let key = Bytes::from_static(self.all[n].rng.pick(&LOCKS[..locks]).as_bytes());
-                self.take(world, n, key, id)
-            }
-            Stage::Checking(key) => self.read_lock(world, n, key, false),
-            Stage::Waiting(key, index) => self.wait(world, n, key, index),
-            Stage::Holding { key, token, left } => self.work(world, n, key, token, left, id),
-        }
-    }
-
-    fn create_session(&mut self, world: &mut World, n: usize) -> CheckOutcome {
-        let client = &mut self.all[n];
-        if client.plan.tie == Tie::Own && !client.is_registered {
-            let request = client.registration(PASSING);
-            return self.ask(world, n, request, Kind::Register { is_healthy: true });
-        }
-        let wanted = client.wanted();
-        let name = wanted.name.clone();
-        self.ask(world, n, session::Request::Create(wanted), Kind::Create { name })
-    }
-
-    fn take(&mut self, world: &mut World, n: usize, key: Bytes, session: SessionId) -> CheckOutcome {
-        let floor = self.locks.known(&key);
-        if self.all[n].rng.one_in(6) {
-            let (request, writes) = self.in_a_transaction(world, Verb::Lock, key.clone(), session);
-            return self.ask(world, n, request, Kind::Take { key, session, floor, writes });
-        }
-        let mode = PutMode::Acquire(session.to_string());
-        let value = world.next_value(8);
-        let put = Kv::Put { key: key.clone(), value, flags: 0, mode };
-        self.ask_key(world, n, put, Kind::Take { key, session, floor, writes: Vec::new() })
-    }
-
-    fn read_lock(&mut self, world: &mut World, n: usize, key: Bytes, has_taken: bool) -> CheckOutcome {
-        let read = self.all[n].read();
-        let floor = self.locks.known(&key);
-        let get = Kv::Get { key: key.clone(), read };
-        self.ask_key(world, n, get, Kind::Read { key, has_taken, floor })
-    }
-
-    fn wait(&mut self, world: &mut World, n: usize, key: Bytes, index: Index) -> CheckOutcome {
-        let client = &mut self.all[n];
-        let wait = *client.rng.pick(&[2_000, 10_000, 60_000]);
-        let consistency = *client.rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
-        let read = ReadOptions { consistency, index, wait: Some(Duration::from_millis(wait)) };
-        self.ask_key(world, n, Kv::Get { key, read }, Kind::Wait)
-    }
-
-    fn release(&mut self, world: &mut World, n: usize, key: Bytes, session: SessionId) -> CheckOutcome {
-        if self.all[n].rng.one_in(6) {
-            let (request, writes) = self.in_a_transaction(world, Verb::Unlock, key.clone(), session);
-            return self.ask(world, n, request, Kind::Release { key, session, writes });
-        }
-        let mode = PutMode::Release(session.to_string());
-        let value = world.next_value(8);
-        let put = Kv::Put { key: key.clone(), value, flags: 0, mode };
-        self.ask_key(world, n, put, Kind::Release { key, session, writes: Vec::new() })
-    }
-
-    /// Uses the resource that the lock protects.
-    fn work(
-        &mut self,
-        world: &mut World,
-        n: usize,
-        key: Bytes,
-        token: Token,
-        left: u64,
-        session: SessionId,
-    ) -> CheckOutcome {
-        if left == 0 {
-            self.all[n].stage = Stage::Idle;
-            return self.release(world, n, key, session);
-        }
-        if self.locks.work(&key, token) {
-            self.counts.worked += 1;
-            self.all[n].stage = Stage::Holding { key: key.clone(), token, left: left - 1 };
-            if self.all[n].rng.one_in(8) {
-                return self.read_lock(world, n, key, false);
-            }
-        } else {
-            self.counts.fenced += 1;
-            self.check_fencing(world, &key, token, session)?;
-            log_event!(
-                world,
-                event_log::Kind::Client,
-                "the protected resource rejects the fencing token of lock client {n}"
-            );
-            self.all[n].stage = Stage::Idle;
-        }
-        self.act_soon(world, n);
-        Ok(())
-    }
-
-    fn renew_session(&mut self, world: &mut World, n: usize, id: SessionId) -> CheckOutcome {
-        if !world.has_clients() {
-            return Ok(());
-        }
-        let client = &mut self.all[n];
-        let Some(mine) = client.session.as_ref().filter(|mine| mine.id == id && !mine.is_forgotten) else {
-            return Ok(());
-        };
-        let Some(ttl) = mine.ttl else { return Ok(()) };
-        if client.renewing.is_some() {
-            self.renew_in(world, n, id, RENEWAL_RETRY);
-            return Ok(());
-        }
-        let next = ttl * u32::try_from(client.plan.renews_percent).unwrap_or(50) / 100;
-        self.renew_in(world, n, id, next);
-        self.ask(world, n, session::Request::Renew { id: id.to_string() }, Kind::Renew { id })
-    }
-
-    fn renew_in(&mut self, world: &mut World, n: usize, id: SessionId, wait: Duration) {
-        self.all[n].renews_at = Some(world.now() + wait);
-        self.timers.set(world, wait, (n, Step::Renew(id)));
-    }
-
-    /// Processes a response.
-    fn handle_result(&mut self, world: &mut World, n: usize, results: CallResult) -> CheckOutcome {
-        let CallResult { kind, mut outcome, invoked } = results;
-        let is_renewal = matches!(kind, Kind::Renew { .. });
-        if is_renewal {
-            self.handle_renewal_result(world, n, &kind, &outcome, invoked);
-            return Ok(());
-        }
-        let client = &mut self.all[n];
-        client.busy = None;
-        if matches!(outcome, Outcome::Unknown(_)) && client.rng.one_in(2) {
-            client.host = client.rng.below(world.host_count() as u64) as usize;
-        }
-        if let Kind::Take { .. } | Kind::Release { .. } = &kind {
-            outcome = as_done(outcome);
-        }
-        match (kind, outcome) {
-            (Kind::Register { is_healthy }, outcome) => client.is_registered = is_healthy && is_done(&outcome),
-            (Kind::Create { .. }, Outcome::Answer(Response::SessionCreated(id))) => {
-                let ttl = client.ttl();
-                client.session = Some(OwnSession { id, renewed: invoked, ttl, is_forgotten: false });
-                self.renew_in(world, n, id, Duration::ZERO);
-            }
-            // The client's node or check may have been removed.
-            (Kind::Create { .. }, Outcome::Refused(_)) => client.is_registered = false,
-            (Kind::List, Outcome::Answer(Response::Sessions(read))) => client.listed = read.meta.index,
-            (Kind::Take { key, session, floor, .. }, outcome) => {
-                return self.handle_lock_request(world, n, key, session, floor, &outcome);
-            }
-            (Kind::Read { key, has_taken, floor }, outcome) => {
-                return self.handle_lock_read(world, n, key, has_taken, floor, &outcome);
-            }
-            (Kind::Count, Outcome::Answer(Response::Txn(seen))) => return self.move_money(world, n, &seen),
-            (Kind::Wait, _) => client.stage = Stage::Idle,
-            (Kind::Release { .. }, Outcome::Unknown(_)) => {
-                // The release could still take effect after this session has reacquired the lock, so the session must
-                // not be reused.
-                let id = client.session.as_ref().map(|mine| mine.id);
-                client.forget_session();
-                if let Some(id) = id {
-                    return self.ask(world, n, session::Request::Destroy { id: id.to_string() }, Kind::Destroy);
-                }
-            }
-            // The next read of the accounts shows the outcome.
-            (Kind::Count | Kind::Move { .. }, _) => {}
-            (Kind::Release { .. } | Kind::Create { .. } | Kind::Destroy | Kind::List | Kind::Renew { .. }, _) => {}
-        }
-        self.act_soon(world, n);
-        Ok(())
-    }
-
-    fn handle_renewal_result(&mut self, world: &mut World, n: usize, kind: &Kind, outcome: &Outcome, invoked: Instant) {
-        let Kind::Renew { id } = kind else { return };
-        let client = &mut self.all[n];
-        client.renewing = None;
-        let Some(mine) = client.session.as_mut().filter(|mine| mine.id == *id) else { return };
-        match outcome {
-            Outcome::Answer(_) => mine.renewed = mine.renewed.max(invoked),
-            Outcome::Refused(Error::NoSuchSession(_)) => {
-                client.forget_session();
-                log_event!(world, event_log::Kind::Client, "lock client {n} has lost its session");
-            }
-            Outcome::Refused(_) | Outcome::Unknown(_) => self.renew_in(world, n, *id, RENEWAL_RETRY),
-        }
-    }
-
-    fn handle_lock_request(
-        &mut self,
-        world: &mut World,
-        n: usize,
-        key: Bytes,
-        session: SessionId,
-        floor: Token,
-        outcome: &Outcome,
-    ) -> CheckOutcome {
-        let client = &mut self.all[n];
-        if client.session.as_ref().is_none_or(|mine| mine.id != session) {
-            // The client lost its session while the call was pending.
-            self.act_soon(world, n);
-            return Ok(());
-        }
-        match outcome {
-            Outcome::Answer(Response::Done(true)) => {
-                self.counts.taken += 1;
-                let read = self.all[n].read();
-                let get = Kv::Get { key: key.clone(), read };
-                return self.ask_key(world, n, get, Kind::Read { key, has_taken: true, floor });
-            }
-            Outcome::Answer(_) if !client.plan.retries_eagerly => client.stage = Stage::Checking(key),
-            Outcome::Refused(Error::InvalidSession(_)) => client.forget_session(),
-            _ => {}
-        }
-        self.act_soon(world, n);
-        Ok(())
-    }
-
-    fn handle_lock_read(
-        &mut self,
-        world: &mut World,
-        n: usize,
-        key: Bytes,
-        has_taken: bool,
-        floor: Token,
-        outcome: &Outcome,
-    ) -> CheckOutcome {
-        let Outcome::Answer(response) = outcome else {
-            self.all[n].stage = Stage::Idle;
-            self.act_soon(world, n);
-            return Ok(());
-        };
-        let entry = entries_of(response).and_then(|entries| entries.first());
-        let index = index_of(response).unwrap_or_default();
-        let holder = entry.and_then(|entry| entry.session);
-        let client = &mut self.all[n];
-        let own = client.session.as_ref().map(|mine| mine.id);
-        let was_holding = matches!(client.stage, Stage::Holding { .. });
-        match (entry, holder) {
-            (Some(entry), Some(holder)) if Some(holder) == own => {
-                let token = Token::of(entry);
-                if has_taken || !was_holding {
-                    let left = client.rng.between(1, 12);
-                    client.stage = Stage::Holding { key: key.clone(), token, left };
-                    log_event!(
-                        world,
-                        event_log::Kind::Client,
-                        "lock client {n} holds {:?} with the fencing token {token}",
-                        String::from_utf8_lossy(&key)
-                    );
-                    self.check_acquired(world, n, &key, token, holder, floor)?;
-                }
-            }
-            _ if has_taken || was_holding => client.stage = Stage::Idle,
-            (_, Some(_)) => client.stage = Stage::Waiting(key, index),
-            // The key is unlocked, but may have a lock delay.
-            (_, None) => client.stage = Stage::Idle,
-        }
-        self.act_soon(world, n);
-        Ok(())
-    }
+/// Returns whether a request goes into the history of operations, which covers locking only for the keys in [`LOCKS`].
+fn is_recorded(request: &Kv) -> bool {
+    !matches!(request, Kv::Put { key, .. } if !is_lock(key))
 }
 
-fn is_done(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Answer(_))
+fn is_lock(key: &Bytes) -> bool {
+    LOCKS.iter().any(|lock| key == lock)
+}
+
+/// Returns a put or a transaction that acquires or releases a lock.
+fn lock_request(world: &mut World, rng: &mut Rng, verb: Verb, key: Bytes, session: SessionId) -> Request {
+    let session = session.to_string();
+    let flags = *rng.pick(&[0, 0, 7]);
+    let is_txn = rng.one_in(6);
+    let value = if is_txn || !is_lock(&key) { value_of(world.record.new_writers(1), 8) } else { world.next_value(8) };
+    if is_txn {
+        let ops = vec![KvOp { verb, key, value, flags, index: Index(0), session }.into()];
+        return txn::Request { ops, read: ReadOptions::default() }.into();
+    }
+    let mode = if verb == Verb::Lock { PutMode::Acquire(session) } else { PutMode::Release(session) };
+    Kv::Put { key, value, flags, mode }.into()
+}
+
+/// Draws the options of a read, which blocks unless `index` is 0.
+fn read_options(rng: &mut Rng, index: Index) -> ReadOptions {
+    let consistency = *rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
+    let wait = (index > Index(0)).then(|| Duration::from_secs(*rng.pick(&[2, 10, 40])));
+    ReadOptions { consistency, index, wait }
+}
+
+fn has_succeeded(response: &Response) -> bool {
+    matches!(response, Response::Done(true)) || matches!(response, Response::Txn(outcome) if outcome.faults.is_empty())
 }

@@ -1,155 +1,101 @@
-//! Money transfers between accounts. Each transfer is a transaction on two or more accounts. The transaction succeeds
-//! only if no other client has changed these accounts. Some transfers deliberately fail halfway through.
+//! Money transfers between accounts. A transfer is a transaction that succeeds only if no other client has changed its
+//! two accounts, so the total stays constant. Some transfers deliberately fail halfway through.
 
 use bytes::Bytes;
 use lictor_core::api::kv::Entry;
-use lictor_core::api::txn::{KvOp, Op, OpResult, Outcome, Request, Verb};
-use lictor_core::api::{Consistency, ReadOptions};
-use lictor_core::id::{Index, SessionId};
+use lictor_core::api::txn::{self, KvOp, Op, OpResult, Outcome, Verb};
+use lictor_core::api::{ReadOptions, Request};
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
 
-use super::calls::{Kind, Writes};
-use super::{ACCOUNTS, LockClients, Stage};
-use crate::check::{CheckOutcome, txn};
+use super::{ACCOUNTS, read_options};
+use crate::check::lock::Hold;
+use crate::check::model::Model;
+use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{OpenCall, World};
-use crate::violation;
+use crate::require;
+use crate::tally::exempts;
 
 /// Initial balance of each account.
 const INITIAL_BALANCE: u64 = 100;
 
-/// Maximum number of values that one call writes.
-const MAX_WRITES: usize = 32;
+/// The flags that distinguish a balance from the values of other workloads.
+const BALANCE_FLAGS: u64 = u64::from_be_bytes(*b"\0balance");
 
-impl LockClients {
-    /// Reads all accounts.
-    pub(super) fn read_accounts(&mut self, world: &mut World, n: usize) -> CheckOutcome {
-        let client = &mut self.all[n];
-        let consistency = *client.rng.pick(&[
-            Consistency::Default,
-            Consistency::Default,
-            Consistency::Consistent,
-            Consistency::Stale,
-        ]);
-        let read = ReadOptions { consistency, index: Index(0), wait: None };
-        let ops = vec![op(Verb::GetTree, Bytes::from_static(ACCOUNTS.as_bytes())).into()];
-        self.ask(world, n, Request { ops, read }, Kind::Count)
-    }
-
-    /// Transfers money between two of the accounts in `seen`, or creates the accounts if there are none.
-    pub(super) fn move_money(&mut self, world: &mut World, n: usize, seen: &Outcome) -> CheckOutcome {
-        let accounts = self.plan.accounts;
-        let first = world.record.new_writers(MAX_WRITES);
-        let entries: Vec<&Entry> = seen.results.iter().filter_map(OpResult::entry).map(|entry| &**entry).collect();
-        let client = &mut self.all[n];
-        let held = match (&client.stage, &client.session) {
-            (Stage::Holding { key, .. }, Some(mine)) => Some((key.clone(), mine.id)),
-            _ => None,
-        };
-        let rng = &mut client.rng;
-        let mut ops = Vec::new();
-        let mut writes = Vec::new();
-        let mut write = |ops: &mut Vec<Op>, verb, key: Bytes, balance, index| {
-            let value = txn::balance_of(first + writes.len(), balance);
-            writes.push((key.clone(), value.clone()));
-            ops.push(KvOp { value, index, ..op(verb, key) }.into());
-        };
-        if entries.is_empty() {
-            for account in 0..accounts {
-                let key = Bytes::from(format!("{ACCOUNTS}{account}"));
-                ops.push(op(Verb::CheckNotExists, key.clone()).into());
-                write(&mut ops, Verb::Set, key, INITIAL_BALANCE, Index(0));
-            }
-        } else {
-            let from = rng.below(entries.len() as u64) as usize;
-            let to = (from + rng.between(1, entries.len() as u64 - 1) as usize) % entries.len();
-            let (from, to) = (entries[from], entries[to]);
-            let sum = rng.below(txn::balance(from) + 1);
-            for (entry, balance) in [(from, txn::balance(from) - sum), (to, txn::balance(to) + sum)] {
-                if rng.one_in(3) {
-                    ops.push(KvOp { index: entry.modify_index, ..op(Verb::CheckIndex, entry.key.clone()) }.into());
-                    write(&mut ops, Verb::Set, entry.key.clone(), balance, Index(0));
-                } else {
-                    write(&mut ops, Verb::Cas, entry.key.clone(), balance, entry.modify_index);
-                }
-            }
-            if rng.one_in(4) {
-                ops.push(op(Verb::Get, to.key.clone()).into());
-            }
-            if let Some((key, session)) = held {
-                // The transfer succeeds only while the client holds its lock.
-                ops.push(KvOp { session: session.to_string(), ..op(Verb::CheckSession, key) }.into());
-            }
-            if rng.one_in(8) {
-                // Reading a nonexistent account makes the transaction fail after its writes.
-                ops.push(op(Verb::Get, Bytes::from(format!("{ACCOUNTS}none"))).into());
-            }
-        }
-        self.ask(world, n, Request { ops, read: ReadOptions::default() }, Kind::Move { writes })
-    }
-
-    /// Returns a transaction that acquires or releases a lock. Also returns the writes that the transaction makes.
-    pub(super) fn in_a_transaction(
-        &self,
-        world: &mut World,
-        verb: Verb,
-        key: Bytes,
-        session: SessionId,
-    ) -> (Request, Writes) {
-        let value = txn::balance_of(world.record.new_writers(1), 0);
-        let session = session.to_string();
-        let ops = vec![KvOp { value: value.clone(), session, ..op(verb, key.clone()) }.into()];
-        (Request { ops, read: ReadOptions::default() }, vec![(key, value)])
-    }
-
-    /// Checks a read of all accounts.
-    pub(super) fn check_accounts_read(&mut self, world: &mut World, call: &OpenCall, seen: &Outcome) -> CheckOutcome {
-        self.counts.counted += 1;
-        let entries: Vec<&Entry> = seen.results.iter().filter_map(OpResult::entry).map(|entry| &**entry).collect();
-        txn::nothing_is_lost(&entries, self.plan.accounts, INITIAL_BALANCE * self.plan.accounts as u64)?;
-        let shared: Vec<_> = seen.results.iter().filter_map(OpResult::entry).cloned().collect();
-        let is_account = |key: &[u8]| key.starts_with(ACCOUNTS.as_bytes());
-        let (low, applied) = (call.low(), world.record.model.applied());
-        match world.record.model.find(is_account, &shared, low, applied) {
-            Some(index) => {
-                if call.call.request.read_options().is_some_and(|read| read.consistency != Consistency::Stale) {
-                    world.record.reads.learn(index);
-                }
-                Ok(())
-            }
-            None => Err(violation!(
-                "txn/read-is-current",
-                [],
-                "the account balances that were read do not match the state at index {low} or any later index"
-            )),
-        }
-    }
-
-    /// Checks the response to a transfer.
-    pub(super) fn check_transfer(
-        &mut self,
-        world: &mut World,
-        writes: &[(Bytes, Bytes)],
-        outcome: &Outcome,
-    ) -> CheckOutcome {
-        match txn::answered(&world.record.model, writes, outcome)? {
-            Some(index) => {
-                self.counts.moved += 1;
-                world.record.reads.learn(index);
-            }
-            None => {
-                self.counts.failed += 1;
-                self.failed.push(writes.to_vec());
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks at the end of the run that no failed transfer has taken effect.
-    pub(super) fn check_failed_transfers(&self, world: &World) -> CheckOutcome {
-        self.failed.iter().try_for_each(|writes| txn::left_nothing(&world.record.model, writes))
-    }
+/// Returns whether a transaction reads or writes the accounts.
+pub(super) fn concerns(request: &txn::Request) -> bool {
+    matches!(request.ops.first(), Some(Op::Kv(op)) if op.key.starts_with(ACCOUNTS.as_bytes()))
 }
 
-fn op(verb: Verb, key: Bytes) -> KvOp {
-    KvOp { verb, key, value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
+pub(super) fn read_accounts(rng: &mut Rng) -> Request {
+    txn::Request { ops: vec![op(Verb::GetTree, ACCOUNTS).into()], read: read_options(rng, Index(0)) }.into()
+}
+
+/// Checks the total of the accounts in `seen`, and returns a transfer between two of them. The transfer is conditional
+/// on `hold`. If the accounts are missing or were overwritten, returns a transaction that opens them.
+pub(super) fn transfer(
+    world: &mut World,
+    rng: &mut Rng,
+    accounts: usize,
+    seen: &Outcome,
+    hold: Option<&Hold>,
+) -> Result<Request, String> {
+    let entries: Vec<&Entry> = seen.results.iter().filter_map(OpResult::entry).map(|entry| &**entry).collect();
+    let total: Option<u64> = entries.iter().map(|entry| balance(entry)).sum();
+    let is_intact = entries.len() == accounts && total == Some(INITIAL_BALANCE * accounts as u64);
+    require!(
+        is_intact || entries.is_empty() || exempts("txn/sum-preserved", were_overwritten(&world.record.model)),
+        "txn/sum-preserved",
+        [],
+        "a read returned {} of {accounts} accounts with a total balance of {total:?}",
+        entries.len()
+    );
+    let mut write = |verb, key: Bytes, balance: u64, index| {
+        let value = [world.record.new_writers(1) as u64, balance].map(u64::to_le_bytes).concat().into();
+        KvOp { value, index, flags: BALANCE_FLAGS, ..op(verb, key) }
+    };
+    let mut ops = Vec::new();
+    if is_intact {
+        let from = rng.below(accounts as u64) as usize;
+        let to = entries[(from + rng.between(1, accounts as u64 - 1) as usize) % accounts];
+        let sum = balance(entries[from]).unwrap_or_default() + balance(to).unwrap_or_default();
+        let share = rng.below(sum + 1);
+        for (entry, balance) in [(entries[from], share), (to, sum - share)] {
+            if rng.one_in(3) {
+                ops.push(KvOp { index: entry.modify_index, ..op(Verb::CheckIndex, entry.key.clone()) });
+                ops.push(write(Verb::Set, entry.key.clone(), balance, Index(0)));
+            } else {
+                ops.push(write(Verb::Cas, entry.key.clone(), balance, entry.modify_index));
+            }
+        }
+        ops.extend(rng.one_in(4).then(|| op(Verb::Get, to.key.clone())));
+        ops.extend(
+            hold.map(|hold| KvOp { session: hold.session.to_string(), ..op(Verb::CheckSession, hold.key.clone()) }),
+        );
+        // Reading a nonexistent account makes the transaction fail after its writes.
+        ops.extend(rng.one_in(8).then(|| op(Verb::Get, format!("{ACCOUNTS}none"))));
+    } else {
+        ops.extend((!entries.is_empty()).then(|| op(Verb::DeleteTree, ACCOUNTS)));
+        for key in (0..accounts).map(|account| Bytes::from(format!("{ACCOUNTS}{account}"))) {
+            ops.extend([op(Verb::CheckNotExists, key.clone()), write(Verb::Set, key, INITIAL_BALANCE, Index(0))]);
+        }
+    }
+    Ok(txn::Request { ops: ops.into_iter().map(Op::from).collect(), read: ReadOptions::default() }.into())
+}
+
+fn balance(entry: &Entry) -> Option<u64> {
+    let bytes = entry.value.get(8..).filter(|_| entry.flags == BALANCE_FLAGS)?;
+    bytes.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// Returns whether a rollback or another workload has changed an account. A restore replaces all accounts at once, so
+/// it preserves the total.
+fn were_overwritten(model: &Model) -> bool {
+    let keys = model.all_keys().filter(|key| key.starts_with(ACCOUNTS.as_bytes()));
+    let mut versions = keys.flat_map(|key| model.versions(key)).filter(|it| !model.step(it.index).effect.is_restore);
+    versions.any(|it| it.is_reverted || it.row.as_ref().is_none_or(|row| row.flags != BALANCE_FLAGS))
+}
+
+fn op(verb: Verb, key: impl Into<Bytes>) -> KvOp {
+    KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
 }

@@ -118,11 +118,12 @@ impl Join {
         if self.targets.len() > MAX_ADDRESSES {
             return matches!(reply, Err(Error::Busy { what: Busy::Joins, limit }) if *limit == MAX_ADDRESSES as u64);
         }
-        let may_time_out = world.now().since(call.invoked) >= RESOLVE_TIMEOUT && !world.plan.faults.is_empty();
+        let is_reliable = world.is_calm_since(call.invoked) && world.agents().count() == world.host_count();
+        let may_time_out = world.now().since(call.invoked) >= RESOLVE_TIMEOUT && !is_reliable;
         let own = self.count(|target| *target == Target::Own);
         let local = self.count(|target| matches!(target, Target::Local(_)));
         let remote = self.count(|target| matches!(target, Target::Remote(_)));
-        let is_reliable = world.plan.is_flawless();
+
         let least = if may_time_out { 0 } else { own + if is_reliable { local } else { 0 } };
         match reply {
             Ok(Response::Joined(0)) => self.targets.is_empty(),

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Error, Reply, Response, keyring};
 use lictor_core::config::Config;
+use lictor_core::error::Busy;
 use lictor_core::gossip::{Gossip, Member, Status};
 use lictor_core::id::CallId;
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::timers::Timers;
@@ -24,6 +25,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_fault};
 use crate::require;
 use crate::stats::{Counts, counts};
+use crate::tally::{checked, exempts};
 use joins::{Join, MAX_JOINS};
 
 /// The registry entry of the `pools` workload.
@@ -40,8 +42,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a leaving server waits to be removed from raft.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The faults that can slow down an agent or its disk.
-const SLOW_FAULTS: [&str; 7] = [
-    machines::Pause::KIND.name,
+const SLOW_FAULTS: [&str; 6] = [
     machines::Stall::KIND.name,
     machines::Drift::KIND.name,
     disks::SlowDisk::KIND.name,
@@ -88,11 +89,6 @@ counts! {
     }
 }
 
-/// The number of prune requests for each member, keyed by the member's name in the WAN pool. The counts include all
-/// datacenters.
-#[derive(Debug, Default)]
-struct Pruned(BTreeMap<String, usize>);
-
 /// An open request.
 #[derive(Debug)]
 enum Pending {
@@ -129,6 +125,8 @@ struct Operator {
     /// The servers that are expected to announce in the WAN pool that they are leaving. A server is added when it is
     /// asked to leave. It is exempt as soon as it sees no other live WAN member.
     must_announce: BTreeSet<usize>,
+    /// The members that each host has removed from a member list.
+    reaped: BTreeSet<(usize, String)>,
     counts: Requests,
 }
 
@@ -164,6 +162,7 @@ impl Operator {
             open: BTreeMap::new(),
             flooded: BTreeSet::new(),
             must_announce: BTreeSet::new(),
+            reaped: BTreeSet::new(),
             counts: Requests::default(),
         }
     }
@@ -213,10 +212,6 @@ impl Operator {
         }
         let (node, prune) = (self.rng.pick(&nodes).clone(), self.rng.one_in(2));
         let before = Box::new(members_named(world, host, &node));
-        if prune {
-            let wan_name = if node.contains('.') { node.clone() } else { world.hosts[host].config.wan_name(&node) };
-            *world.record.shared.lock::<Pruned>().0.entry(wan_name).or_default() += 1;
-        }
         let request = Request::ForceLeave { node: node.clone(), prune };
         self.ask(world, host, Ask::new(request), Pending::ForceLeave { node, prune, before });
     }
@@ -227,7 +222,7 @@ impl Operator {
         let is_sole_server = world.plan.servers() == 1 && !world.is_primary();
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].leaving.is_none()) else { return };
         // With access control, the request could be rejected because no server resolves its token.
-        if !is_sole_server && !world.can_do_without(host) || world.plan.has_access_control() {
+        if !is_sole_server && !world.can_do_without(host) || world.hosts[host].config.acl.is_on() {
             return;
         }
         self.must_announce.remove(&host);
@@ -246,9 +241,15 @@ impl Operator {
     }
 
     fn check_leave_deadline(world: &World, id: CallId) -> CheckOutcome {
-        let Some(call) = world.open_call(id) else { return Ok(()) };
+        let Some(call) = world.open_call(id) else {
+            checked("pools/leave-ends");
+            return Ok(());
+        };
+        let host = &world.hosts[call.host];
+        let mut begun = world.plan.faults.iter().filter(|fault| Instant::from_millis(fault.at_ms) <= world.now());
+        let is_slow = host.paused_until > call.invoked || begun.any(|fault| SLOW_FAULTS.contains(&fault.fault.name()));
         require!(
-            world.plan.faults.iter().any(|fault| SLOW_FAULTS.contains(&fault.fault.name())),
+            exempts("pools/leave-ends", is_slow),
             "pools/leave-ends",
             [Host(call.host)],
             "{} has not finished leaving the cluster after {:?}, although every step of the leave has timed out",
@@ -267,9 +268,8 @@ impl Operator {
         reply: &Reply,
     ) -> CheckOutcome {
         let config = &world.hosts[host].config;
-        let wan_name = if node.contains('.') { node.to_owned() } else { config.wan_name(node) };
         // Another request may have pruned the member first.
-        let was_pruned = world.record.shared.lock::<Pruned>().0.get(&wan_name).is_some_and(|count| *count > 1);
+        let was_pruned = before.iter().flatten().any(|member| self.reaped.contains(&(host, member.name.to_string())));
         let is_expected = match reply {
             Ok(Response::Done(true)) => !prune || node != UNKNOWN_NODE,
             Err(Error::Invalid(_)) => prune && node != config.name && (node == UNKNOWN_NODE || was_pruned),
@@ -331,8 +331,9 @@ impl Workload for Operator {
         let is_allowed_error = match &reply {
             Err(Error::Leaving) => is_leaving || has_stopped,
             Err(Error::JoinFailed(_) | Error::Invalid(_) | Error::NotAServer | Error::NoWan) | Ok(_) => false,
+            Err(Error::Busy { what: Busy::Joins, .. }) => false,
             // The management token works only while a server can resolve it.
-            Err(_) => world.plan.has_access_control(),
+            Err(_) => exempts("pools/join-reply", world.hosts[host].config.acl.is_on()),
         };
         match pending {
             _ if is_allowed_error => {}
@@ -372,6 +373,9 @@ impl Workload for Operator {
     }
 
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        if let Notice::Pool(PoolEvent::Reaped { name }) | Notice::Wan(PoolEvent::Reaped { name }) = notice {
+            self.reaped.insert((host, name.clone()));
+        }
         let Some(wan) = world.agent(host).and_then(|agent| agent.wan()) else { return Ok(()) };
         match notice {
             // The last live member has nobody to announce its leave to.

@@ -6,13 +6,16 @@ use bytes::Bytes;
 use lictor_core::id::{Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
-use super::programs::{LOCK, RECORD, Report, WATCHED};
+use super::programs::{FENCED, LOCK, RECORD, Report, SEMAPHORE, WATCHED};
 use super::settings::{MAX_LOCK_DELAY_MS, Role, Settings, TTL};
 use crate::guest::Supervisor;
-use crate::kernel::World;
+use crate::kernel::oracle::lock::is_replacement;
 use crate::kernel::oracle::model::{Model, Row};
 use crate::kernel::oracle::session::End;
+use crate::kernel::{CheckOutcome, World};
+use crate::require;
 use crate::stats::{Counts, counts};
+use crate::tally::{checked, exempts};
 use crate::violation::Violation;
 
 /// The time limit for acquiring the lock or a semaphore slot when there are no faults. The limit covers the expiry of a
@@ -54,6 +57,8 @@ pub(super) struct Finding {
 struct Watch {
     /// The modify index that the watch last reported, which is 0 if the key did not exist.
     seen: Option<Index>,
+    /// The earliest log index at which the watch can have read its last result.
+    position: Index,
     /// The earliest time at which the watch sends its next request.
     resumes_at: Instant,
 }
@@ -120,7 +125,7 @@ impl Judge {
                     self.eviction(world, guest, session)?;
                 }
             }
-            Report::WatchStarted => drop(self.watches.insert(guest, Watch { seen: None, resumes_at: now })),
+            Report::WatchStarted => drop(self.watches.insert(guest, Watch { resumes_at: now, ..Watch::default() })),
             Report::WatchFailed(delay) => {
                 self.counts.watch_errors += 1;
                 self.watches.entry(guest).or_default().resumes_at = now + delay;
@@ -140,6 +145,7 @@ impl Judge {
     ) -> Result<(), Finding> {
         let (model, key) = (&world.record.model, self.key(guest));
         self.last_progress.insert(key, world.now());
+        checked("recipes/acquired");
         if last_held(model, key, session).is_none() {
             return Err(self.finding(
                 guest,
@@ -149,8 +155,9 @@ impl Judge {
         }
         if let Some(token) = token {
             self.counts.locks += 1;
-            if !model.row_at(&key.into(), token).is_some_and(|(index, row)| index == token && holds(key, row, session))
-            {
+            checked("recipes/fencing-token");
+            let mut rows = model.versions(key.as_bytes()).iter().filter_map(|version| version.row.as_ref());
+            if !rows.any(|row| row.modified == token && holds(key, row, session)) {
                 let text = format!(
                     "received the fencing token {token}, but the log entry at that index does not show its session \
                      holding the lock"
@@ -162,6 +169,7 @@ impl Judge {
         self.counts.slots += 1;
         let listed = model.row(&key.into()).map(|(_, row)| holders(row)).unwrap_or_default();
         let (live, slots) = (listed.into_iter().filter(|id| model.sessions.is_alive(*id)).count(), self.settings.slots);
+        checked("recipes/semaphore-limit");
         if live as u64 > slots {
             return Err(self.finding(
                 guest,
@@ -189,12 +197,14 @@ impl Judge {
             // If the session expired, the guard must have given up before the expiry.
             let ended = world.record.committed_at(index);
             let deadline = if why == End::Expired { ended } else { ended + TTL };
+            checked("recipes/is-lost");
             if !is_lost && now > deadline {
                 return fail(
                     "is-lost",
                     format!("believes that it holds {key:?}, although its session ended at {ended} ({why:?})"),
                 );
             }
+            checked("recipes/loss-noticed");
             if now > deadline.max(running_since) + SLACK {
                 return fail(
                     "loss-noticed",
@@ -207,22 +217,34 @@ impl Judge {
             self.last_progress.insert(key, now);
             return Ok(());
         };
+        checked("recipes/eviction-noticed");
         let deleted = world.record.committed_at(lost);
         if calm_since(world).is_some_and(|calm| now > calm.max(deleted) + NOTICE) {
-            return fail("eviction-noticed", format!("was not notified that {key:?} was deleted at {deleted}"));
+            return fail("eviction-noticed", format!("was not notified that it was evicted from {key:?} at {deleted}"));
         }
         Ok(())
     }
 
-    /// Checks whether a live session was evicted by the deletion of its lock key. Returns the log index of the
-    /// deletion, or `None` if the session still holds the lock.
+    /// Checks whether a live session was evicted by a deletion, a rollback or a restore. Returns the log index of the
+    /// eviction, or `None` if the session still holds the lock.
     ///
     /// Returns an error if the session lost its lock or semaphore slot in any other way.
     fn eviction(&self, world: &World, guest: usize, session: SessionId) -> Result<Option<Index>, Finding> {
         let (model, key) = (&world.record.model, self.key(guest));
+        checked("recipes/exclusion");
         let last = last_held(model, key, session).unwrap_or_default();
+        let own = Bytes::from(format!("{SEMAPHORE}/{session}"));
+        // Contenders remove a holder from the record if they see that its own key is not locked.
+        let was_unlisted =
+            || model.versions(&own).iter().any(|it| it.row.as_ref().is_none_or(|row| row.holder.is_none()));
+        let is_eviction = |lost| {
+            model.row_at(&key.into(), lost).is_none()
+                || is_replacement(model, lost)
+                || model.at(lost).session(session).is_none()
+                || was_unlisted()
+        };
         match model.changed(|other| other == key.as_bytes(), last, model.applied()) {
-            Some(lost) if key != LOCK || model.row_at(&key.into(), lost).is_some() => {
+            Some(lost) if !is_eviction(lost) => {
                 let text = format!("has a lock guard and a live session, but lost {key:?} in log entry {lost}");
                 Err(self.finding(guest, "exclusion", &text))
             }
@@ -234,22 +256,26 @@ impl Judge {
     fn check_change(&mut self, world: &World, guest: usize, entry: Option<&(Index, Bytes)>) -> Result<(), Finding> {
         self.counts.changes += 1;
         let index = entry.map_or(Index(0), |(index, _)| *index);
-        let committed = world.record.model.row_at(&WATCHED.into(), index).map(|(at, row)| (at, row.value.clone()));
-        if entry != committed.as_ref() {
+        let watch = self.watches.entry(guest).or_default();
+        let is_repeated = watch.seen.replace(index) == Some(index);
+        let is_shown = |row: Option<&Row>| row.map(|row| (row.modified, row.value.clone())).as_ref() == entry;
+        let mut matches = watched_rows(&world.record.model).filter(|(_, row)| is_shown(*row)).peekable();
+        checked("recipes/watch-value");
+        if matches.peek().is_none() {
             return Err(self.finding(
                 guest,
                 "watch-value",
-                &format!("received {entry:?} from its watch, but the log has {committed:?}"),
+                &format!("received {entry:?}, which the log does not contain"),
             ));
         }
-        match self.watches.entry(guest).or_default().seen.replace(index) {
-            Some(before) if index <= before => Err(self.finding(
-                guest,
-                "watch-order",
-                &format!("received index {index} from its watch after index {before}, but the indexes must increase"),
-            )),
-            _ => Ok(()),
-        }
+        // A restore brings back lower modify indexes, so the log decides the order.
+        checked("recipes/watch-order");
+        let Some((position, _)) = matches.find(|(at, _)| *at >= watch.position && !is_repeated) else {
+            let text = format!("received index {index} from its watch twice, or after a later change");
+            return Err(self.finding(guest, "watch-order", &text));
+        };
+        watch.position = position;
+        Ok(())
     }
 
     /// Checks that, without faults, every watch reports the latest value in time.
@@ -257,7 +283,10 @@ impl Judge {
         let Some(calm) = calm_since(world).filter(|_| world.has_clients()) else { return Ok(()) };
         for (guest, watch) in &self.watches {
             let (model, seen) = (&world.record.model, watch.seen.unwrap_or_default());
-            let Some(missed) = model.changed(|key| key == WATCHED.as_bytes(), seen, model.applied()) else { continue };
+            checked("recipes/watch-latest");
+            let unseen =
+                watched_rows(model).rev().take_while(|(_, row)| row.map_or(Index(0), |row| row.modified) != seen);
+            let Some((missed, _)) = unseen.last() else { continue };
             let at = world.record.committed_at(missed);
             if world.now() > at.max(calm).max(watch.resumes_at) + NOTICE {
                 let text =
@@ -272,7 +301,11 @@ impl Judge {
     /// either has been unused for longer than `RECOVERY`.
     pub(super) fn check_stop(&self, world: &World) -> Result<(), Finding> {
         let Some(calm) = calm_since(world) else { return Ok(()) };
+        // A restore can return the lock to a session that nobody renews.
+        let calm =
+            world.record.model.restores().last().map_or(calm, |index| calm.max(world.record.committed_at(*index)));
         for (role, key) in [(Role::Locker, LOCK), (Role::Contender, RECORD)] {
+            checked("recipes/progress");
             let since = self.last_progress.get(key).map_or(calm, |last| calm.max(*last));
             if self.settings.clients.iter().any(|client| client.role == role) && world.now() > since + RECOVERY {
                 let text =
@@ -288,13 +321,37 @@ impl Judge {
     }
 }
 
-/// Returns the time by which the cluster must have recovered from the faults.
-///
-/// Returns `None` if recovery could take minutes. That is the case if client agents may have to find the servers, or if
-/// servers may have to be added to the cluster.
+/// Returns the time by which the cluster must have recovered from the faults, or `None` while the faults last.
 fn calm_since(world: &World) -> Option<Instant> {
-    let since = world.record.liveness_since.filter(|_| !world.is_operated && !world.has_client_agents());
-    since.map(|since| since + world.settling_time())
+    // Client agents must find the servers, and an operator adds servers one at a time.
+    let discovery = if world.has_client_agents() { world.time_to_see_all() } else { Duration::ZERO };
+    let additions = if world.is_operated { world.time_to_finish() } else { Duration::ZERO };
+    let settled = world.record.liveness_since? + world.settling_time();
+    Some(if world.is_calm_since(settled) { settled } else { settled + discovery + additions })
+}
+
+/// Returns the successive rows of the watched key with their log indexes, starting with its initial absence.
+fn watched_rows(model: &Model) -> impl DoubleEndedIterator<Item = (Index, Option<&Row>)> {
+    let versions = model.versions(WATCHED.as_bytes()).iter().map(|version| (version.index, version.row.as_ref()));
+    std::iter::once((Index(0), None)).chain(versions)
+}
+
+/// Checks that the fencing tokens that the holders have written never decrease. After an eviction, a delayed request
+/// or a restore can return the lock to a session that still has its old token.
+pub(super) fn check_fenced_writes(model: &Model) -> CheckOutcome {
+    let token = |row: Option<&Row>| std::str::from_utf8(&row?.value).ok()?.parse().ok().map(Index);
+    for pair in model.versions(FENCED.as_bytes()).windows(2).filter(|pair| !pair[1].is_reverted) {
+        let (Some(old), Some(new)) = (token(pair[0].row.as_ref()), token(pair[1].row.as_ref())) else { continue };
+        let held = model.log_index(new)..pair[1].index;
+        let mut changes = model.versions(LOCK.as_bytes()).iter().filter(|version| held.contains(&version.index));
+        require!(
+            old <= new || exempts("recipes/fence-grows", changes.any(|it| it.row.is_none() || it.is_reverted)),
+            "recipes/fence-grows",
+            [Subject::key(FENCED), Entry(pair[1].index)],
+            "a guest program wrote the fencing token {new} over {old}"
+        );
+    }
+    Ok(())
 }
 
 /// Returns the sessions that a semaphore's record lists as holders.
@@ -307,7 +364,7 @@ fn holders(record: &Row) -> Vec<SessionId> {
 /// Returns whether `row` names the session as a holder. The row is a version of either the lock's key or the
 /// semaphore's record.
 fn holds(key: &str, row: &Row, session: SessionId) -> bool {
-    if key == LOCK { row.held().is_some_and(|(holder, _)| holder == session) } else { holders(row).contains(&session) }
+    if key == LOCK { row.holder == Some(session) } else { holders(row).contains(&session) }
 }
 
 /// Finds the last version of `key` that names the session as a holder, and returns that version's index.

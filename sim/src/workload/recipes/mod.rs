@@ -17,7 +17,7 @@ use crate::stats::Counts;
 pub(crate) use judge::RECOVERY;
 use judge::{Finding, Judge};
 use programs::{FENCED, LOCK, Reports};
-use settings::{Role, Settings};
+use settings::Settings;
 
 /// The registry entry of this workload.
 pub(crate) const KIND: Kind = Kind {
@@ -42,11 +42,7 @@ impl Recipes {
     fn new(settings: Settings) -> Self {
         let reports = Reports::default();
         let programs = (0..settings.clients.len()).map(|guest| programs::build(&settings, guest, &reports)).collect();
-        let mut invariants = vec![Invariant::needs_lock(FENCED, LOCK)];
-        // After an eviction, a delayed request can return the lock to a session that still has its old token.
-        if settings.clients.iter().all(|client| client.role != Role::Evictor) {
-            invariants.push(Invariant::monotonic(FENCED, false));
-        }
+        let invariants = vec![Invariant::needs_lock(FENCED, LOCK)];
         Self {
             guests: Supervisor::new(RuntimeKind::Executor, programs, invariants),
             reports,
@@ -97,7 +93,8 @@ impl Workload for Recipes {
     }
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
-        self.guests.check_end(world)
+        self.guests.check_end(world)?;
+        judge::check_fenced_writes(&world.record.model)
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

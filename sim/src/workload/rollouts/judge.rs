@@ -14,7 +14,11 @@ use lictor_core::time::Instant;
 
 use super::spec::{SERVICE, Spec, UNKNOWN_DATACENTER, lines_of};
 use crate::check::CheckOutcome;
+use crate::check::exec::interference::{is_cut_short, is_undisturbed};
+use crate::check::window::Window;
+use crate::kernel::World;
 use crate::require;
+use crate::tally::exempts;
 use crate::workload::exec::batch_of;
 
 type Names = BTreeSet<String>;
@@ -34,7 +38,8 @@ enum Session {
 pub(super) struct Judge {
     pub(super) spec: Spec,
     is_remote: bool,
-    /// Whether the job can fail without an error reply, for example because its session expires.
+    began: Instant,
+    /// Whether a request of the job has failed.
     may_fail: bool,
     /// Whether reading the services of any node has failed.
     lookup_failed: bool,
@@ -62,11 +67,12 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    pub(super) fn new(spec: Spec, is_remote: bool, may_fail: bool) -> Self {
+    pub(super) fn new(spec: Spec, is_remote: bool, began: Instant) -> Self {
         Self {
             spec,
             is_remote,
-            may_fail,
+            began,
+            may_fail: false,
             lookup_failed: false,
             matching: Names::new(),
             disabled: Names::new(),
@@ -81,6 +87,23 @@ impl Judge {
             codes: BTreeMap::new(),
             outcome: None,
         }
+    }
+
+    /// Returns the job's session, until it is destroyed.
+    pub(super) const fn session(&self) -> Option<SessionId> {
+        if let Session::Created(id) = self.session { Some(id) } else { None }
+    }
+
+    /// Returns whether a restore, a rollback or a deletion has removed a key of the job, which may be remote.
+    fn has_lost_keys(&self, world: &World) -> bool {
+        let Some(id) = self.session() else { return false };
+        let root = format!("{}/{id}/", self.spec.prefix);
+        let datacenter = self.spec.options.datacenter.as_ref().unwrap_or(&world.hosts[0].config.datacenter);
+        let mut newest_first = Window { world, datacenter, since: self.began, is_stale: false }.states();
+        newest_first.retain(|state| state.session(id).is_some());
+        newest_first
+            .windows(2)
+            .any(|pair| pair[1].under(root.as_bytes()).any(|old| !pair[0].keys.contains_key(&old.key)))
     }
 
     /// Checks a request of the coordinator.
@@ -144,7 +167,7 @@ impl Judge {
                 }
             }
             (_, Ok(Response::Checks(checks))) => {
-                for check in checks.value.iter().filter(|check| check.id == SERF_CHECK_ID && check.status == "passing")
+                for check in checks.value.iter().filter(|check| check.id == SERF_CHECK_ID && check.status != "critical")
                 {
                     self.add_live_node(&check.node);
                 }
@@ -175,7 +198,8 @@ impl Judge {
     }
 
     /// Checks an event of the coordinator.
-    pub(super) fn check_event(&mut self, now: Instant, event: &CoordinatorEvent) -> CheckOutcome {
+    pub(super) fn check_event(&mut self, world: &World, event: &CoordinatorEvent) -> CheckOutcome {
+        let now = world.now();
         match event {
             CoordinatorEvent::Expected { nodes, certain } => {
                 self.expected = &self.matching - &self.disabled;
@@ -209,12 +233,17 @@ impl Judge {
                 let shown = self.shown.entry(node.clone()).or_default();
                 self.lines.push(node, output, |line| shown.push(line.to_vec()));
             }
-            CoordinatorEvent::Ended { node, code } => self.check_exit(node, *code)?,
+            CoordinatorEvent::Ended { node, code } => self.check_exit(world, node, *code)?,
             CoordinatorEvent::Stopped { node } => self.check_stop(now, node)?,
             CoordinatorEvent::Finished(summary) => self.check_summary(summary)?,
             CoordinatorEvent::Failed(why) => {
+                // The plan does not list the faults of other datacenters.
+                let is_disturbed = self.is_remote || !is_undisturbed(world, self.began);
                 require!(
-                    self.may_fail || self.spec.is_rolling() && self.matching.is_subset(&self.disabled),
+                    self.may_fail
+                        || self.spec.is_rolling() && self.matching.is_subset(&self.disabled)
+                        || self.session().is_some_and(|id| is_cut_short(&world.record.model, id))
+                        || exempts("rollouts/no-needless-failure", is_disturbed),
                     "rollouts/no-needless-failure",
                     [],
                     "the job failed, although no fault was injected: {why}"
@@ -254,14 +283,17 @@ impl Judge {
         Ok(())
     }
 
-    fn check_exit(&mut self, node: &str, code: i32) -> CheckOutcome {
+    fn check_exit(&mut self, world: &World, node: &str, code: i32) -> CheckOutcome {
         self.codes.insert(node.to_owned(), code);
         let shown = self.shown.entry(node.to_owned()).or_default();
         shown.extend(self.lines.finish(node));
+        let shown = &self.shown[node];
         let (output, own_code) = self.spec.result_on(node);
         let lengths = |lines: &[Vec<u8>]| lines.iter().map(Vec::len).collect::<Vec<_>>();
         require!(
-            code == KILLED || code == own_code && *shown == lines_of(&output),
+            code == KILLED
+                || code == own_code
+                    && (*shown == lines_of(&output) || exempts("rollouts/lines", self.has_lost_keys(world))),
             "rollouts/lines",
             [],
             "{node} reported output lines with the lengths {:?} and the exit code {code}, expected the lengths {:?} \

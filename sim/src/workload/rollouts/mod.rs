@@ -4,8 +4,8 @@
 //! [`spec`] generates the jobs, and [`judge`] models each coordinator. A [`raw`] client tests the agents without a
 //! coordinator.
 
-mod expiries;
 mod judge;
+mod late_renewals;
 mod raw;
 mod spec;
 
@@ -18,16 +18,18 @@ use lictor_core::config::Config;
 use lictor_core::exec::JobEvent;
 use lictor_core::exec::child::{Action, Ended, Event as ChildEvent};
 use lictor_core::exec::coordinator::{self, Canary, Coordinator, Outcome, Output, RequestError, RequestId};
-use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX};
-use lictor_core::id::{CallId, RunId};
+use lictor_core::exec::layout::CommandSpec;
+use lictor_core::id::{CallId, RunId, SessionId};
 use lictor_core::io::{Input, Notice};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
-use super::exec::is_transient;
+use super::exec::{is_transient, session_of};
 use super::timers::Timers;
 use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
+use crate::check::exec::interference::{check_keys_removed, is_rewritten};
+use crate::check::exec::job_of;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::{self, name};
 use crate::fault::Severity;
@@ -36,6 +38,7 @@ use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 use crate::{require, violation};
 use judge::Judge;
 use raw::Raw;
@@ -188,9 +191,7 @@ impl Users {
         let target = spec.options.datacenter.clone().unwrap_or_else(|| here.clone());
         let is_remote = target != here;
         world.record.shared.lock::<AllJobs>().0.push((spec.clone(), target, BTreeSet::new()));
-        // In a secondary datacenter, a listing hides the job's keys while faults in the primary keep the token unknown.
-        let may_fail = is_remote || world.plan.is_secondary() || !world.plan.is_flawless();
-        let judge = Judge::new(spec, is_remote, may_fail);
+        let judge = Judge::new(spec, is_remote, world.now());
         let interrupt_after = self.rng.one_in(5).then(|| self.rng.below(12));
         let job = Job { host, coordinator, judge, requests: BTreeMap::new(), interrupt_after, armed: Instant::NEVER };
         self.jobs.insert(id, job);
@@ -254,7 +255,7 @@ impl Users {
                 }
                 Output::Event(event) => {
                     log_event!(world, event_log::Kind::Client, "job {id}: {event:?}");
-                    job.judge.check_event(world.now(), &event)?;
+                    job.judge.check_event(world, &event)?;
                     job.coordinator.told(world.now());
                 }
             }
@@ -296,7 +297,13 @@ impl Users {
     }
 
     /// Checks that the agent on `host` may run a command. Returns the command's output and exit code.
-    fn check_start(&self, world: &World, host: usize, command: &CommandSpec) -> Result<(Vec<u8>, i32), String> {
+    fn check_start(
+        &self,
+        world: &World,
+        host: usize,
+        command: &CommandSpec,
+        session: Option<SessionId>,
+    ) -> Result<(Vec<u8>, i32), String> {
         let (config, mut jobs) = (&world.hosts[host].config, world.record.shared.lock::<AllJobs>());
         let Some((spec, datacenter, started)) = jobs.0.iter_mut().find(|(spec, ..)| spec.command == *command) else {
             return Err(violation!(
@@ -311,7 +318,11 @@ impl Users {
                 && *datacenter == config.datacenter
                 && spec.matches_name(&config.name)
                 && spec.matches_service(tag.map(std::slice::from_ref))
-                && started.insert(config.name.clone()),
+                && (started.insert(config.name.clone())
+                    || exempts(
+                        "rollouts/runs-once-where-addressed",
+                        session.is_some_and(|id| is_rewritten(&world.record.model, id))
+                    )),
             "rollouts/runs-once-where-addressed",
             [Host(host)],
             "{} runs the job {spec:?}, although the job does not target that node or has already run there",
@@ -348,6 +359,9 @@ impl Workload for Users {
 
     fn configure(&self, host: usize, config: &mut Config) {
         config.exec.enabled = !self.settings.disabled.contains(&host);
+        // These jobs are shell commands, and their deadlines do not allow for a queue.
+        config.exec.commands.only_named = false;
+        config.exec.jobs = lictor_core::config::Exec::default().jobs;
         // The coordinator reads these settings from the agent's self-description. In production, the daemon fills them
         // in.
         config.settings.node_name.clone_from(&config.name);
@@ -356,7 +370,7 @@ impl Workload for Users {
         if let Some(Some(tag)) = self.settings.tags.get(host) {
             // With access control, services in configuration files must have this name prefix, because their token may
             // not register other names.
-            let (id, name, tags) = (SERVICE.to_owned(), format!("many-{SERVICE}"), Some(vec![tag.clone()]));
+            let (id, name, tags) = (SERVICE.to_owned(), "many-rollout".to_owned(), Some(vec![tag.clone()]));
             config.local.definitions.services.push(ServiceDefinition {
                 id,
                 name,
@@ -370,7 +384,7 @@ impl Workload for Users {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(self.raw.clone()), Box::new(expiries::Expiries::default())]
+        vec![Box::new(self.raw.clone()), Box::new(late_renewals::LateRenewals::default())]
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
@@ -432,8 +446,10 @@ impl Workload for Users {
             return Ok(());
         }
         match action {
-            Action::Start { id, order, credit, .. } => {
-                let (output, code) = self.check_start(world, host, order)?;
+            // The `exec` workload has submitted this job.
+            Action::Start { order, .. } if job_of(order).is_some() => {}
+            Action::Start { id, order, credit, env } => {
+                let (output, code) = self.check_start(world, host, order, session_of(env))?;
                 self.counts.commands += 1;
                 self.children.insert((host, *id), Child { output: output.into(), code: Some(code), credit: *credit });
                 self.schedule_child(world, host, *id);
@@ -463,8 +479,10 @@ impl Workload for Users {
     }
 
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
-        if let (CheckRunEvent::Started(run), Some(_)) = (event, self.settings.raw) {
-            world.feed(host, Input::CheckDone { id: run.id, finding: raw::check_result(host) });
+        if let CheckRunEvent::Started(run) = event
+            && let Some(finding) = raw::check_result(host, run)
+        {
+            world.feed(host, Input::CheckDone { id: run.id, finding });
         }
         Ok(())
     }
@@ -473,8 +491,9 @@ impl Workload for Users {
         if self.raw.client().handle_notice(world, host, notice)? {
             return Ok(());
         }
+        let is_own = |session| self.jobs.values().any(|job| job.judge.session() == Some(session));
         require!(
-            !matches!(notice, Notice::Exec(JobEvent::Malformed { .. } | JobEvent::InvalidEvent { .. })),
+            !matches!(notice, Notice::Exec(JobEvent::Malformed { place, .. }) if is_own(place.session())),
             "rollouts/command-intact",
             [Host(host)],
             "{} rejected a valid job as malformed: {notice:?}",
@@ -503,9 +522,7 @@ impl Workload for Users {
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         require!(self.jobs.is_empty(), "rollouts/jobs-end", [], "the jobs {:?} have not ended", self.jobs.keys());
-        let left = world.record.model.key_under(DEFAULT_PREFIX.as_bytes());
-        require!(left.is_none(), "rollouts/keys-removed", [], "the key {left:?} was not deleted after its job ended");
-        Ok(())
+        check_keys_removed(&world.record.model)
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {

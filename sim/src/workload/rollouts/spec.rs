@@ -13,14 +13,14 @@ pub(super) const MAX_LINE_BYTES: usize = 16 << 10;
 /// A datacenter that does not exist.
 pub(super) const UNKNOWN_DATACENTER: &str = "nowhere";
 /// The ID of the service that some agents run.
-pub(super) const SERVICE: &str = "web";
+pub(super) const SERVICE: &str = "file-rollout";
 
 /// Node filters, each with the names that it matches. `None` stands for all names.
 const NODE_FILTERS: [(&str, Option<&[&str]>); 6] = [
     ("", None),
     ("", None),
-    ("^n", None),
-    ("n[124]", Some(&["n1", "n2", "n4"])),
+    (".", None),
+    ("^n[124]$", Some(&["n1", "n2", "n4"])),
     ("^n1$", Some(&["n1"])),
     ("^none$", Some(&[])),
 ];
@@ -54,8 +54,8 @@ impl Spec {
     pub(super) fn draw(rng: &mut Rng, datacenters: usize) -> Self {
         let id = rng.u64();
         let command = match rng.below(3) {
-            0 => CommandSpec::Command(format!("job {id}")),
-            1 => CommandSpec::Program(vec!["job".to_owned(), String::new(), id.to_string()]),
+            0 => CommandSpec::Command(format!("task {id}")),
+            1 => CommandSpec::Program(vec!["task".to_owned(), String::new(), id.to_string()]),
             _ => CommandSpec::Script([&b"\xff\n"[..], &id.to_le_bytes()].concat().into()),
         };
         let canary = match rng.below(4) {

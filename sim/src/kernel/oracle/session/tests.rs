@@ -6,6 +6,7 @@ use lictor_core::api::catalog::{self, Registration};
 use lictor_core::api::session::{Behavior, Ttl};
 use lictor_core::id::PeerId;
 use lictor_core::store::Command;
+use lictor_core::time::Duration;
 
 use super::*;
 
@@ -39,10 +40,6 @@ fn sessions() -> Sessions {
         model.push_command(&command).unwrap();
     }
     model.sessions
-}
-
-fn seconds(seconds: u64) -> Instant {
-    Instant::from_millis(seconds * 1_000)
 }
 
 #[test]
@@ -80,51 +77,4 @@ fn single_session_is_checked_by_index() {
     assert!(!sessions.could_be(id(1), &found, Index(6), Index(9)), "it has ended by then");
     assert!(!sessions.could_be(id(1), &[], Index(2), Index(5)), "it is there all the time");
     assert!(sessions.could_be(id(3), &[], Index(2), Index(5)));
-}
-
-#[test]
-fn early_expiry_is_detected() {
-    let mut promises = Promises::default();
-    promises.created(&session(1, &[]), seconds(1));
-    assert!(
-        promises
-            .clone_for_test()
-            .ended(id(1), seconds(20), End::Expired, seconds(0))
-            .unwrap_err()
-            .contains("should have lasted until")
-    );
-    assert_eq!(promises.clone_for_test().ended(id(1), seconds(21), End::Expired, seconds(0)), Ok(()));
-    assert_eq!(promises.clone_for_test().ended(id(1), seconds(2), End::Destroyed, seconds(0)), Ok(()));
-    assert_eq!(promises.renewed(id(1), seconds(10)), Ok(()));
-    assert!(promises.clone_for_test().ended(id(1), seconds(29), End::Expired, seconds(0)).is_err());
-    assert_eq!(promises.ended(id(1), seconds(30), End::Expired, seconds(0)), Ok(()));
-    assert!(promises.renewed(id(1), seconds(11)).is_err(), "the answer came late, and was a promise");
-    assert!(promises.renewed(id(1), seconds(31)).unwrap_err().contains("had ended"));
-}
-
-#[test]
-fn new_leader_restarts_session_ttls() {
-    let mut promises = Promises::default();
-    promises.created(&session(1, &[]), seconds(1));
-    assert_eq!(promises.clone_for_test().ended(id(1), seconds(30), End::Expired, seconds(10)), Ok(()));
-    assert!(promises.ended(id(1), seconds(29), End::Expired, seconds(10)).is_err());
-}
-
-#[test]
-fn late_expiry_is_detected() {
-    let mut promises = Promises::default();
-    promises.created(&session(1, &[]), seconds(1));
-    promises.renewal_begins(id(1), 7);
-    let slack = Duration::from_secs(1);
-    assert_eq!(promises.none_outlives(seconds(100), seconds(0), slack), Ok(()), "it may be renewed any time");
-    promises.renewal_ends(id(1), 7, seconds(50));
-    assert_eq!(promises.none_outlives(seconds(71), seconds(0), slack), Ok(()));
-    assert!(promises.none_outlives(seconds(72), seconds(0), slack).unwrap_err().contains("still exists"));
-    assert_eq!((promises.none_outlives(seconds(72), seconds(60), slack), promises.left()), (Ok(()), 1));
-}
-
-impl Promises {
-    fn clone_for_test(&self) -> Self {
-        Self { by_id: self.by_id.clone() }
-    }
 }

@@ -20,10 +20,11 @@ use super::order::{HEALTHY_HOST, OUTPUT_BYTES, Order, Verdict};
 use super::peer::{self, local_time};
 use super::stream::{STORE_BUFFER_BYTES, STREAM_BUFFER_BYTES, Sent, Stream};
 use crate::check::CheckOutcome;
+use crate::check::exec::interference::{is_cut_short, is_rewritten, is_undisturbed, is_valid_reason, may_be_denied};
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::require;
-use crate::workload::exec::{is_caused_by_primary, is_valid_reason};
+use crate::tally::exempts;
 
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -162,7 +163,8 @@ impl Job {
             self.progress_at = if self.is_destroyed { self.progress_at } else { world.now() };
         }
         // With access control, the event travels by gossip, which may miss an agent.
-        let is_due = self.is_fired && !self.is_lost && (self.decided_by.is_some() || !world.plan.has_access_control());
+        let is_due =
+            self.is_fired && !self.is_lost && (self.decided_by.is_some() || !world.hosts[self.host].config.acl.is_on());
         let is_quiet = self.command.is_some() && !self.is_destroyed && !self.is_finishing();
         let limit = if is_quiet { self.order.wait + PATIENCE } else { PATIENCE };
         // After a fallback, the chunks in the store follow a gap.
@@ -170,7 +172,7 @@ impl Job {
             !is_due
                 || self.has_fallen_back
                 || world.now() < self.progress_at + limit
-                || !world.is_calm_since(self.created_at),
+                || exempts("rollouts/job-progresses", !is_undisturbed(world, self.created_at)),
             "rollouts/job-progresses",
             [Host(self.host)],
             "{} has done nothing for {limit:?} about the job {:?}, although there are no faults",
@@ -306,8 +308,19 @@ impl Job {
         Ok(())
     }
 
+    /// Expects the job's original verdict again if the `ack` key that should have suppressed the job was removed.
+    fn follow_acknowledgement(&mut self, world: &World) {
+        if let Verdict::Known(otherwise) = &self.order.verdict
+            && is_rewritten(&world.record.model, self.order.session)
+        {
+            self.order.verdict = (**otherwise).clone();
+            self.is_fired = false;
+        }
+    }
+
     /// Checks an action for the job's command.
     pub(super) fn handle_child(&mut self, world: &World, host: usize, action: &Action) -> CheckOutcome {
+        self.follow_acknowledgement(world);
         let (now, order) = (local_time(world, host), &self.order);
         if let Action::Start { id, order: started, credit, env } = action {
             let usual = [("LICTOR_NODE_NAME", self.node.clone()), ("LICTOR_JOB_ID", order.session.to_string())];
@@ -359,15 +372,17 @@ impl Job {
 
     /// Checks a notice about the job.
     pub(super) fn handle_notice(&mut self, world: &World, host: usize, event: &JobEvent) -> CheckOutcome {
+        self.follow_acknowledgement(world);
         let (order, generation) = (&self.order, world.hosts[host].generation);
-        let (has_faults, has_ended) = (!world.plan.is_flawless(), !world.record.model.sessions.is_alive(order.session));
-        let is_accepted = matches!(order.verdict, Verdict::Run(..) | Verdict::Refuse(_));
+        let has_faults = !is_undisturbed(world, self.created_at);
+        let has_ended = is_cut_short(&world.record.model, order.session);
+        let is_accepted = matches!(order.verdict, Verdict::Run(..) | Verdict::Refuse);
         let end = self.command.as_ref().and_then(|command| command.end.as_ref());
         // An agent remembers a job until it restarts, so it ignores a second event.
         let is_first = self.decided_by != Some(generation);
         let is_true = match event {
             JobEvent::Known { .. } => true,
-            JobEvent::Unread { error, .. } => is_first && (has_faults || is_caused_by_primary(world, error)),
+            JobEvent::Unread { .. } => is_first && (has_faults || may_be_denied(world, host)),
             JobEvent::NoJob { .. } => is_first && (has_ended || order.verdict == Verdict::Missing),
             JobEvent::Malformed { why, .. } => is_first && order.verdict == Verdict::Malformed(why.clone()),
             JobEvent::TooLate { .. } => is_first && has_ended,
@@ -375,16 +390,16 @@ impl Job {
                 matches!(&order.verdict, Verdict::Run(own, _) if own == command)
             }
             JobEvent::Failed { reason, .. } => match (&order.verdict, end) {
-                (Verdict::Refuse(part), _) => reason.contains(part) && self.failure.is_none(),
+                (Verdict::Refuse, _) => !reason.is_empty() && self.failure.is_none(),
                 (_, Some((_, Ended::Failed { reason: own }))) => reason == own,
                 _ => false,
             },
-            JobEvent::GaveUp { reason, .. } => self.gave_up.is_none() && self.may_give_up(world, reason),
+            JobEvent::GaveUp { .. } => self.gave_up.is_none() && self.may_give_up(world),
             JobEvent::Truncated { limit, .. } => {
                 *limit == OUTPUT_BYTES as u64 && self.output.len() > OUTPUT_BYTES && !self.is_truncated
             }
             JobEvent::Uncollected { .. } => order.has("Inbox") && !self.has_fallen_back,
-            JobEvent::Lost { place, why } => is_valid_reason(world, host, place, why),
+            JobEvent::Lost { place, why } => is_valid_reason(world, host, place.session(), why),
             JobEvent::Ended { .. } => is_accepted,
             _ => false,
         };
@@ -400,7 +415,7 @@ impl Job {
             // A second event also causes this notice, possibly while the agent is still reading the job for the first
             // event. The notice therefore does not show that the agent has decided on the job.
             JobEvent::Known { .. } => {
-                self.is_over |= order.verdict == Verdict::Known;
+                self.is_over |= matches!(order.verdict, Verdict::Known(_));
                 return Ok(());
             }
             JobEvent::Started { .. } => {}
@@ -423,20 +438,21 @@ impl Job {
         Ok(())
     }
 
-    fn may_give_up(&self, world: &World, reason: &str) -> bool {
-        let Some(Command { started_at, terminated_at, end: Some((ended_at, end)), .. }) = &self.command else {
-            return false;
-        };
-        let (order, now) = (&self.order, local_time(world, self.host));
-        let awaits_health = order.health_timeout.filter(|_| *end == Ended::Exited { code: Some(0) });
-        if reason.contains("exceeded its timeout") {
-            order.timeout.zip(*terminated_at).is_some_and(|(timeout, at)| *started_at + timeout <= at)
-        } else if reason.contains("stopped before the service was healthy") {
-            awaits_health.is_some() && world.hosts[self.host].leaving.is_some()
-        } else {
-            let must_pass = self.host == HEALTHY_HOST && world.plan.is_flawless() && !world.plan.has_access_control();
-            awaits_health.is_some_and(|limit| *ended_at + limit <= now) && !must_pass && !reason.ends_with(": ")
-        }
+    /// Returns whether the command received SIGTERM after its timeout had expired.
+    pub(super) fn has_timed_out(&self) -> bool {
+        let Some(Command { started_at, terminated_at: Some(at), .. }) = self.command else { return false };
+        self.order.timeout.is_some_and(|timeout| started_at + timeout <= at)
+    }
+
+    /// Returns whether the agent may report a timeout or an unhealthy service.
+    fn may_give_up(&self, world: &World) -> bool {
+        let Some(Command { end: Some((ended_at, end)), .. }) = &self.command else { return false };
+        let host = &world.hosts[self.host];
+        // With access control, the agent's token may be unable to read the service in the catalog.
+        let must_pass = self.host == HEALTHY_HOST && is_undisturbed(world, self.created_at) && !host.config.acl.is_on();
+        let gate = self.order.health_timeout.filter(|_| *end == Ended::Exited { code: Some(0) });
+        let is_late = |limit| *ended_at + limit <= local_time(world, self.host) && !must_pass;
+        self.has_timed_out() || gate.is_some_and(|limit| host.leaving.is_some() || is_late(limit))
     }
 
     /// Checks the agent after a step. The agent must have performed all due actions, and must have scheduled a wake-up

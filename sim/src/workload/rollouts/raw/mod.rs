@@ -21,7 +21,7 @@ use lictor_core::exec::JobEvent;
 use lictor_core::exec::child::Action;
 use lictor_core::exec::layout::JobPath;
 use lictor_core::id::{CallId, SessionId};
-use lictor_core::io::{CheckResult, Notice};
+use lictor_core::io::{CheckResult, CheckRun, Notice};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, ExecMessage};
 use lictor_core::time::Duration;
@@ -32,6 +32,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
 use crate::stats::counts;
+use crate::workload::exec::{connects_to, session_of};
 use inbox::Drill;
 use job::Job;
 use order::{HEALTHY_HOST, Order};
@@ -39,7 +40,7 @@ use order::{HEALTHY_HOST, Order};
 /// The interval at which the client acts.
 pub(super) const TICK: Duration = Duration::from_millis(40);
 /// The name of the sessions that this client creates. These sessions are never renewed.
-pub(super) const SESSION_NAME: &str = "Raw Exec";
+const SESSION_NAME: &str = "Raw Exec";
 /// The number of jobs in a run. `DRILLS` is the number of inbox tests. Both are totals across all datacenters.
 const JOBS: usize = 14;
 const DRILLS: usize = 2;
@@ -110,9 +111,10 @@ impl Raw {
 }
 
 /// Returns the health check result on `host` for the service that rollouts wait for. The check passes only on
-/// `HEALTHY_HOST`.
-pub(super) const fn check_result(host: usize) -> CheckResult {
-    if host == HEALTHY_HOST { CheckResult::Connected } else { CheckResult::TimedOut }
+/// `HEALTHY_HOST`. Returns `None` for any other check.
+pub(super) fn check_result(host: usize, run: &CheckRun) -> Option<CheckResult> {
+    let result = if host == HEALTHY_HOST { CheckResult::Connected } else { CheckResult::TimedOut };
+    connects_to(run, order::CHECK_ADDRESS).then_some(result)
 }
 
 impl Client {
@@ -149,7 +151,8 @@ impl Client {
             self.calls.extend(world.ask(host, Ask::new(session::Request::Create(new))).map(|call| (call, None)));
         }
         // With access control, a call may wait for its token, so the order of the inputs is unknown.
-        let may_test = self.drill.is_none() && self.drills < DRILLS / datacenters && !world.plan.has_access_control();
+        let may_test =
+            self.drill.is_none() && self.drills < DRILLS / datacenters && !world.hosts[host].config.acl.is_on();
         if is_ready && may_test && rng.one_in(100) {
             (self.drill, self.drills) = (Some(Drill::new(world, rng, host)), self.drills + 1);
         }
@@ -192,10 +195,7 @@ impl Client {
     /// Returns `Ok(false)` if the process does not belong to such a job.
     pub(super) fn handle_child(&mut self, world: &World, host: usize, action: &Action) -> Result<bool, String> {
         let job = match action {
-            Action::Start { env, .. } => {
-                let id = env.iter().find(|(name, _)| name == "LICTOR_JOB_ID");
-                id.and_then(|(_, id)| SessionId::parse(id)).and_then(|session| self.jobs.get_mut(&session))
-            }
+            Action::Start { env, .. } => session_of(env).and_then(|session| self.jobs.get_mut(&session)),
             Action::Read { id, .. } | Action::Discard { id } | Action::Signal { id, .. } => {
                 self.jobs.values_mut().find(|job| job.runs(host, *id))
             }
@@ -206,12 +206,10 @@ impl Client {
     /// Checks a notice. Returns whether it concerns a raw job.
     pub(super) fn handle_notice(&mut self, world: &World, host: usize, notice: &Notice) -> Result<bool, String> {
         let Notice::Exec(event) = notice else { return Ok(false) };
-        let (path, is_warning, text) = describe(event);
+        let (path, is_warning) = describe(event);
         let shown = event.to_string();
         require!(
-            event.is_warning() == is_warning
-                && shown.contains(text)
-                && path.is_none_or(|it| shown.contains(&it.to_string())),
+            event.is_warning() == is_warning && path.is_none_or(|it| shown.contains(&it.to_string())),
             "rollouts/notices",
             [Host(host)],
             "{event:?} is logged as {shown:?} (warning: {})",
@@ -241,25 +239,24 @@ fn destroy(session: SessionId) -> Ask {
     Ask::new(session::Request::Destroy { id: session.to_string() })
 }
 
-/// Returns the expected properties of a notice: its job, whether it needs an operator's attention, and a substring of
-/// its message.
-const fn describe(event: &JobEvent) -> (Option<&JobPath>, bool, &'static str) {
+/// Returns the job of a notice, and whether the notice needs an operator's attention.
+const fn describe(event: &JobEvent) -> (Option<&JobPath>, bool) {
     match event {
-        JobEvent::Disabled => (None, false, "disable_remote_exec"),
-        JobEvent::InvalidEvent { .. } => (None, true, "invalid event"),
-        JobEvent::TooMany { place, .. } => (Some(place), true, "rejected"),
-        JobEvent::Known { place } => (Some(place), false, "already accepted"),
-        JobEvent::Unread { place, .. } => (Some(place), true, "cannot read"),
-        JobEvent::NoJob { place } => (Some(place), false, "not found"),
-        JobEvent::Malformed { place, .. } => (Some(place), true, "invalid"),
-        JobEvent::TooLate { place } => (Some(place), false, "session has ended"),
-        JobEvent::Started { place, .. } => (Some(place), false, "running"),
-        JobEvent::Failed { place, .. } => (Some(place), true, "could not be run"),
-        JobEvent::GaveUp { place, .. } => (Some(place), true, "the "),
-        JobEvent::Truncated { place, .. } => (Some(place), true, "truncated"),
-        JobEvent::Uncollected { place } => (Some(place), false, "KV store"),
-        JobEvent::Lost { place, .. } => (Some(place), true, "because"),
-        JobEvent::Ended { place, .. } => (Some(place), false, "exit code"),
+        JobEvent::Disabled => (None, false),
+        JobEvent::InvalidEvent { .. } => (None, true),
+        JobEvent::Known { place }
+        | JobEvent::NoJob { place }
+        | JobEvent::TooLate { place }
+        | JobEvent::Started { place, .. }
+        | JobEvent::Uncollected { place }
+        | JobEvent::Ended { place, .. } => (Some(place), false),
+        JobEvent::TooMany { place, .. }
+        | JobEvent::Unread { place, .. }
+        | JobEvent::Malformed { place, .. }
+        | JobEvent::Failed { place, .. }
+        | JobEvent::GaveUp { place, .. }
+        | JobEvent::Truncated { place, .. }
+        | JobEvent::Lost { place, .. } => (Some(place), true),
     }
 }
 

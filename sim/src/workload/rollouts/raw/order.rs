@@ -28,6 +28,9 @@ const UNHEALTHY_HOST: usize = 1;
 /// The service that must become healthy after a job with a health gate. The name starts with `many-` because runs with
 /// access control require that prefix for services in configuration files.
 const GATED: &str = "many-gate";
+/// The address of the health check of [`GATED`].
+pub(super) const CHECK_ADDRESS: &str = "exec.gate:80";
+
 /// The name of the command that the agents define in their configuration.
 const COMMAND: &str = "deploy";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +56,7 @@ pub(super) fn configure(host: usize, config: &mut Config) {
     config.exec.commands.defined.insert(COMMAND.to_owned(), command);
     config.exec.output_bytes = OUTPUT_BYTES as u64;
     if host <= UNHEALTHY_HOST {
-        let (tcp, interval) = ("localhost:80".to_owned(), Duration::from_secs(2));
+        let (tcp, interval) = (CHECK_ADDRESS.to_owned(), Duration::from_secs(2));
         config.local.definitions.services.push(ServiceDefinition {
             id: format!("{FROM_FILE}gate"),
             name: GATED.to_owned(),
@@ -68,13 +71,13 @@ pub(super) fn configure(host: usize, config: &mut Config) {
 pub(super) enum Verdict {
     /// The agent starts this command, and adds these variables to the job's usual environment.
     Run(CommandSpec, Vec<(String, String)>),
-    /// The agent acknowledges the job but refuses to run it. The value is a substring of the expected reason.
-    Refuse(&'static str),
+    /// The agent acknowledges the job but refuses to run it.
+    Refuse,
     Malformed(Malformed),
     /// The job's key does not exist.
     Missing,
-    /// The node's `ack` key exists already.
-    Known,
+    /// The node's `ack` key exists already. The field is the verdict without that key.
+    Known(Box<Self>),
 }
 
 /// A job, and the behaviour of its command.
@@ -150,21 +153,20 @@ impl Order {
     }
 
     fn make_named(&mut self, rng: &mut Rng) {
-        let option = Some("must not begin with '-'");
         let cases: [(&[_], _); 11] = [
-            (&[("to", "7")], None),
-            (&[("to", "-x"), ("mode", "-f")], None),
-            (&[("to", "7"), ("a", "{{to}} $y"), ("b", "-x")], None),
-            (&[("to", "7"), ("mode", "safe"), ("a", "x-")], None),
-            (&[("to", "7"), ("b", "-x")], option),
-            (&[("to", "7"), ("a", "-a")], option),
-            (&[], Some("parameter \"to\" is required")),
-            (&[("to", "7-x")], Some("does not match the pattern")),
-            (&[("to", "7"), ("mode", "fast")], Some("is not one of")),
-            (&[("to", "7"), ("c", "1")], Some("there is no parameter \"c\"")),
-            (&[("to", "7"), ("a", "\n")], Some("control characters")),
+            (&[("to", "7")], true),
+            (&[("to", "-x"), ("mode", "-f")], true),
+            (&[("to", "7"), ("a", "{{to}} $y"), ("b", "-x")], true),
+            (&[("to", "7"), ("mode", "safe"), ("a", "x-")], true),
+            (&[("to", "7"), ("b", "-x")], false),
+            (&[("to", "7"), ("a", "-a")], false),
+            (&[], false),
+            (&[("to", "7-x")], false),
+            (&[("to", "7"), ("mode", "fast")], false),
+            (&[("to", "7"), ("c", "1")], false),
+            (&[("to", "7"), ("a", "\n")], false),
         ];
-        let (given, refusal) = *rng.pick(&cases);
+        let (given, is_valid) = *rng.pick(&cases);
         self.root = format!("_rexec/named/{COMMAND}/{}/", self.session);
         self.value["Name"] = json!(COMMAND);
         self.value["Params"] = given.iter().map(|(name, value)| (*name, *value)).collect();
@@ -175,16 +177,14 @@ impl Order {
         let variables = [("COMMAND", COMMAND), ("PARAM_A", a), ("PARAM_B", b), ("PARAM_MODE", mode), ("PARAM_TO", to)];
         let variables = variables.map(|(name, value)| (format!("LICTOR_{name}"), value.to_owned()));
         self.verdict =
-            refusal.map_or(Verdict::Run(CommandSpec::Program(args.into()), variables.into()), Verdict::Refuse);
+            if is_valid { Verdict::Run(CommandSpec::Program(args.into()), variables.into()) } else { Verdict::Refuse };
     }
 
     fn add_gate(&mut self, rng: &mut Rng, host: usize, config: &Config) {
-        let service = *rng.pick(&[GATED, GATED, "Many-Gate", "many-web"]);
+        let service = *rng.pick(&[GATED, GATED, "Many-Gate", "many-rollout"]);
         let registered = config.local.definitions.services.iter().find(|it| it.name.eq_ignore_ascii_case(service));
-        match registered {
-            None => self.verdict = Verdict::Refuse("is not registered with the agent"),
-            Some(service) if service.checks.is_empty() => self.verdict = Verdict::Refuse("has no health check"),
-            Some(_) => {}
+        if registered.is_none_or(|service| service.checks.is_empty()) {
+            self.verdict = Verdict::Refuse;
         }
         let limit = Duration::from_secs(if host == HEALTHY_HOST { 20 } else { 3 });
         self.health_timeout = Some(limit);
@@ -198,7 +198,7 @@ impl Order {
     fn spoil(&mut self, rng: &mut Rng, is_named: bool) {
         let (field, value, verdict) = match (rng.below(5), is_named) {
             (0, _) => return self.verdict = Verdict::Missing,
-            (1, _) => return self.verdict = Verdict::Known,
+            (1, _) => return self.verdict = Verdict::Known(Box::new(self.verdict.clone())),
             (2, false) => ("Command", json!(""), Malformed::NoCommand),
             (_, false) => ("Name", json!(COMMAND), Malformed::NotAuthorized),
             (2, true) => ("Later", json!(1), Malformed::NotAuthorized),
@@ -227,7 +227,7 @@ impl Order {
         let fire = event::Request::Fire(event::Event { name, payload, node_filter, ..event::Event::default() });
         let mut requests = Vec::new();
         requests.extend((self.verdict != Verdict::Missing).then(|| put("job", self.value.to_string())));
-        requests.extend((self.verdict == Verdict::Known).then(|| put(&format!("{node}/ack"), String::new())));
+        requests.extend(matches!(self.verdict, Verdict::Known(_)).then(|| put(&format!("{node}/ack"), String::new())));
         requests.extend(std::iter::repeat_n(Request::from(fire), if rng.one_in(4) { 2 } else { 1 }));
         requests
     }

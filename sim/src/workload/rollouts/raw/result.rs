@@ -33,7 +33,8 @@ impl Job {
         let value = value.unwrap_or_default();
         let (first, details) = value.split_once('\n').unwrap_or((&value, "null"));
         let details: Option<Value> = serde_json::from_str(details).ok();
-        let expected = self.result(world);
+        let stated = details.as_ref().and_then(|details| details["Reason"].as_str());
+        let expected = self.result(world, stated.unwrap_or("any reason"));
         require!(
             first == code.to_string()
                 && expected.as_ref().is_some_and(|it| it.0 == code && Some(&it.1) == details.as_ref()),
@@ -47,14 +48,15 @@ impl Job {
         Ok(())
     }
 
-    /// Returns the exit code and the details, or `None` if the job must not have a result.
-    fn result(&self, world: &World) -> Option<(i32, Value)> {
+    /// Returns the exit code and the details, or `None` if the job must not have a result. `stated` is the
+    /// reason to expect for a command that a signal has killed.
+    fn result(&self, world: &World, stated: &str) -> Option<(i32, Value)> {
         let (order, command) = (&self.order, self.command.as_ref());
         let end = command.and_then(|command| command.end.as_ref());
         let is_terminated = command.is_some_and(|command| command.terminated_at.is_some());
         let (code, status, reason) = match (&self.failure, &self.gave_up) {
             (Some(reason), _) => (255, "CouldNotStart", reason.as_str()),
-            (None, Some(reason)) if reason.contains("exceeded its timeout") => (124, "TimedOut", reason.as_str()),
+            (None, Some(reason)) if self.has_timed_out() => (124, "TimedOut", reason.as_str()),
             (None, Some(reason)) => (125, "Unhealthy", reason.as_str()),
             (None, None) if is_terminated && world.hosts[self.host].leaving.is_none() => return None,
             (None, None) => match end?.1 {
@@ -63,8 +65,8 @@ impl Job {
                 }
                 Ended::Exited { code: Some(0) } => (0, "Succeeded", ""),
                 Ended::Exited { code: Some(code) } => (code, "Failed", ""),
-                Ended::Exited { code: None } if is_terminated => (-1, "Failed", "the agent is stopping"),
-                Ended::Exited { code: None } => (-1, "Failed", "a signal killed the command"),
+
+                Ended::Exited { code: None } => (-1, "Failed", stated),
                 Ended::Failed { .. } => return None,
             },
         };

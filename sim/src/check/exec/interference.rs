@@ -1,0 +1,88 @@
+//! Decides whether something outside a job explains why the job ended early or lost output.
+//!
+//! A job lives in the store: its session holds one key for each acknowledgement, chunk of output and exit code. A
+//! restore, a rollback or a deletion can take these keys away.
+
+use lictor_core::acl::Access;
+use lictor_core::api::Error;
+use lictor_core::exec::Loss;
+use lictor_core::exec::layout::DEFAULT_PREFIX;
+use lictor_core::id::{Index, SessionId};
+
+use lictor_core::time::{Duration, Instant};
+
+use crate::check::CheckOutcome;
+
+use crate::check::model::Model;
+use crate::kernel::World;
+use crate::require;
+
+/// The time for which an agent retries the writes of a job.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns whether a restore, a rollback or another client has changed a key of the job while its session was alive.
+pub(crate) fn is_rewritten(model: &Model, session: SessionId) -> bool {
+    let id = session.to_string();
+    let is_own = |key: &[u8]| key.split(|byte| *byte == b'/').any(|part| part == id.as_bytes());
+    model.all_keys().filter(|key| is_own(key)).flat_map(|key| model.versions(key)).any(|version| {
+        let is_held = version.row.as_ref().is_some_and(|row| row.holder == Some(session));
+        model.at(version.index).session(session).is_some() && (!is_held || version.is_reverted)
+    })
+}
+
+/// Returns whether the job has lost its session or one of its keys.
+pub(crate) fn is_cut_short(model: &Model, session: SessionId) -> bool {
+    let was_restored = |index: &Index| model.at(*index).session(session).is_some();
+    !model.sessions.is_alive(session) || model.restores().iter().any(was_restored) || is_rewritten(model, session)
+}
+
+/// Returns whether the agent on `host` may abandon the job for this reason.
+pub(crate) fn is_valid_reason(world: &World, host: usize, session: SessionId, why: &Loss) -> bool {
+    match why {
+        Loss::SessionEnded => is_cut_short(&world.record.model, session),
+        Loss::ServersUnreachable(_) => !is_undisturbed(world, world.now() - RETRY_TIMEOUT),
+        Loss::Denied(error) => {
+            matches!(error, Error::UnknownToken | Error::PermissionDenied) && may_be_denied(world, host)
+        }
+        Loss::Leaving => world.hosts[host].leaving.is_some(),
+    }
+}
+
+/// Returns whether the cluster has had neither a fault nor a restore since `since`.
+pub(crate) fn is_undisturbed(world: &World, since: Instant) -> bool {
+    let restored = world.record.model.restores().last();
+    world.is_calm_since(since)
+        && !world.may_miss_primary_since(since)
+        && restored.is_none_or(|index| world.record.committed_at(*index) < since)
+}
+
+/// Returns whether the agent on `host` may recently have lacked the permission for the keys of a job.
+pub(crate) fn may_be_denied(world: &World, host: usize) -> bool {
+    let config = &world.hosts[host].config;
+    let secret = config.acl.agent_token.as_deref().unwrap_or_default();
+    let model = &world.record.model;
+    let since = world.now() - RETRY_TIMEOUT * 2;
+    let is_recent = |index: &u64| world.record.committed_at(Index(*index)) > since;
+    let recent = (1..=model.applied().0).rev().take_while(is_recent).count();
+    let mut states = model.states(Index(0), model.applied()).rev().take(recent + 1);
+    config.acl.is_on()
+        && (world.may_miss_primary_since(since)
+            || states.any(|state| {
+                let rights = state.acl.rights(secret, &config.datacenter, Access::Deny);
+                rights.is_none_or(|rights| !rights.allows_all("key", DEFAULT_PREFIX, Access::Write))
+            }))
+}
+
+/// Checks that the keys of all jobs have been deleted. A key that a rollback has written again belongs to no session,
+/// and stays.
+pub(crate) fn check_keys_removed(model: &Model) -> CheckOutcome {
+    let is_rolled_back = |key: &[u8]| {
+        model
+            .versions(key)
+            .iter()
+            .any(|version| version.row.as_ref().is_some_and(|row| row.holder.is_none()) && version.is_reverted)
+    };
+    let left = model.keys().find(|key| key.starts_with(DEFAULT_PREFIX.as_bytes()) && !is_rolled_back(key));
+    require!(left.is_none(), "exec/keys-removed", [], "the key {left:?} was not deleted after its job ended");
+    Ok(())
+}
