@@ -154,7 +154,8 @@ impl Plan {
 
     /// Generates the plan of the first datacenter. That plan contains the plans of any other datacenters.
     fn draw_datacenters(seed: u64, name: ScenarioName, size: Size) -> Self {
-        let features = mixed::Features::draw(&mut stream(seed, Stream::Workload(mixed::NAME, 0)));
+        let features =
+            mixed::Features::draw(&mut stream(seed, Stream::Workload(mixed::NAME, 0)), name.forces_access_control);
         let preset = &if name.name == mixed::NAME { features.preset() } else { name.scenario().preset };
         let mut plan = Self::draw_one(seed, name, preset, size);
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));

@@ -45,14 +45,17 @@ pub(super) struct Features {
 }
 
 impl Features {
-    pub(super) fn draw(rng: &mut Rng) -> Self {
+    pub(super) fn draw(rng: &mut Rng, has_access_control: bool) -> Self {
         let datacenters = *rng.pick(&[1, 1, 1, 2]);
         let has_mistakes = rng.one_in(6);
         let is_pooled = rng.one_in(4);
         let drawn = WORKLOADS.iter().filter(|(_, percent)| rng.percent(*percent));
         // With several datacenters, a change of the gossip key reaches every pool.
-        let workloads: Vec<_> =
+        let mut workloads: Vec<_> =
             drawn.map(|(key, _)| if *key == "keyring" && datacenters > 1 { "wan_keys" } else { key }).collect();
+        // `tokens` enables ACLs with the settings of Consul 0.7, which exclude those of `access`.
+        let has_tokens = rng.one_in(4) && datacenters == 1 && !has_access_control && !workloads.contains(&"login");
+        workloads.extend(has_tokens.then_some("tokens"));
         let registers = workloads.iter().any(|key| ["registrar", "checks", "exec", "administrator"].contains(key));
         Self { workloads, datacenters: [datacenters], is_pooled: is_pooled || registers || has_mistakes, has_mistakes }
     }
