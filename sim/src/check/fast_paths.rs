@@ -177,6 +177,13 @@ impl Checker for FastPaths {
         let is_remote = call.call.datacenter.is_some()
             || world.plan.is_secondary() && matches!(call.call.request, lictor_core::api::Request::Acl(_));
         let has_led = self.led.filter(|(_, since)| *since <= call.invoked && !is_remote);
+        // Any server authorizes an event, and cannot do so until it has received the tokens from the first leader.
+        let lacks_tokens = matches!(call.call.request, lictor_core::api::Request::Event(_))
+            && world.hosts[call.host].config.acl.is_on()
+            && has_led.is_some_and(|(_, since)| call.invoked < since + world.election_time());
+        if crate::tally::exempts("fast-path/no-error-with-leader", is_lost && lacks_tokens) {
+            return Ok(());
+        }
         require!(
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
             "fast-path/no-error-with-leader",
