@@ -108,10 +108,13 @@ fn is_in(test: &str, groups: &[&str]) -> bool {
     groups.iter().filter_map(|group| test.strip_prefix(group)).any(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+#[cfg(feature = "components")]
 fn test_names() -> Result<Vec<&'static str>, String> {
-    #[cfg(feature = "components")]
-    return Ok(lictor_components::tests().map(lictor_components::Test::name).collect());
-    #[cfg(not(feature = "components"))]
+    Ok(lictor_components::tests().map(lictor_components::Test::name).collect())
+}
+
+#[cfg(not(feature = "components"))]
+fn test_names() -> Result<Vec<&'static str>, String> {
     Err("this build has no component tests: enable the Cargo feature `components` of lictor-sim".to_owned())
 }
 
