@@ -9,7 +9,8 @@ use lictor_core::time::Duration;
 use lictor_model::history::Content;
 use lictor_model::{State, Step};
 
-use super::replies::{is_manager, is_modeled, learn};
+use super::replies::{is_modeled, learn};
+use super::window::sees_everything;
 use super::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
@@ -29,7 +30,7 @@ const TIME_TO_PRUNE: Duration = Duration::from_secs(4);
 pub(crate) struct KeyHistory;
 
 /// Checks that a request with [`NARROW_TOKEN`] is denied exactly if it needs a permission that the token lacks.
-fn check_permission(request: &history::Request, reply: &Reply) -> CheckOutcome {
+fn check_permission(world: &World, call: &OpenCall, request: &history::Request, reply: &Reply) -> CheckOutcome {
     use history::Request::{Disable, Enable, Purge, Rollback};
     let is_forbidden = match request {
         Enable { .. } | Disable { .. } => true,
@@ -38,17 +39,23 @@ fn check_permission(request: &history::Request, reply: &Reply) -> CheckOutcome {
     };
     let is_denied = match reply {
         Ok(_) | Err(Error::History { .. }) => false,
-        // The down policy decides about a token that no server could resolve.
-        Err(Error::Lacks { token, .. }) if !token.contains("no server could resolve") => true,
+        Err(Error::Lacks { .. }) => true,
         Err(_) => return Ok(()),
     };
-    require!(is_denied == is_forbidden, "history/authorized", [], "a restricted token wrongly got the reply {reply:?}");
+    // The down policy decides about a token that no server could resolve.
+    let may_be_unresolved = world.may_miss_primary_since(call.invoked) || !world.is_calm_since(call.invoked);
+    require!(
+        is_denied == is_forbidden || exempts("history/authorized", is_denied && may_be_unresolved),
+        "history/authorized",
+        [],
+        "a restricted token wrongly got the reply {reply:?}"
+    );
     Ok(())
 }
 
 fn check_read(world: &mut World, call: &OpenCall, request: &history::Request, reply: &Reply) -> CheckOutcome {
     let Some(content) = Content::of(reply) else { return Ok(()) };
-    let sees_all = is_manager(world, call);
+    let sees_all = sees_everything(world, call);
     let may_read = |key: &[u8]| sees_all || key.starts_with(PREFIX.as_bytes()) && key != HIDDEN_KEY.as_bytes();
     let expected = |state: &State| state.history_reader(&may_read).reply(request, sees_all);
     let model = &world.record.model;
@@ -59,8 +66,10 @@ fn check_read(world: &mut World, call: &OpenCall, request: &history::Request, re
     let mut states = states.take_while(|state| index.is_none_or(|index| index == state.index().max(Index(1))));
     let found = states.find(|state| expected(state).as_ref() == Some(&content)).map(|state| state.applied);
     drop(states);
+    // The down policy may leave a token without permissions.
+    let is_hidden = content == Content::Prefixes(Vec::new()) && world.may_miss_primary_since(call.invoked);
     require!(
-        found.is_some(),
+        found.is_some() || exempts("history/matches-model", is_hidden),
         "history/matches-model",
         [],
         "a history read matches no state that existed during the call\n    found: {content:?}\n    expected at index \
@@ -118,12 +127,13 @@ fn check_pruned(world: &World) -> CheckOutcome {
 impl Checker for KeyHistory {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let (Request::History(request), Answer::Reply(reply)) = (&call.call.request, answer) else { return Ok(()) };
-        let is_narrow = call.call.token.as_deref() == Some(NARROW_TOKEN);
+        let is_narrow =
+            !call.is_hostile && world.directed.is_none() && call.call.token.as_deref() == Some(NARROW_TOKEN);
         if is_narrow {
-            check_permission(request, reply)?;
+            check_permission(world, call, request, reply)?;
         }
         let is_read = call.call.request.read_options().is_some();
-        if is_read && is_modeled(world, call) && (is_narrow || is_manager(world, call)) {
+        if is_read && is_modeled(world, call) && (is_narrow || sees_everything(world, call)) {
             check_read(world, call, request, reply)?;
         }
         Ok(())

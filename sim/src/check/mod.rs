@@ -37,7 +37,6 @@ pub(crate) mod replies;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
 pub(crate) mod snapshot;
-pub(crate) mod store_history;
 pub(crate) mod stores;
 pub(crate) mod wakes;
 pub(crate) mod watch;

@@ -1,5 +1,4 @@
-//! Checks the session queries of all workloads. A result must match the state at a single index, and a blocking query
-//! must have no missed or spurious wake-ups.
+//! Checks that the blocking session queries of all workloads have no missed or spurious wake-ups.
 
 use std::collections::BTreeMap;
 
@@ -90,17 +89,7 @@ impl Checker for SessionQueries {
             return Ok(());
         };
         let sessions = &world.record.model.sessions;
-        let (low, high) = (call.low(), world.record.model.applied());
-        let is_found = match of {
-            None => sessions.find(&read.value, low, high).is_some(),
-            Some(id) => sessions.could_be(id, &read.value, low, high),
-        };
-        require!(
-            is_found,
-            "session/list-is-current",
-            [],
-            "the returned session list does not match the state at index {low} or any later index"
-        );
+        let high = world.record.model.applied();
         let Some((index, wait)) = blocks(call) else { return Ok(()) };
         let took = world.now().since(call.invoked);
         if took < wait * (100 - DRIFT_PERCENT) / 100 {

@@ -11,21 +11,18 @@ use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Consistency, Request, Response, snapshot};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
 use lictor_core::id::Index;
-use lictor_core::protocol::Protocol;
 use lictor_core::store::{self, Command};
 
 use super::Cluster;
 use crate::check::keys::Keys;
 use crate::check::linear::{self, Finding};
-use crate::check::{invariants, leases, needless_failures, session_log, session_queries, stores, wakes};
+use crate::check::{
+    history, invariants, leases, needless_failures, replies, session_log, session_queries, stores, wakes,
+};
 use crate::kernel::history::{Op, OpId, Outcome, read_options, value_of};
 use crate::kernel::plan::Plan;
 use crate::kernel::{Ask, CheckOutcome, Checker, World};
 use crate::{require, violation};
-
-/// The names of the checkers that compare responses with the store model. That model does not support snapshot
-/// restores.
-const MODEL_CHECKERS: [&str; 2] = ["Keys", "SessionQueries"];
 
 /// Maximum number of configurations in the linearizability search for one key. The limit is low because directed tests
 /// run in debug builds, and the `Keys` checker has already compared every reply with the committed log.
@@ -42,6 +39,8 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(wakes::Wakes::default()),
         Box::new(invariants::Invariants::at_every_step()),
         Box::new(needless_failures::NeedlessFailures),
+        Box::new(replies::Replies::default()),
+        Box::new(history::KeyHistory),
     ]
 }
 
@@ -75,32 +74,17 @@ impl Cluster {
         let is_kv = matches!(&call.request, Request::Kv(request) if !matches!(request,
             kv::Request::Keys { .. } | kv::Request::Page { .. } | kv::Request::GetWithTtl { .. } | kv::Request::PutWithTtl(_)));
         let is_remote_write = is_remote && is_kv && call.request.read_options().is_none();
-        self.has_other_writers |=
-            is_remote_write || matches!(call.request, Request::Txn(_) | Request::Kv(kv::Request::PutWithTtl(_)));
-        if is_restore {
-            self.stop_modelling(host, is_remote);
-        }
-        let is_modelled = is_predictable && !is_remote && !self.restored.contains(&self.world.hosts[host].group);
+        self.has_other_writers |= is_restore
+            || is_remote_write
+            || matches!(call.request, Request::Txn(_) | Request::History(_) | Request::Kv(kv::Request::PutWithTtl(_)));
+        self.world.focus_on_group(self.world.hosts[host].group);
+        let is_modelled = is_predictable && !is_remote && !self.world.record.model.latest().is_incomplete;
         Ask::directed(call, is_kv && is_modelled, !is_modelled)
-    }
-
-    /// Prepares for a snapshot restore. Checks the operations recorded so far, and then disables the checkers that
-    /// cannot model a restore.
-    fn stop_modelling(&mut self, host: usize, in_all_groups: bool) {
-        let outcome = self.check_history();
-        self.require(outcome);
-        for group in 0..self.world.group_count() {
-            if in_all_groups || group == self.world.hosts[host].group {
-                self.world.focus_on_group(group);
-                self.world.remove_checkers(&MODEL_CHECKERS);
-                self.restored.push(group);
-            }
-        }
     }
 
     /// Checks the stores of all running agents, and the history of KV calls in each datacenter.
     pub(super) fn check_history(&mut self) -> CheckOutcome {
-        for group in (0..self.world.group_count()).filter(|group| !self.restored.contains(group)) {
+        for group in 0..self.world.group_count() {
             let world = &mut self.world;
             world.focus_on_group(group);
             world.agents().try_for_each(|(host, _)| stores::check_store(world, host))?;
@@ -130,16 +114,14 @@ fn check_put_counts(world: &World) -> CheckOutcome {
             *left.entry((key, value)).or_default() += usize::from(!matches!(op.end, Some((_, Outcome::Refused(_)))));
         }
     }
-    for (index, bytes) in world.record.commands() {
-        let Ok(Command::Kv(store::kv::Command::Put { key, value, .. })) = Command::decode(bytes, Protocol::NEWEST)
-        else {
-            continue;
-        };
-        let Some((_, count)) = left.iter_mut().find(|(put, _)| **put == (&key, &value)) else { continue };
+    for step in world.record.model.steps(Index(0), world.record.model.applied()) {
+        let Some(Command::Kv(store::kv::Command::Put { key, value, .. })) = &step.command else { continue };
+        let index = step.state.applied;
+        let Some((_, count)) = left.iter_mut().find(|(put, _)| **put == (key, value)) else { continue };
         require!(
-            *count > 0 || is_written_by_agents(&key),
+            *count > 0 || is_written_by_agents(key),
             "kv/written-once",
-            [Subject::key(&key)],
+            [Subject::key(key)],
             "log entry {index} applies a put of {key:?} that was already applied or was rejected"
         );
         *count = count.saturating_sub(1);

@@ -119,8 +119,6 @@ pub struct Cluster {
     /// Whether unrecorded calls, such as transactions, may have written keys. If so, the operation history is
     /// incomplete and is not checked.
     has_other_writers: bool,
-    /// The host groups (gossip pools) in which a snapshot restore has started.
-    restored: Vec<usize>,
     /// The record of committed changes, if the cluster is [for external clients](Self::for_external_clients).
     follower: Option<changes::Follower>,
 }
@@ -132,7 +130,7 @@ impl Cluster {
         let mut world = World::new(&plan(seed), None, Vec::new(), Vec::new());
         world.directed = Some(Box::default());
         let (rng, network) = (world.rng("cluster", 0), faults::NetworkFaults::default());
-        Self { world, rng, network, has_other_writers: false, restored: Vec::new(), follower: None }
+        Self { world, rng, network, has_other_writers: false, follower: None }
     }
 
     /// Starts servers on hosts 1 to `count`, and runs until they have formed a cluster.

@@ -157,7 +157,6 @@ impl World {
         }
         let mut record = Record::new(&self.plan);
         record.reads = Reads::new(self.hosts.len());
-        record.keep_commands();
         record.model.has_repeated_values = true;
         let mut checkers = checkers.into_iter().map(Some).collect();
         if self.group_count() == 0 {
@@ -313,10 +312,5 @@ impl World {
     pub(crate) fn advance_to(&mut self, at: Instant) {
         debug_assert!(self.next().is_none_or(|next| next >= at), "advancing the clock should not skip an event");
         self.now = self.now.max(at);
-    }
-
-    /// Removes the named checkers from the currently active host group.
-    pub(crate) fn remove_checkers(&mut self, names: &[&str]) {
-        self.checkers.retain(|checker| checker.as_ref().is_none_or(|checker| !names.contains(&checker.name())));
     }
 }

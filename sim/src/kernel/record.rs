@@ -2,10 +2,8 @@
 //! store, and the history of key-value operations. Updating the record checks raft's safety properties. Workloads and
 //! checkers compare the agents' responses with the record.
 
-use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::id::Index;
-use lictor_core::raft::Payload;
 use lictor_core::time::Instant;
 
 use super::CheckOutcome;
@@ -36,8 +34,6 @@ pub(crate) struct Record {
     /// The key-value operations, whose ordering is checked at the end of the run.
     pub(crate) history: Vec<Op>,
     next_writer: usize,
-    /// All committed commands; `None` if no checker needs them.
-    commands: Option<Vec<(Index, Bytes)>>,
     /// The state that the workloads and checkers of all datacenters share.
     pub(crate) shared: Shared,
 }
@@ -53,7 +49,6 @@ impl Record {
             liveness_since: None,
             history: Vec::new(),
             next_writer: FIRST_WRITER,
-            commands: plan.has("filters").then(Vec::new),
             shared: Shared::default(),
         }
     }
@@ -70,21 +65,8 @@ impl Record {
             self.committed_at.push(now);
             let entry = raft.log().get(Index(index)).expect("a newly committed entry should still be in the log");
             self.model.apply(entry)?;
-            if let (Some(commands), Payload::Command(bytes)) = (&mut self.commands, &entry.payload) {
-                commands.push((entry.index, bytes.clone()));
-            }
         }
         Ok(())
-    }
-
-    /// Returns all committed commands that have been retained.
-    pub(crate) fn commands(&self) -> &[(Index, Bytes)] {
-        self.commands.as_deref().unwrap_or_default()
-    }
-
-    /// Starts retaining committed commands.
-    pub(crate) fn keep_commands(&mut self) {
-        self.commands.get_or_insert_default();
     }
 
     /// Returns when an entry was first committed.

@@ -128,7 +128,7 @@ fn is_registration(wanted: &Registration, logged: &Registration) -> bool {
     let check = |it: &Check| Check {
         id: or(&it.id, &it.name),
         service_tags: Vec::new(),
-        kind: Default::default(),
+        kind: String::new(),
         definition: None,
         ..it.clone()
     };

@@ -11,6 +11,7 @@ mod commands;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use lictor_core::api::catalog::{self, THIS_AGENT};
 use lictor_core::api::kv::{self, PutMode};
@@ -21,6 +22,7 @@ use lictor_core::protocol::Protocol;
 use lictor_model::history::Content;
 use lictor_model::{State, Step, agrees};
 
+use super::window::sees_everything;
 use super::{CheckOutcome, Checker};
 use crate::kernel::history::{Outcome, outcome_of_error, writer_of};
 use crate::kernel::{Answer, OpenCall, World};
@@ -40,12 +42,6 @@ pub(super) fn is_modeled(world: &World, call: &OpenCall) -> bool {
     !call.is_hostile
         && call.call.datacenter.as_ref().is_none_or(|name| name == here)
         && !world.record.model.latest().is_incomplete
-}
-
-/// Returns whether the caller may read and write everything.
-pub(super) fn is_manager(world: &World, call: &OpenCall) -> bool {
-    let acl = &world.hosts[call.host].config.acl;
-    acl.datacenter.is_none() || call.call.token.is_some() && call.call.token == acl.master_token
 }
 
 /// Records that a client has seen the state at `index`, unless its call was a stale read.
@@ -77,11 +73,53 @@ fn is_denied(reply: &Reply) -> bool {
     matches!(reply, Ok(Response::Txn(outcome)) if outcome.faults.iter().any(|it| it.what.contains("Permission denied")))
 }
 
-/// Returns whether a reply may have passed through an agent whose protocol lacks some fields of checks, sessions and
-/// prepared queries.
-fn may_lack_fields(world: &World, call: &OpenCall) -> bool {
+/// Clears the fields that an agent with an older protocol cannot pass on.
+fn without_newer_fields(reply: &Reply) -> Reply {
+    let clear = |check: &mut Arc<catalog::Check>| {
+        let check = Arc::make_mut(check);
+        check.kind.clear();
+        check.service_tags.clear();
+        check.definition = None;
+    };
+    let mut response = reply.clone()?;
+    match &mut response {
+        Response::Checks(read) => read.value.iter_mut().for_each(clear),
+        Response::HealthOf(read) => read.value.iter_mut().flat_map(|instance| &mut instance.checks).for_each(clear),
+        Response::Sessions(read) => read.value.iter_mut().for_each(|session| Arc::make_mut(session).check_lists = None),
+        Response::Queries(read) => {
+            for query in read.value.iter_mut().map(Arc::make_mut) {
+                query.template.remove_empty_tags = false;
+                query.service.node_meta.clear();
+                query.service.service_meta.clear();
+                query.service.ignored_checks.clear();
+                query.service.connect = false;
+            }
+        }
+        Response::Txn(outcome) => {
+            for result in &mut outcome.results {
+                if let txn::OpResult::Catalog(txn::Record::Check(check)) = result {
+                    clear(check);
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(response)
+}
+
+/// Returns whether a reply matches the model's in all fields that the agents on the call's path know.
+fn is_expected(world: &World, call: &OpenCall, reply: &Reply, expected: &Reply) -> bool {
     let oldest = world.record.model.at(call.floor).protocol.min(world.hosts[call.host].config.protocol);
-    oldest < Protocol::V10 && !matches!(call.call.request, Request::Kv(_))
+    agrees(reply, expected)
+        || oldest < Protocol::V10 && agrees(&without_newer_fields(reply), &without_newer_fields(expected))
+}
+
+/// Returns whether a reply is what a token without permissions gets. Such a token can still see the `consul` service.
+fn shows_nothing(reply: &Reply) -> bool {
+    match reply {
+        Ok(Response::ServiceNames(read)) => read.value.keys().all(|name| name == health::SERVER_SERVICE),
+        _ => lictor_core::store::QueryResult { index: Index(0), changed: Index(0), reply: reply.clone() }.is_empty(),
+    }
 }
 
 fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
@@ -101,12 +139,13 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
         return Ok(());
     }
     // With ACLs, a change to the caller's rules also raises the index.
-    let has_index =
-        |expected| index.is_none_or(|it| it == expected || it > expected && config.acl.datacenter.is_some());
-    let found = results.find(|(_, expected)| has_index(expected.index) && agrees(reply, &expected.reply));
+    let has_index = |expected| index.is_none_or(|it| it == expected || it > expected && config.acl.is_on());
+    let found =
+        results.find(|(_, expected)| has_index(expected.index) && is_expected(world, call, reply, &expected.reply));
     drop(results);
     require!(
-        found.is_some() || exempts("reply/read-matches-model", may_lack_fields(world, call)),
+        found.is_some()
+            || exempts("reply/read-matches-model", world.may_miss_primary_since(call.invoked) && shows_nothing(reply)),
         "reply/read-matches-model",
         [],
         "the result or index of a read matches no state since index {low}\n    found: {:.2000}\n    expected at that \
@@ -196,19 +235,16 @@ fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcom
     let steps = model.steps(call.floor, model.applied());
     let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];
     let entries = || steps.iter().filter(|step| expected.matches(step) && has_author(step, call));
-    let fits = |expected: &Reply| agrees(reply, expected) || !is_manager(world, call) && is_filtered(reply, expected);
+    let fits = |expected: &Reply| {
+        is_expected(world, call, reply, expected) || !sees_everything(world, call) && is_filtered(reply, expected)
+    };
     let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(fits));
     let may_skip_log = !matches!(reply, Ok(Response::Done(true))) || matches!(request, Request::Session(_));
     let may_be_unlogged = may_skip_log
         && model.states(call.floor, model.applied()).rev().any(|state| needs_no_entry(state, request, reply));
 
     require!(
-        entry.is_some()
-            || may_be_unlogged
-            || exempts(
-                "reply/write-matches-model",
-                entries().next().is_some() && may_lack_fields(world, call) && matches!(request, Request::Txn(_))
-            ),
+        entry.is_some() || may_be_unlogged,
         "reply/write-matches-model",
         [],
         "no log entry explains the reply to a write\n    found: {:.2000}\n    entries of this write, with their \
@@ -261,7 +297,7 @@ impl Checker for Replies {
         }
         match request.read_options() {
             _ if is_denied(reply) => Ok(()),
-            Some(_) if is_manager(world, call) => check_read(world, call, reply),
+            Some(_) if sees_everything(world, call) => check_read(world, call, reply),
             None if depends_on_store(request, reply) => check_write(world, call, reply),
             _ => Ok(()),
         }

@@ -98,20 +98,6 @@ impl Sessions {
     pub(crate) fn must_wake(&self, of: Option<SessionId>, after: Index, until: Index) -> Option<Index> {
         self.may_wake(of, after, until).filter(|_| of.is_none_or(|id| self.was_alive(id, after)))
     }
-
-    /// Returns whether `found` is a possible result of a query for the session `id`. The query may have run at any
-    /// index in `low..=high`.
-    pub(crate) fn could_be(&self, id: SessionId, found: &[Arc<Session>], low: Index, high: Index) -> bool {
-        let mut indexes = std::iter::once(low).chain(self.changes(low, high).map(|state| state.applied));
-        indexes
-            .any(|at| self.alive_at(at).filter(|session| session.id == id).eq(found.iter().map(|session| &**session)))
-    }
-
-    /// Returns an index in `low..=high` at which exactly the sessions in `found` were alive.
-    pub(crate) fn find(&self, found: &[Arc<Session>], low: Index, high: Index) -> Option<Index> {
-        let mut indexes = std::iter::once(low).chain(self.changes(low, high).map(|state| state.applied));
-        indexes.find(|at| self.alive_at(*at).eq(found.iter().map(|session| &**session)))
-    }
 }
 
 #[cfg(test)]

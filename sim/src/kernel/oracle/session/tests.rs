@@ -1,7 +1,5 @@
 //! Tests the session model, and the detection of sessions that expire too early or too late.
 
-use std::sync::Arc;
-
 use lictor_core::api::catalog::{self, Registration};
 use lictor_core::api::session::{Behavior, Ttl};
 use lictor_core::id::PeerId;
@@ -43,17 +41,6 @@ fn sessions() -> Sessions {
 }
 
 #[test]
-fn session_list_must_match_a_single_index() {
-    let sessions = sessions();
-    let created = |n, at| Arc::new(Session { create_index: Index(at), ..session(n, &[]) });
-    let (first, second) = (created(1, 2), created(2, 4));
-    assert_eq!(sessions.find(std::slice::from_ref(&first), Index(0), Index(9)), Some(Index(2)));
-    assert_eq!(sessions.find(&[first.clone(), second.clone()], Index(5), Index(9)), Some(Index(5)));
-    assert_eq!(sessions.find(&[first], Index(4), Index(9)), None, "it is no more alone");
-    assert_eq!(sessions.find(&[second], Index(0), Index(9)), Some(Index(6)));
-}
-
-#[test]
 fn session_query_wakes_when_the_session_ends() {
     let sessions = sessions();
     let (one, other) = (Some(id(1)), Some(id(2)));
@@ -67,14 +54,4 @@ fn session_query_wakes_when_the_session_ends() {
     assert_eq!(sessions.may_wake(other, Index(3), Index(9)), Some(Index(4)));
     assert_eq!(sessions.must_wake(None, Index(2), Index(9)), Some(Index(4)));
     assert_eq!(sessions.must_wake(None, Index(6), Index(9)), None);
-}
-
-#[test]
-fn single_session_is_checked_by_index() {
-    let sessions = sessions();
-    let found = [Arc::new(Session { create_index: Index(2), ..session(1, &[]) })];
-    assert!(sessions.could_be(id(1), &found, Index(5), Index(9)) && sessions.could_be(id(1), &[], Index(5), Index(9)));
-    assert!(!sessions.could_be(id(1), &found, Index(6), Index(9)), "it has ended by then");
-    assert!(!sessions.could_be(id(1), &[], Index(2), Index(5)), "it is there all the time");
-    assert!(sessions.could_be(id(3), &[], Index(2), Index(5)));
 }
