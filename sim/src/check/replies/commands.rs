@@ -132,9 +132,14 @@ fn is_registration(wanted: &Registration, logged: &Registration) -> bool {
         definition: None,
         ..it.clone()
     };
+    // The leader adds the gossip health check when it registers the node of an agent.
+    let checks = logged
+        .checks
+        .iter()
+        .filter(|it| it.id != "serfHealth" || wanted.checks.iter().any(|own| check(own).id == it.id));
     wanted.node == logged.node
         && wanted.service.as_ref().map(service) == logged.service.as_ref().map(service)
-        && wanted.checks.iter().map(check).eq(logged.checks.iter().map(check))
+        && wanted.checks.iter().map(check).eq(checks.map(check))
 }
 
 fn is_query_change(request: &prepared::Request, logged: &store::prepared::Command) -> bool {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use lictor_core::api::catalog::{self, THIS_AGENT};
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::txn::{self, Verb};
-use lictor_core::api::{Consistency, Error, Reply, Request, Response, health, session};
+use lictor_core::api::{Consistency, Error, Reply, Request, Response, health, session, snapshot};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::protocol::Protocol;
 use lictor_model::history::Content;
@@ -28,6 +28,9 @@ use crate::kernel::history::{Outcome, outcome_of_error, writer_of};
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
+
+/// The size limit of one chunk of a restore.
+const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// The checker of replies.
 #[derive(Debug, Default)]
@@ -68,9 +71,15 @@ fn localized<'a>(request: &'a Request, node: &str) -> Cow<'a, Request> {
     request
 }
 
-/// Returns whether a transaction failed because of the caller's token. The access checker judges such replies.
-fn is_denied(reply: &Reply) -> bool {
-    matches!(reply, Ok(Response::Txn(outcome)) if outcome.faults.iter().any(|it| it.what.contains("Permission denied")))
+/// Returns whether a transaction may have failed during authorization, which the access checker judges. For a restricted
+/// token, authorization also reports unknown verbs and missing rows of the catalog.
+fn is_denied(world: &World, call: &OpenCall, reply: &Reply) -> bool {
+    let (Request::Txn(request), Ok(Response::Txn(outcome))) = (&call.call.request, reply) else { return false };
+    outcome.faults.iter().any(|fault| {
+        let is_on_catalog = matches!(request.ops.get(fault.op), Some(txn::Op::Catalog(_)));
+        let is_restricted = !sees_everything(world, call) || world.may_miss_primary_since(call.invoked);
+        fault.what.contains("Permission denied") || is_on_catalog && is_restricted
+    })
 }
 
 /// Clears the fields that an agent with an older protocol cannot pass on.
@@ -159,6 +168,11 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
 
 /// Returns whether a reply to a write makes a statement about the store.
 fn depends_on_store(request: &Request, reply: &Reply) -> bool {
+    if let Request::Snapshot(snapshot::Request::Restore { step: snapshot::Step::Piece { bytes, .. }, .. }) = request
+        && bytes.len() > MAX_CHUNK_BYTES
+    {
+        return reply.is_ok();
+    }
     match reply {
         Ok(_)
         | Err(
@@ -296,7 +310,7 @@ impl Checker for Replies {
             self.refused.extend(writers(request));
         }
         match request.read_options() {
-            _ if is_denied(reply) => Ok(()),
+            _ if is_denied(world, call, reply) => Ok(()),
             Some(_) if sees_everything(world, call) => check_read(world, call, reply),
             None if depends_on_store(request, reply) => check_write(world, call, reply),
             _ => Ok(()),
