@@ -26,10 +26,10 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     let took = at.since(op.invoked);
     let early = took < wait * (100 - DRIFT_PERCENT) / 100;
     let index = index_of(response).unwrap_or_default();
-    let change = model.changed(|key| op.concerns(key), read.index, model.applied());
+    let change = model.changed(|key| op.concerns(key), model.log_index(read.index), model.applied());
     // A query returns immediately if the store has reaped tombstones that are newer than the query's index.
     // A restore has the same effect.
-    let is_old = read.index < model.forgotten_at(model.applied());
+    let is_old = model.log_index(read.index) < model.forgotten_at(model.applied());
     require!(
         !early || change.is_some() || is_old,
         "watch/no-spurious-wake-up",
@@ -56,7 +56,7 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
     if read.consistency != Consistency::Stale {
         return Ok(());
     }
-    let change = model.changed(|key| op.concerns(key), read.index, applied);
+    let change = model.changed(|key| op.concerns(key), model.log_index(read.index), applied);
     tally::checked("watch/no-missed-wake-up");
     match change {
         Some(change) => Err(violation!(
@@ -84,7 +84,7 @@ pub(crate) fn still_open_without_faults(
     let Some(read) = read_options(&op.request) else { return Ok(()) };
     let since = since.max(op.invoked);
     if op.blocks().is_some()
-        && let Some(change) = model.changed(|key| op.concerns(key), read.index, model.applied())
+        && let Some(change) = model.changed(|key| op.concerns(key), model.log_index(read.index), model.applied())
     {
         require!(
             now.since(since.max(committed(change))) <= bound,

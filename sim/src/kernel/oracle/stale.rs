@@ -56,7 +56,7 @@ impl Reads {
         }
         let (index_of_read, newest) =
             (index_of(response).unwrap_or_default(), entries.iter().map(|e| e.modify_index).max());
-        if index_of_read < newest.unwrap_or(Index(1)) || index_of_read > model.applied().max(Index(1)) {
+        if index_of_read < newest.unwrap_or(Index(1)) || index_of_read > model.latest().index().max(Index(1)) {
             return Err(violation!(
                 "kv/read-index",
                 [],
