@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lictor_core::api::{Consistency, Request, Response};
 use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
 use lictor_core::time::Instant;
 use lictor_model::State;
 
@@ -31,6 +32,7 @@ pub(crate) struct Progress {
     /// The highest index that a client has observed.
     observed: Index,
     may_miss_primary: bool,
+    has_old_agent: bool,
 }
 
 impl Checker for Progress {
@@ -49,6 +51,7 @@ impl Checker for Progress {
             slowest: published.min().unwrap_or(self.slowest),
             observed: world.record.reads.highest(),
             may_miss_primary: world.may_miss_primary_since(world.now()),
+            has_old_agent: world.hosts.iter().any(|host| host.config.protocol < Protocol::V9),
         };
         if progress != *self {
             let mut histories = world.record.shared.lock::<Histories>();
@@ -105,9 +108,21 @@ impl<'a> Window<'a> {
     /// Returns whether `acl.down_policy` may have hidden all rows, because a fault kept a secondary datacenter from
     /// resolving the read's token.
     pub(crate) fn may_hide(&self) -> bool {
-        let is_cut_off = |history: &History| history.progress_since(self.since).any(|it| it.may_miss_primary);
-        self.world.may_miss_primary_since(self.since)
-            || self.world.record.shared.lock::<Histories>().get(self.datacenter).is_some_and(is_cut_off)
+        self.world.may_miss_primary_since(self.since) || self.has_been(|it| it.may_miss_primary)
+    }
+
+    /// Returns whether the reply may have passed through an agent whose protocol lacks some fields of services, checks
+    /// and prepared queries. Other agents learn of an upgrade by gossip, so they may use the old protocol a little longer.
+    pub(crate) fn may_lack_fields(&self) -> bool {
+        let since = Instant::ZERO + self.since.since(Instant::ZERO).saturating_sub(self.world.time_to_see_all());
+        Self { since, ..*self }.has_been(|it| it.has_old_agent)
+    }
+
+    /// Returns whether a condition has held during the window, in the read's datacenter or the local one.
+    fn has_been(&self, holds: fn(Progress) -> bool) -> bool {
+        let histories = self.world.record.shared.lock::<Histories>();
+        let both = [self.datacenter, self.world.hosts[0].config.datacenter.as_str()];
+        both.iter().filter_map(|name| histories.get(*name)).any(|history| history.progress_since(self.since).any(holds))
     }
 
     /// Returns the states in the window, newest first. There is at least one.

@@ -97,9 +97,16 @@ fn check_result(
     meta: ReadMeta,
 ) -> CheckOutcome {
     let state = window.state_at(meta.index);
-    let is_hidden = |rule| exempts(rule, rows.is_empty() && window.may_hide());
+    // Missing fields do not change which rows a list has, except for checks that are filtered by their service's tags.
+    let has_same_nodes = || {
+        let expected = normalized(result(&state, request).unwrap_or_default());
+        expected.iter().map(Row::node_name).eq(normalized(rows.to_vec()).iter().map(Row::node_name))
+    };
+    let is_filtered_checks = matches!((request, unwrapped(response)), (Request::Refined(_), Response::Checks(_)));
+    let lacks_fields = || window.may_lack_fields() && (is_filtered_checks || has_same_nodes());
+    let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide() || lacks_fields());
     require!(
-        is_result(&state, request, response) || is_hidden("filter/exact-result"),
+        is_result(&state, request, response) || is_exempt("filter/exact-result"),
         "filter/exact-result",
         [],
         "the result is not that of its index {}\n    result:   {rows:?}\n    expected: {:?}",
@@ -111,7 +118,7 @@ fn check_result(
     }
     let window = Window { is_stale: window.is_stale && !matches!(response, Response::Refetched(_)), ..window };
     require!(
-        window.states().iter().any(|state| is_result(state, request, response)) || is_hidden("filter/read-is-current"),
+        window.states().iter().any(|state| is_result(state, request, response)) || is_exempt("filter/read-is-current"),
         "filter/read-is-current",
         [],
         "the result at index {} was outdated before the read began",

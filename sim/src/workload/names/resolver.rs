@@ -15,6 +15,7 @@ use crate::check::names::queries;
 use crate::check::window::Window;
 use crate::kernel::{Ask, World};
 use crate::require;
+use crate::tally::exempts;
 use crate::workload::client::{Step, Turn};
 
 /// The next call of a lookup, or `None` if the lookup is complete.
@@ -69,11 +70,11 @@ impl Names {
                 let Resolution { asked, since, .. } = &resolution;
                 let window =
                     Window { world, datacenter: &asked.datacenter, since: *since, is_stale: self.options.allow_stale };
-                Judge { options: &self.options, asked, answer: &answer, is_elsewhere }.check(
-                    &window.states(),
-                    window.may_hide(),
-                    last,
-                )?;
+                let judge = Judge { options: &self.options, asked, answer: &answer, is_elsewhere };
+                let outcome = judge.check(&window.states(), window.may_hide(), last);
+                if !exempts("dns/exact-answer", outcome.is_err() && window.may_lack_fields()) {
+                    outcome?;
+                }
                 self.counts.answers += u64::from(!answer.answers.is_empty());
                 self.counts.missing += u64::from(answer.code == Code::NoSuchName);
                 return check_following(&asked.question, answer).map(|()| None);
