@@ -114,12 +114,17 @@ mod tests {
         let plans: Vec<_> =
             (0..1_000).map(|seed| features(&Plan::draw_sized(seed, name.for_seed(seed), Size::default()))).collect();
         let all: BTreeSet<&String> = plans.iter().flatten().collect();
-        // The workloads, ACLs, three released protocols and the three other features.
-        assert_eq!(all.len(), WORKLOADS.len() + 7, "{all:?}");
+        // The workloads, two kinds of ACL settings, three released protocols and the three other features.
+        assert_eq!(all.len(), WORKLOADS.len() + 8, "{all:?}");
         for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
             let are_alternatives = one.starts_with("protocol") && other.starts_with("protocol");
+            let excludes =
+                |one: &str, other: &str| one == "tokens" && ["access", "login", "datacenters"].contains(&other);
             let meet = plans.iter().any(|plan| plan.contains(one) && plan.contains(other));
-            assert!(meet || are_alternatives, "{one} never meets {other}");
+            assert!(
+                meet || are_alternatives || excludes(one, other) || excludes(other, one),
+                "{one} never meets {other}"
+            );
         }
     }
 }

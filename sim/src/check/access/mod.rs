@@ -46,6 +46,7 @@ use replies::{Context, Shown};
 
 use super::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
+use crate::tally::{checked, exempts};
 use crate::{require, violation};
 pub use settings::{AccessPlan, DownPolicy};
 pub(crate) use settings::{EXTERNAL, TENANT};
@@ -81,6 +82,8 @@ enum Source {
     EitherDatacenter,
     /// A cache or a replica.
     CacheOrReplica,
+    /// A cache or a replica in another datacenter, whose outages are not visible here.
+    RemoteCache,
 }
 
 /// A call that requests a deletion.
@@ -155,6 +158,14 @@ impl AccessControl {
     /// Returns every permission set that may have been in effect for `token` at or after `since`.
     fn candidates(&self, world: &World, token: &str, source: Source, since: Instant) -> Vec<Rights> {
         let ledger = world.record.shared.lock::<Ledger>();
+        let asked = earlier(since, self.plan.token_ttl() + RESOLVE_SLACK);
+        let may_be_down = match source {
+            Source::CacheOrReplica => {
+                world.may_miss_primary_since(asked)
+                    || !world.agents().all(|(host, _)| world.is_connected_since(host, asked))
+            }
+            other => other == Source::RemoteCache,
+        };
         let oldest = match source {
             Source::EitherDatacenter => {
                 drop(ledger);
@@ -163,19 +174,24 @@ impl AccessControl {
             }
             Source::Leader => ledger.committed_before(earlier(since, APPLY_SLACK)),
             Source::AnyServer | Source::Forwarded => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
-            Source::CacheOrReplica => {
-                let asked = earlier(since, self.plan.token_ttl() + RESOLVE_SLACK);
+            Source::CacheOrReplica | Source::RemoteCache => {
                 // Down policies other than `deny` keep using a cached token for as long as an outage lasts. The access
                 // control drill checks those policies.
-                let is_bounded = self.plan.down_policy == DownPolicy::Deny && !ledger.was_frozen_since(asked);
-                if is_bounded { ledger.oldest_applied_since(asked) } else { Index(0) }
+                let may_be_old =
+                    may_be_down && self.plan.down_policy != DownPolicy::Deny || ledger.was_frozen_since(asked);
+                if exempts("access/valid-token", may_be_old) { Index(0) } else { ledger.oldest_applied_since(asked) }
             }
         };
+        if oldest > Index(0) {
+            checked("access/valid-token");
+        }
         let config = &world.hosts[0].config;
         let datacenter = config.acl.datacenter.as_ref().filter(|_| source == Source::Forwarded);
         let mut rights = ledger.rights_of(token, datacenter.unwrap_or(&config.datacenter), oldest, since);
-        if source == Source::CacheOrReplica && self.plan.down_policy == DownPolicy::Allow {
+        if exempts("access/authorized", may_be_down && self.plan.down_policy == DownPolicy::Allow) {
             rights.push(Rights::new(Vec::new(), Access::Write));
+        } else {
+            checked("access/authorized");
         }
         rights
     }
@@ -287,8 +303,9 @@ impl AccessControl {
             }
         };
         // After a failover, another datacenter has filtered the result, with its own token cache and down policy.
-        let has_failed_over = matches!(response, Response::Executed(read) if read.value.failovers > 0);
-        let source = if has_failed_over { Source::CacheOrReplica } else { source };
+        let inner = if let Response::Cached(answer) = response { &answer.response } else { response };
+        let has_failed_over = matches!(inner, Response::Executed(read) if read.value.failovers > 0);
+        let source = if has_failed_over { Source::RemoteCache } else { source };
         let keys: Vec<String> = match response {
             Response::KvKeys(_) => {
                 world.record.model.all_keys().map(|key| String::from_utf8_lossy(key).into()).collect()
@@ -305,7 +322,7 @@ impl AccessControl {
         let since = written.map_or(attempt.invoked, |index| world.record.committed_at(index).max(attempt.invoked));
         let mut rights = self.candidates(world, &attempt.token, source, since);
         let source = match request {
-            Request::Cached(_) => Source::CacheOrReplica,
+            Request::Cached(_) if !has_failed_over => Source::CacheOrReplica,
             _ => source,
         };
         if let Request::Prepared(prepared::Request::Execute { name, .. }) = request.unwrapped()

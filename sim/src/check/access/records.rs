@@ -197,7 +197,8 @@ fn check_read(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> R
         (Acl::Info { id, .. }, Ok(Response::Tokens(read))) => are_listed(tables.token(id).into_iter(), &read.value),
         (Acl::List { .. }, Ok(Response::Tokens(read))) => are_listed(tables.replicated_tokens(), &read.value),
         (Acl::Query { query: Query::Own(secret), .. }, Ok(_) | Err(Error::UnknownToken)) => {
-            let secret = if secret.is_empty() { secret_of(call) } else { secret };
+            // As in Consul, a call without a token does not read the anonymous token.
+            let secret = if secret.is_empty() { call.call.token.as_deref().unwrap_or_default() } else { secret };
             let stored = tables.query(&Query::Own(secret.to_owned()));
             match reply {
                 Ok(Response::AclRecords(read)) => is_result(&read.value, stored, may_omit),

@@ -339,7 +339,6 @@ mod tests {
 
     use lictor_core::config::Config;
     use lictor_core::rng::Rng;
-    use lictor_core::store::Store;
     use serde_json::{Value, json};
 
     use super::*;
