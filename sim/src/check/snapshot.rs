@@ -6,14 +6,26 @@ use lictor_core::api::{ReadOptions, Request, catalog, health, kv, session};
 use lictor_core::id::Index;
 use lictor_core::store::{Candidate, Store, StoreQuery};
 use lictor_model::State;
+use lictor_model::acl::Tables;
 
 use super::CheckOutcome;
 use super::model::Model;
+use crate::kernel::World;
 use crate::plan::{KEYS, PREFIXES};
 use crate::require;
 
 /// Compares a store with the model's state at the store's index.
 pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
+    compare(store, model, Tables::clone)
+}
+
+/// Compares a snapshot that a client has saved with the model. A secondary datacenter must omit the replicated ACL
+/// records, so that its administrators cannot obtain global tokens.
+pub(crate) fn saved_equals_model(store: &Store, world: &World) -> CheckOutcome {
+    compare(store, &world.record.model, if world.plan.is_secondary() { Tables::without_replica } else { Tables::clone })
+}
+
+fn compare(store: &Store, model: &Model, acl_records: fn(&Tables) -> Tables) -> CheckOutcome {
     let at = store.index();
     require!(
         at <= model.applied(),
@@ -44,13 +56,13 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             "the store says that {request:?} last changed at {actual:?}, but the log implies {expected:?}"
         );
     }
+    let expected = acl_records(&state.acl);
     require!(
-        state.acl.matches(&store.contents()),
+        expected.matches(&store.contents()),
         "store/tokens-match-log",
         [],
-        "the store has the ACL records {:?}, but the log implies {:?}",
-        lictor_model::acl::Tables::of(&store.contents(), store.protocol()),
-        state.acl
+        "the store has the ACL records {:?}, but the log implies {expected:?}",
+        Tables::of(&store.contents(), store.protocol())
     );
     Ok(())
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
-use crate::check::snapshot::equals_model;
+use crate::check::snapshot::saved_equals_model;
 use crate::check::window::Window;
 use crate::event_log::name;
 use crate::fault::Severity;
@@ -140,7 +140,7 @@ impl Administrator {
                 let saved = fed.and_then(|()| decoder.finish()).map_err(|why| {
                     violation!("admin/snapshot-readable", [], "a saved snapshot is unreadable: {why}")
                 })?;
-                equals_model(&saved.store, &world.record.model).map_err(|why| {
+                saved_equals_model(&saved.store, world).map_err(|why| {
                     violation!(
                         "admin/snapshot-readable",
                         [],

@@ -104,7 +104,7 @@ impl Copies {
             "{name} actually contains the state at index {}",
             saved.meta.position.index
         );
-        snapshot::equals_model(&saved.store, &world.record.model)
+        snapshot::saved_equals_model(&saved.store, world)
             .map_err(|why| violation!("copy/matches-log", [], "{name}: {why}"))?;
         self.counts.complete += 1;
         Ok(None)
