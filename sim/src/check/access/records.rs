@@ -6,6 +6,7 @@ use std::sync::Arc;
 use lictor_core::api::acl::{AuthChange, Change, Grants, Query, Records, Request as Acl, Token, TokenSpec};
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
+use lictor_core::protocol::Protocol;
 use lictor_core::store::Command;
 use lictor_core::store::acl::{self, AuthCommand};
 use lictor_model::acl::{Tables, agrees, validation};
@@ -15,6 +16,7 @@ use super::{is_about_auth_methods, is_local_call};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// The indexes that an operator has written to `acl-bootstrap-reset` files.
 #[derive(Debug, Default)]
@@ -193,20 +195,28 @@ fn check_write(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> 
 fn check_read(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> Result<Option<Index>, String> {
     let ledger = world.record.shared.lock::<Ledger>();
     let may_omit = |token: &Token| ledger.may_have_expired(token, world.now());
+    // An agent of an older release drops the token fields that it does not know. Another datacenter's release is unknown.
+    let is_lossy = world.hosts[call.host].config.protocol < Protocol::V10 || call.remote.is_some();
+    let is_same = |stored: &Token, shown: &Token| {
+        let plain = |token: &Token| Token { details: None, ..token.clone() };
+        stored == shown || exempts("acl/query-matches-model", is_lossy && plain(stored) == plain(shown))
+    };
     let shows = |tables: &Tables| match (request, reply) {
-        (Acl::Info { id, .. }, Ok(Response::Tokens(read))) => are_listed(tables.token(id).into_iter(), &read.value),
-        (Acl::List { .. }, Ok(Response::Tokens(read))) => are_listed(tables.replicated_tokens(), &read.value),
+        (Acl::Info { id, .. }, Ok(Response::Tokens(read))) => {
+            are_listed(tables.token(id).into_iter(), &read.value, is_same)
+        }
+        (Acl::List { .. }, Ok(Response::Tokens(read))) => are_listed(tables.replicated_tokens(), &read.value, is_same),
         (Acl::Query { query: Query::Own(secret), .. }, Ok(_) | Err(Error::UnknownToken)) => {
             // As in Consul, a call without a token does not read the anonymous token.
             let secret = if secret.is_empty() { call.call.token.as_deref().unwrap_or_default() } else { secret };
             let stored = tables.query(&Query::Own(secret.to_owned()));
             match reply {
-                Ok(Response::AclRecords(read)) => is_result(&read.value, stored, may_omit),
+                Ok(Response::AclRecords(read)) => is_result(&read.value, stored, may_omit, is_same),
                 _ => tables.token(secret).is_none_or(may_omit),
             }
         }
         (Acl::Query { query, .. }, Ok(Response::AclRecords(read))) => {
-            is_result(&read.value, tables.query(query), may_omit)
+            is_result(&read.value, tables.query(query), may_omit, is_same)
         }
         _ => reply.is_err(),
     };
@@ -224,7 +234,12 @@ fn check_read(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> R
 }
 
 /// Returns whether `actual` shows the `stored` records. Secrets may be redacted.
-fn is_result(actual: &Records, stored: Records, may_omit: impl Fn(&Token) -> bool) -> bool {
+fn is_result(
+    actual: &Records,
+    stored: Records,
+    may_omit: impl Fn(&Token) -> bool,
+    is_same: impl Fn(&Token, &Token) -> bool,
+) -> bool {
     match (actual, stored) {
         (Records::Tokens(actual), Records::Tokens(mut stored)) => {
             stored.retain(|token| !may_omit(token) || actual.iter().any(|shown| shown.accessor() == token.accessor()));
@@ -233,7 +248,7 @@ fn is_result(actual: &Records, stored: Records, may_omit: impl Fn(&Token) -> boo
             {
                 stored.id.clone_from(&shown.id);
             }
-            *actual == stored
+            actual.len() == stored.len() && stored.iter().zip(actual).all(|(stored, shown)| is_same(stored, shown))
         }
         (actual, stored) => *actual == stored,
     }
@@ -241,11 +256,16 @@ fn is_result(actual: &Records, stored: Records, may_omit: impl Fn(&Token) -> boo
 
 /// Returns whether the legacy API lists exactly the `stored` tokens. That API converts links to inline rules, whose
 /// text the model does not predict.
-fn are_listed<'a>(mut stored: impl Iterator<Item = &'a Token>, listed: &[Arc<Token>]) -> bool {
+fn are_listed<'a>(
+    mut stored: impl Iterator<Item = &'a Token>,
+    listed: &[Arc<Token>],
+    is_same: impl Fn(&Token, &Token) -> bool,
+) -> bool {
     let is_listed_as = |stored: &Token, listed: &Token| {
         let is_converted = stored.details.iter().any(|it| it.grants != Grants::default() || it.local_to.is_some());
-        let essence = |token: &Token| (token.id.clone(), token.modify_index, token.expires());
-        if is_converted { essence(stored) == essence(listed) } else { stored == listed }
+        let identity = |token: &Token| (token.id.clone(), token.modify_index);
+        let has_expiry = listed.details.is_none() || stored.expires() == listed.expires();
+        if is_converted { identity(stored) == identity(listed) && has_expiry } else { is_same(stored, listed) }
     };
     listed.iter().all(|listed| stored.next().is_some_and(|stored| is_listed_as(stored, listed)))
         && stored.next().is_none()
