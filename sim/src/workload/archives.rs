@@ -92,7 +92,7 @@ impl Archives {
     pub(super) fn transfer(&mut self, world: &World, rng: &mut Rng, odds: u64) -> Option<Step> {
         self.transfer.take_if(|transfer| transfer.is_restore() && world.phase() != Phase::Faults);
         if self.transfer.is_none() && rng.one_in(odds) {
-            if !self.archives.is_empty() && may_restore(world) && rng.one_in(2) {
+            if !self.archives.is_empty() && may_restore(world) && !rng.one_in(4) {
                 let generation = world.record.model.latest().index();
                 let id = if rng.one_in(3) { rng.uuid() } else { conditional_id(generation, rng.u64()) };
                 let recent = self.archives.len().saturating_sub(*rng.pick(&[1, 3, usize::MAX]));
@@ -107,19 +107,23 @@ impl Archives {
 
     /// Returns a step that belongs to no running restore.
     fn interfere(&self, world: &World, rng: &mut Rng) -> Option<Step> {
-        let mut stray = self.transfer.clone().filter(|transfer| transfer.is_restore() && rng.one_in(4))?;
-        stray.id = rng.uuid();
-        match (rng.below(8), world.record.model.latest().restored_at.0.checked_sub(1)) {
-            // Another operator starts a restore and abandons it.
-            (0, _) => stray.next = 0,
-            // A stalled server forwards a restore that was requested before the last completed one.
-            (1..4, Some(outdated)) => {
-                stray.id = conditional_id(Index(outdated), rng.u64());
-                stray.next = 0;
-            }
-            // Another operator continues a restore that was never started.
-            _ => stray.next = stray.next.max(1),
+        // A stalled server forwards a restore that was requested before the last completed one.
+        if let Some(outdated) = world
+            .record
+            .model
+            .latest()
+            .restored_at
+            .0
+            .checked_sub(1)
+            .filter(|_| world.phase() == Phase::Faults && rng.one_in(20))
+        {
+            let id = conditional_id(Index(outdated), rng.u64());
+            return Some(Transfer::restore(id, self.archives.first()?, self.chunk_bytes).step());
         }
+        // Another operator starts a restore and abandons it, or continues a restore that was never started.
+        let mut stray = self.transfer.clone().filter(|transfer| transfer.is_restore() && rng.one_in(3))?;
+        stray.id = rng.uuid();
+        stray.next = if rng.one_in(6) { 0 } else { stray.next.max(1) };
         Some(stray.step())
     }
 
