@@ -13,6 +13,7 @@
 compile_error!("Lictor's agent and commands need Linux. On other systems, use a container or a virtual machine.");
 
 mod auto_encrypt;
+mod bootstrap;
 mod check_runner;
 mod clock;
 pub mod descriptors;
@@ -48,6 +49,7 @@ mod whole_file;
 #[cfg(test)]
 use lictor_test_signals as _;
 
+pub use bootstrap::{archive_checksum, bootstrap_directory};
 pub use check_runner::run_once;
 pub use clock::Clock;
 #[allow(deprecated)]

@@ -102,6 +102,9 @@ pub(crate) fn recover(
         tracing::warn!("{warning}");
     }
     files.repair(&recovered.repairs)?;
+    if recovered.awaits_bootstrap() {
+        tracing::info!("found a snapshot from `lictor snapshot bootstrap`: requests fail until a cluster has its data");
+    }
     if server {
         write_peers_info(&directory.join(PEERS_INFO))?;
     }
@@ -110,7 +113,7 @@ pub(crate) fn recover(
 
 /// Reads a server's data directory without changing it.
 pub(crate) fn inspect(directory: &Path) -> Result<Recovered, StartError> {
-    let mut on_disk = OnDisk { directory, server: true, folders: Vec::new() };
+    let mut on_disk = OnDisk::of_server(directory);
     recovery::recover(&mut on_disk).map_err(|failure| refusal(directory, failure))
 }
 
@@ -138,14 +141,18 @@ fn write_peers_info(path: &Path) -> Result<(), StartError> {
 }
 
 /// The files of an agent that is about to start.
-struct OnDisk<'a> {
+pub(crate) struct OnDisk<'a> {
     directory: &'a Path,
     server: bool,
     /// The directories that have been listed.
     folders: Vec<PathBuf>,
 }
 
-impl OnDisk<'_> {
+impl<'a> OnDisk<'a> {
+    pub(crate) const fn of_server(directory: &'a Path) -> Self {
+        Self { directory, server: true, folders: Vec::new() }
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }

@@ -22,7 +22,7 @@ use crate::error::StartError;
 use crate::random::random_bytes;
 use crate::recover::{inspect, recover};
 
-const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
 const NODE_ID: &str = "node-id";
 const NODE_ID_DRAFT: &str = "node-id.new";
 
@@ -118,7 +118,7 @@ impl DataDir {
 }
 
 /// Creates a directory and its missing parents durably.
-fn create_all(path: &Path) -> Result<(), StartError> {
+pub(crate) fn create_all(path: &Path) -> Result<(), StartError> {
     if path.exists() {
         return Ok(());
     }
@@ -129,7 +129,7 @@ fn create_all(path: &Path) -> Result<(), StartError> {
 
 /// Locks the directory against other agents. The kernel releases the lock when the process exits, so a stale lock file
 /// is harmless.
-fn lock(directory: &Path) -> Result<LockedFile, StartError> {
+pub(crate) fn lock(directory: &Path) -> Result<LockedFile, StartError> {
     let path = directory.join(LOCK);
     let mut options = OpenOptions::new();
     let mut file = options

@@ -2,15 +2,15 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, BufReader, Seek as _};
+use std::io::{BufReader, Seek as _};
 use std::process::ExitCode;
 
 use lictor_http::archive::consul::{self, LeftOut};
 use lictor_http::archive::{self, Meta};
 use serde_json::json;
 
-use super::{decode, keys, only_file, open};
-use crate::error::{self, CommandError};
+use super::{keys, load, only_file, open_seekable};
+use crate::error;
 use crate::format::Format;
 use crate::table::table;
 
@@ -46,7 +46,7 @@ pub(crate) struct Args {
 
 pub(super) fn run(mut args: Args) -> ExitCode {
     let name = only_file(std::mem::take(&mut args.file));
-    let file = match name.and_then(|name| if name == "-" { copy_of_stdin() } else { open(&name) }) {
+    let file = match name.and_then(|name| open_seekable(&name)) {
         Ok(file) => file,
         Err(why) => return error::status(Err(why)),
     };
@@ -57,16 +57,6 @@ pub(super) fn run(mut args: Args) -> ExitCode {
             ExitCode::from(INVALID_SNAPSHOT)
         }
     }
-}
-
-/// Copies standard input to a temporary file, because an archive is read more than once.
-fn copy_of_stdin() -> Result<File, CommandError> {
-    let copy = || {
-        let mut file = tempfile::tempfile()?;
-        io::copy(&mut io::stdin().lock(), &mut file)?;
-        file.rewind().map(|()| file)
-    };
-    copy().map_err(|error| CommandError(format!("Error copying standard input to a temporary file: {error}")))
 }
 
 fn inspect(args: &Args, file: &File) -> Result<(), String> {
@@ -81,7 +71,7 @@ fn inspect(args: &Args, file: &File) -> Result<(), String> {
         "Unsupported": left_out.as_ref().filter(|left_out| !left_out.is_empty()).map(ToString::to_string),
     });
     if args.kvdetails || args.kvdepth.is_some() || args.kvfilter.is_some() {
-        let groups = key_groups(args, file, left_out.is_some())?;
+        let groups = key_groups(args, file)?;
         text += &keys::formatted(&groups);
         (json["StatsKV"], json["TotalSizeKV"]) = (json!(groups), json!(keys::total_size(&groups)));
     }
@@ -89,15 +79,9 @@ fn inspect(args: &Args, file: &File) -> Result<(), String> {
     Ok(())
 }
 
-fn key_groups(args: &Args, mut file: &File, is_consul_archive: bool) -> Result<Vec<keys::Group>, String> {
-    let snapshot = if is_consul_archive {
-        file.rewind().map_err(|error| error.to_string())?;
-        let converted = consul::convert(BufReader::new(file), u64::MAX, &std::env::temp_dir());
-        decode(&converted.map_err(|error| error.to_string())?.0)?
-    } else {
-        decode(file)?
-    };
-    let (entries, prefix) = (snapshot.store.contents().entries, args.kvfilter.as_deref().unwrap_or_default());
+fn key_groups(args: &Args, file: &File) -> Result<Vec<keys::Group>, String> {
+    let (store, _) = load(file)?;
+    let (entries, prefix) = (store.contents().entries, args.kvfilter.as_deref().unwrap_or_default());
     let sizes = entries.iter().map(|entry| (&entry.key[..], entry.value.len()));
     let depth = usize::from(args.kvdepth.unwrap_or(DEFAULT_DEPTH));
     Ok(keys::grouped(sizes.filter(|(key, _)| key.starts_with(prefix.as_bytes())), depth))

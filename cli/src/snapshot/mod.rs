@@ -1,5 +1,6 @@
 //! `lictor snapshot`: saves the replicated state to a file and restores it.
 
+mod bootstrap;
 mod inspect;
 mod keys;
 mod restore;
@@ -12,7 +13,9 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use lictor_core::snapshot::{Decoder, Snapshot};
+use lictor_core::store::Store;
 use lictor_http::archive;
+use lictor_http::archive::consul::{self, LeftOut};
 
 use crate::client::go_file_reason;
 use crate::error::CommandError;
@@ -38,6 +41,7 @@ enum Commands {
     Save(save::Args),
     Restore(restore::Args),
     Inspect(inspect::Args),
+    Bootstrap(bootstrap::Args),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -45,6 +49,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Commands::Save(args) => save::run(args),
         Commands::Restore(args) => restore::run(args),
         Commands::Inspect(args) => inspect::run(args),
+        Commands::Bootstrap(args) => bootstrap::run(args),
     }
 }
 
@@ -60,6 +65,30 @@ fn only_file(args: Vec<OsString>) -> Result<OsString, CommandError> {
 
 fn open(file: &OsStr) -> Result<File, CommandError> {
     File::open(file).map_err(|error| CommandError(file_error("opening", file, &error)))
+}
+
+/// Opens a file, or standard input for `-`, so that it can be read more than once.
+fn open_seekable(name: &OsStr) -> Result<File, CommandError> {
+    if name != "-" {
+        return open(name);
+    }
+    let copy = || {
+        let mut file = tempfile::tempfile()?;
+        io::copy(&mut io::stdin().lock(), &mut file)?;
+        file.rewind().map(|()| file)
+    };
+    copy().map_err(|error| CommandError(format!("Error copying standard input to a temporary file: {error}")))
+}
+
+/// Decodes the state in an archive of either format. For a Consul archive, also returns the unsupported data.
+fn load(mut file: &File) -> Result<(Store, Option<LeftOut>), String> {
+    file.rewind().map_err(|error| error.to_string())?;
+    if !consul::is_one(BufReader::new(file)) {
+        return Ok((decode(file)?.store, None));
+    }
+    file.rewind().map_err(|error| error.to_string())?;
+    let loaded = consul::load(BufReader::new(file), u64::MAX, &std::env::temp_dir());
+    loaded.map(|(_, store, left_out)| (store, Some(left_out))).map_err(|error| error.to_string())
 }
 
 /// Decodes the state in a Lictor archive.

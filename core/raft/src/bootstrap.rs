@@ -5,7 +5,7 @@
 //! later.
 
 use super::log::{Entry, Payload, Position};
-use super::{Configuration, Raft};
+use super::{Configuration, Raft, SnapshotMeta};
 use lictor_base::id::{Index, Term};
 use lictor_base::time::Instant;
 
@@ -33,6 +33,20 @@ impl Raft {
         self.append_bootstrap_entry(configuration);
         self.election_deadline = now;
         true
+    }
+
+    /// Bootstraps a cluster like [`bootstrap`](Self::bootstrap), but with a log that continues from a durable snapshot.
+    /// The other members must stay blank. They receive the snapshot from the leader before any entry.
+    ///
+    /// If the server crashes before its next write is durable, it must restart without the snapshot.
+    pub fn bootstrap_from_snapshot(&mut self, now: Instant, meta: &SnapshotMeta) -> bool {
+        if !self.is_blank() || !meta.configuration.is_voter(self.id) || meta.position.index == Index(0) {
+            return false;
+        }
+        self.now = now;
+        self.term = meta.position.term;
+        self.election_deadline = now;
+        self.install(meta)
     }
 
     /// Appends the first entry. All bootstrapping servers append the same entry, so it is effectively committed.

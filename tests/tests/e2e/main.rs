@@ -10,6 +10,7 @@ mod agent_tokens;
 mod audit;
 mod auto_encrypt;
 mod backup;
+mod bootstrap;
 mod changes;
 mod checks;
 mod client_library;

@@ -28,7 +28,7 @@ impl Agent {
             self.own_log.recover(self.raft.membership().latest_index(), survivors, self.raft.log().last());
         } else if was_empty && self.raft.members().voters().eq([self.cx.config.id]) {
             let id = LogId(self.rng.u64());
-            self.found(Some(id));
+            self.found(Some(id), LogOrigin::Founded);
         }
         if self.own_log.is_on_probation() {
             self.raft.begin_probation();
@@ -37,8 +37,8 @@ impl Agent {
     }
 
     /// Gives a new cluster its IDs. `id` is `None` if some founders are too old for a log ID.
-    pub(super) fn found(&mut self, id: Option<LogId>) {
-        self.own_log.begin(id.map(|id| LogIdentity { id, origin: LogOrigin::Founded }));
+    pub(super) fn found(&mut self, id: Option<LogId>, origin: LogOrigin) {
+        self.own_log.begin(id.map(|id| LogIdentity { id, origin }));
         if id.is_some() {
             self.membership.found_datacenter(&self.cx, self.rng.uuid());
         }
@@ -130,6 +130,15 @@ impl Agent {
             MessageKind::Append { .. } | MessageKind::Heartbeat { .. } | MessageKind::Piece(_) => None,
             _ => return false,
         };
+        if let Some(initial) = &mut self.initial_snapshot {
+            let has_snapshot = log.as_ref().is_some_and(|log| log.origin == LogOrigin::Snapshot(initial.id));
+            if !has_snapshot && !std::mem::replace(&mut initial.has_refused, true) {
+                self.cx.warn(Event::SnapshotUnused);
+            }
+            if !has_snapshot || initial.founding.is_some() {
+                return false;
+            }
+        }
         let promised = self.membership.promised_log();
         let is_founder = match &log {
             Some(log) => promised == Some(log.id),
@@ -182,7 +191,8 @@ impl Agent {
 
     fn show_log(&mut self) {
         // Client agents store an advertised ID, so the founder must be past the point at which a crash voids it.
-        let is_advertised = self.raft.log().commit() > Index(0) && !self.raft.is_on_probation();
+        let is_advertised =
+            self.raft.log().commit() > Index(0) && self.initial_snapshot.is_none() && !self.raft.is_on_probation();
         self.membership.set_log(&mut self.cx, self.own_log.identity(), is_advertised);
     }
 }

@@ -32,14 +32,7 @@ impl Agent {
                 Action::MemberReaped(member) => self.leadership.note_member(&self.cx, &member, true),
                 Action::RemoteServersLost(gone) => self.reroute(|attempt| gone.contains(&attempt.to)),
                 Action::Deliver(event) => self.deliver_event(event),
-                Action::Bootstrap(configuration, log) => {
-                    let members = configuration.servers.len();
-                    if self.raft.bootstrap(self.cx.now, configuration) {
-                        self.found(log);
-                        self.cx.notify(Notice::Servers(ServerEvent::Bootstrapped { members }));
-                        self.raft.handle_timeout(self.cx.now);
-                    }
-                }
+                Action::Bootstrap(configuration, log) => self.begin_founding(configuration, log),
                 Action::TransferLeadership if self.raft.is_transferring() => {}
                 Action::TransferLeadership => {
                     self.raft.transfer_leadership(None);
@@ -165,6 +158,7 @@ impl Agent {
         let was_ready = self.leadership.is_ready();
         let protocol_of = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
         let raft = RaftView::of(&self.raft);
+        self.leadership.start_session_timers(self.cx.now, &raft, &self.store, &self.membership.gossip);
         for command in self.leadership.observe(&self.cx, &raft, &self.store, &protocol_of, self.storage.is_full()) {
             self.propose_command(&command);
         }

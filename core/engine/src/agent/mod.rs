@@ -22,6 +22,7 @@
 //! | `batch.rs` | the steps that close a batch |
 //! | `messages.rs` | messages from other agents |
 //! | `machines.rs` | polls the state machines and performs their actions |
+//! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
 //! | `serving/` | serves calls; `calls/` has the table of open calls and the logic that does not need the agent |
 //! | `replication.rs` | connects raft to the disk and to other servers |
@@ -37,6 +38,7 @@ mod calls;
 mod compat;
 mod context;
 mod file_tasks;
+mod founding;
 mod journal;
 mod leadership;
 mod login;
@@ -62,6 +64,7 @@ use calls::shared::SharedResult;
 use calls::write::Lookahead;
 use calls::{Caller, Calls};
 use context::Context;
+use founding::InitialSnapshot;
 use journal::Journal;
 use leadership::Leadership;
 use login::Logins;
@@ -81,7 +84,7 @@ use crate::io::{Incoming, Input, Outgoing};
 use crate::peers::packet::Header;
 use crate::peers::rpc::Body;
 use crate::raft::{InitialState, Raft, Status};
-use crate::recovery::Recovered;
+use crate::recovery::{Recovered, bootstrap};
 use crate::rng::Rng;
 use crate::services::exec::Runner;
 use crate::services::exec::collector::Collector;
@@ -118,6 +121,7 @@ pub struct Agent {
     journal: Journal,
     peers: Peers,
     own_log: OwnLog,
+    initial_snapshot: Option<Box<InitialSnapshot>>,
     /// Whether this server has been on probation, and has not been ready since.
     is_replacing: bool,
     /// The time of the last leader change.
@@ -177,8 +181,9 @@ impl Agent {
         config.protocol = config.protocol.max(recovered.protocol());
         config.local.time_of_day_at = now;
         let mut rng = Rng::seeded_with_entropy(seed, config.gossip.encryption.entropy);
-        let was_empty = recovered.is_empty();
         let storage = Storage::new(&config, &recovered);
+        let initial = recovered.take_bootstrap();
+        let was_empty = recovered.is_empty();
         let (snapshot, store) = match recovered.snapshot {
             Some(snapshot) => (Some(snapshot.meta), snapshot.store),
             None => (None, Store::default()),
@@ -188,7 +193,7 @@ impl Agent {
             snapshot,
             entries: recovered.log.entries,
             last_seq: storage.last_seq(),
-            bootstrap: config.bootstrap.clone().filter(|_| config.server),
+            bootstrap: config.bootstrap.clone().filter(|_| config.server && initial.is_none()),
             forced: recovered.forced,
         };
         let raft = Raft::new(config.id, config.raft.clone(), Rng::seeded(rng.u64()), start, now);
@@ -225,6 +230,7 @@ impl Agent {
             logins: Logins::default(),
             peers: Peers::default(),
             own_log: OwnLog::default(),
+            initial_snapshot: None,
             is_replacing: false,
             led_since: Instant::ZERO,
             leader_disconnected: None,
@@ -242,6 +248,9 @@ impl Agent {
         agent.calls.replica_lag.restore(&mut agent.cx, &recovered.files);
         agent.membership.allow_networks(networks);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
+        if recovered.files.contains_key(bootstrap::FILE) {
+            agent.restore_bootstrap_file(initial);
+        }
         agent.restore_log_identity(&recovered.files, was_empty);
         // Other threads serve reads from this view even before the first batch, so the view must already reflect the stored
         // tokens and a probation.
@@ -307,6 +316,7 @@ impl Agent {
 
     /// Fires all timers that are due. This runs for every kind of input to the agent, not only for timeouts.
     fn handle_timeouts(&mut self, now: Instant) {
+        self.poll_founding();
         if self.raft.poll_timeout().is_some_and(|due| due <= now) {
             self.raft.handle_timeout(now);
         }

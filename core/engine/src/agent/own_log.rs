@@ -114,7 +114,7 @@ impl OwnLog {
         let is_related = match other.origin {
             _ if self.identity().is_some_and(|own| own.id == other.id) => true,
             LogOrigin::Proposed | LogOrigin::Agreed => sender.is_member || !sender.is_foreign,
-            LogOrigin::Founded => sender.is_member && !sender.is_foreign,
+            LogOrigin::Founded | LogOrigin::Snapshot(_) => sender.is_member && !sender.is_foreign,
             LogOrigin::Recovered { parent, .. } => other.continues(parent, us),
         };
         if is_related && (other.is_final() || self.identity().is_none_or(|own| other.id < own.id)) {

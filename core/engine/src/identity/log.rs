@@ -13,6 +13,9 @@ use crate::raft::Position;
 /// The state file that holds a [`LogIdFile`].
 pub(crate) const LOG_ID_FILE: &str = "logid";
 
+/// The state file that holds a server's promise to found a log.
+pub(crate) const PROMISE_FILE: &str = "founding";
+
 /// The ID of a raft log. Its text form is 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogId(pub(crate) u64);
@@ -28,6 +31,21 @@ impl FromStr for LogId {
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
         u64::from_str_radix(text, 16).map(Self)
+    }
+}
+
+/// The ID of the snapshot that a log starts with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SnapshotId {
+    /// The checksum of the operator's archive.
+    pub(crate) checksum: u64,
+    /// The index that clients see for the log's first entry.
+    pub(crate) index: Index,
+}
+
+impl fmt::Display for SnapshotId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{}", self.checksum, self.index)
     }
 }
 
@@ -50,6 +68,8 @@ pub(crate) enum LogOrigin {
     /// An operator has forced a configuration, which may have dropped committed entries of the log `parent`. The
     /// `survivors` in that configuration continue with their copies of that log. One of those copies ended at `last`.
     Recovered { parent: LogId, survivors: BTreeSet<PeerId>, last: Position },
+    /// Like `Founded`, but the log starts with the state of this snapshot.
+    Snapshot(SnapshotId),
 }
 
 impl LogIdentity {

@@ -20,7 +20,7 @@ use uuid::Uuid;
 pub use cluster::LOG_ID_TAG;
 pub(crate) use cluster::{Cluster, LABEL_TAGS, PARENT_LOG_TAG, prevailing_log};
 pub use log::LogId;
-pub(crate) use log::{LOG_ID_FILE, LogIdFile, LogIdentity, LogOrigin};
+pub(crate) use log::{LOG_ID_FILE, LogIdFile, LogIdentity, LogOrigin, PROMISE_FILE, SnapshotId};
 
 /// What an agent knows about the cluster that it belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,6 +108,25 @@ pub enum Event {
     /// The WAN pool has rejected a member or a packet because of this address.
     #[error("ignoring the server at {0}: the address is not in serf_wan_allowed_cidrs")]
     OutsideWan(IpAddr),
+    /// Two servers were prepared with different snapshots. Each text names a server and its snapshot.
+    #[error(
+        "not bootstrapping, because the servers have different snapshots: {0}, but {1}. Stop the server with the wrong \
+         snapshot, and repeat `lictor snapshot bootstrap` there with the other servers' file and options"
+    )]
+    SnapshotsDiffer(String, String),
+    /// This server was prepared with a snapshot, but is not configured to found a cluster.
+    #[error(
+        "this server has a snapshot for a new cluster, but does not found that cluster. Unless another server does, \
+         restart all servers with -bootstrap-expect"
+    )]
+    CannotBootstrap,
+    /// This server was prepared with a snapshot, and has met a cluster that did not start from that snapshot.
+    #[error(
+        "not joining the running cluster, because it did not start from this server's snapshot. If that cluster has \
+         the wrong data, use `lictor snapshot restore` there. Then remove agent/bootstrap from this server's data \
+         directory, and restart this server"
+    )]
+    SnapshotUnused,
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).

@@ -1,6 +1,6 @@
 //! The reasons why a server cannot start from its files, with messages for the operator.
 
-use super::LogMark;
+use super::{LogMark, bootstrap};
 use crate::disk::file::FileName;
 use crate::disk::state_file::Unreadable;
 use crate::disk::wal::{Corrupt, Extent, Problem, segment_name};
@@ -22,6 +22,15 @@ fn go_on(has_peers: bool) -> &'static str {
     }
 }
 
+fn describe_damage(file: &str, problem: &SnapshotProblem) -> String {
+    if file == bootstrap::FILE {
+        return format!("cannot read {file}: {problem}. Nothing was changed. Run `lictor snapshot bootstrap` again.");
+    }
+    format!(
+        "snapshot {file}, which the log depends on, is damaged: {problem}. Nothing was changed. {ADVICE} Check the disk."
+    )
+}
+
 /// The reason why recovery failed. No file has been changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure<E> {
@@ -32,10 +41,7 @@ pub enum Failure<E> {
     #[error(transparent)]
     Corrupt(Corrupt),
     /// A snapshot is damaged, and data would be lost without it.
-    #[error(
-        "snapshot {file}, which the log depends on, is damaged: {problem}. Nothing was changed. {ADVICE} Check the \
-         disk."
-    )]
+    #[error("{}", describe_damage(.file, .problem))]
     SnapshotDamaged {
         /// The file, relative to the data directory.
         file: FileName,

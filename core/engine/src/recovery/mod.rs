@@ -12,6 +12,7 @@
 //! | `raft/peers.json` | the operator's list of members, for recovery after the permanent loss of a quorum |
 //! | `raft/lost-…` | the remainder of a log that lost its tail; used only at the operator's request |
 //! | `raft/peers.info` | an explanation of `raft/peers.json` for the operator |
+//! | `agent/bootstrap` | the [state that a new cluster starts with](bootstrap) |
 //! | `agent/…` | the agent's [state files](crate::state_file) |
 //! | `serf/…` | the [keyrings](crate::keyring) that encrypt gossip |
 //!
@@ -32,6 +33,7 @@
 //! removed. The segments after the last gap must continue from the snapshot. If they start too late, a segment is
 //! missing and recovery fails. A server with a snapshot must also have a log, because the log stores the server's vote.
 
+pub mod bootstrap;
 mod failure;
 mod log_mark;
 mod peers;
@@ -165,6 +167,7 @@ impl Recovered {
     /// Fails if `max_protocol` is below the active protocol version, or if [`PEERS`] does not list the server. The
     /// error gives the reason and the remedy.
     pub fn check_config(&self, config: &Config) -> Result<(), String> {
+        self.check_bootstrap(config)?;
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
             return Err(format!(
@@ -243,9 +246,10 @@ pub fn recover_server<F: Files>(files: &mut F, id: PeerId) -> Result<Recovered, 
 }
 
 fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered, Failure<F::Error>> {
-    let names = FileNames::of(files.names().map_err(Failure::Files)?);
-    let scan = snapshots::find(files, &names.snapshots)?;
+    let mut names = FileNames::of(files.names().map_err(Failure::Files)?);
     let mut recovered = Recovered::default();
+    let initial = bootstrap::read(files, &mut names, &mut recovered)?;
+    let scan = snapshots::find(files, &names.snapshots)?;
     for name in names.agent {
         match read_state_file(files, &name).map_err(Failure::Files)? {
             Some(bytes) => drop(recovered.files.insert(name, bytes)),
@@ -316,6 +320,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         };
         done.map_err(Failure::Peers)?;
     }
+    recovered.snapshot = recovered.snapshot.or(initial);
     Ok(recovered)
 }
 
@@ -330,6 +335,7 @@ struct FileNames {
     /// The files of an unusable log, which an earlier recovery renamed to `raft/lost-*`.
     set_aside: Vec<FileName>,
     has_peers: bool,
+    has_bootstrap: bool,
     agent: Vec<FileName>,
     unknown: Vec<FileName>,
 }
@@ -345,6 +351,8 @@ impl FileNames {
                 names.snapshots.push(position);
             } else if name == snapshot::UNFINISHED || name == snapshot::RECEIVED {
                 names.unfinished.push(name);
+            } else if name == bootstrap::FILE {
+                names.has_bootstrap = true;
             } else if let Some(below) = name.strip_prefix(state_file::FOLDER) {
                 if below.ends_with(state_file::UNFINISHED) {
                     names.unfinished.push(name);

@@ -85,9 +85,7 @@ pub fn is_one(archive: impl Read) -> bool {
 /// # Errors
 /// Fails if the archive is corrupt or too large, if its records do not form a valid cluster state, or on an I/O error.
 pub fn convert(archive: impl Read, limit: u64, directory: &Path) -> Result<(File, LeftOut), Error> {
-    let (meta, contents, left_out) = read_contents(archive, limit, directory)?;
-    let state = |why: String| Error::State(why);
-    let store = contents.into_store().map_err(|error| state(error.to_string()))?;
+    let (meta, store, left_out) = load(archive, limit, directory)?;
     let position = Position { index: store.index(), term: Term(meta.term) };
     let described = SnapshotMeta { position, configuration: Configuration::default(), configuration_index: Index(0) };
     let image = snapshot::image(&described, store, PIECE_BYTES);
@@ -102,9 +100,21 @@ pub fn convert(archive: impl Read, limit: u64, directory: &Path) -> Result<(File
 /// # Errors
 /// Fails in the same cases as [`convert`].
 pub fn verify(archive: impl Read, limit: u64, directory: &Path) -> Result<(Meta, LeftOut), Error> {
+    load(archive, limit, directory).map(|(meta, _, left_out)| (meta, left_out))
+}
+
+/// Reads a Consul archive into a store. Uses a temporary file in `directory`.
+///
+/// # Errors
+/// Fails in the same cases as [`convert`].
+pub fn load(
+    archive: impl Read,
+    limit: u64,
+    directory: &Path,
+) -> Result<(Meta, lictor_core::store::Store, LeftOut), Error> {
     let (meta, contents, left_out) = read_contents(archive, limit, directory)?;
-    contents.into_store().map_err(|error| Error::State(error.to_string()))?;
-    Ok((meta, left_out))
+    let store = contents.into_store().map_err(|error| Error::State(error.to_string()))?;
+    Ok((meta, store, left_out))
 }
 
 fn read_contents(

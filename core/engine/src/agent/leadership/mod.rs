@@ -109,6 +109,17 @@ impl Leadership {
         self.key_expiry.stop();
     }
 
+    /// Starts the timers of all sessions once this leader has applied the entries of earlier terms.
+    pub(super) fn start_session_timers(&mut self, now: Instant, raft: &RaftView<'_>, store: &Store, gossip: &Gossip) {
+        if let Some(LeaderTasks { session_timers, .. }) = &mut self.tasks
+            && session_timers.is_unarmed()
+            && raft.is_caught_up
+        {
+            session_timers.arm(now, store);
+            session_timers.await_agents(now, store, |node| gossip.member(node).is_some());
+        }
+    }
+
     /// Updates the lock delays and the leader's tasks to match the store. `protocol_of` returns a server's newest
     /// supported protocol version, or `None` if the server has not been heard from recently.
     ///
@@ -260,6 +271,7 @@ impl Leadership {
             tasks.reconcile.note_reaped(member.name.as_str(), server);
         } else {
             tasks.reconcile.note_member(member.name.as_str());
+            tasks.session_timers.note_member(cx.now, member.name.as_str());
         }
     }
 
@@ -427,9 +439,6 @@ impl LeaderTasks {
     ) {
         let now = cx.now;
         let caught_up = raft.is_caught_up;
-        if self.session_timers.is_unarmed() && caught_up {
-            self.session_timers.arm(now, store);
-        }
         self.first_settings.observe(now, caught_up, store);
         if caught_up {
             self.upgrade.observe(now, &cx.config, raft, store, protocol_of);

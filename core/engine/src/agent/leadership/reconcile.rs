@@ -30,7 +30,7 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long an agent must be absent from the pool before its node is deregistered. The delay gives a partitioned pool
 /// time to reconnect. There is no delay if this leader saw gossip reap the agent.
-const MISSING_FOR: Duration = Duration::from_secs(120);
+pub(super) const MISSING_FOR: Duration = Duration::from_secs(120);
 
 /// The retry delay after the leader fails to propose a correction to the catalog or the raft configuration. The retry
 /// checks all members again.

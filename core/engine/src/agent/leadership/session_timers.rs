@@ -3,9 +3,14 @@
 //! As in Consul, a session expires if it is not renewed for twice its TTL, so that the client gives up before the
 //! servers do. A renewal only moves an in-memory deadline and writes nothing to the log. A new leader therefore
 //! restarts every session's timer once it has applied the first entry of its term.
+//!
+//! After a bootstrap from a snapshot, a client cannot renew its session until its agent is back. The timer of such a
+//! session starts when the agent joins, or at the latest when the leader would give up on the agent's node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::reconcile::MISSING_FOR;
+use crate::api::health::SERF_CHECK_ID;
 use crate::api::session::Session;
 use crate::id::SessionId;
 use crate::state::store::{Command, Store};
@@ -22,6 +27,8 @@ pub(super) struct SessionTimers {
     deadlines: Deadlines<SessionId>,
     /// The sessions that have expired but are not destroyed yet. They cannot be renewed.
     expired: BTreeSet<SessionId>,
+    /// The sessions that wait for their agents, each with its node and its TTL.
+    awaiting: BTreeMap<SessionId, (String, Duration)>,
 }
 
 impl SessionTimers {
@@ -33,6 +40,26 @@ impl SessionTimers {
         *self = Self { armed: true, ..Self::default() };
         for session in store.sessions() {
             self.set(now, session);
+        }
+    }
+
+    /// Postpones the timers of the sessions from a bootstrap whose agents have not joined yet.
+    pub(super) fn await_agents(&mut self, now: Instant, store: &Store, has_joined: impl Fn(&str) -> bool) {
+        for session in store.sessions().filter(|session| store.is_from_bootstrap(session.create_index)) {
+            if let Some(ttl) = session.ttl.duration()
+                && let Some(node) = store.node(&session.node).filter(|node| !has_joined(&node.name))
+                && store.check(&node.name, SERF_CHECK_ID).is_some()
+            {
+                self.deadlines.set(session.id, now + MISSING_FOR + ttl * 2);
+                self.awaiting.insert(session.id, (node.name.clone(), ttl));
+            }
+        }
+    }
+
+    /// Starts the timers that have waited for this gossip member.
+    pub(super) fn note_member(&mut self, now: Instant, name: &str) {
+        for (id, (_, ttl)) in self.awaiting.extract_if(.., |_, (node, _)| node.eq_ignore_ascii_case(name)) {
+            self.deadlines.set(id, now + ttl * 2);
         }
     }
 
@@ -51,6 +78,7 @@ impl SessionTimers {
             None => {
                 self.deadlines.clear(&id);
                 self.expired.remove(&id);
+                self.awaiting.remove(&id);
             }
         }
     }
@@ -67,6 +95,7 @@ impl SessionTimers {
     }
 
     fn set(&mut self, now: Instant, session: &Session) {
+        self.awaiting.remove(&session.id);
         if let Some(ttl) = session.ttl.duration() {
             self.deadlines.set(session.id, now + ttl * 2);
         }
@@ -82,6 +111,7 @@ impl SessionTimers {
         let id = self.deadlines.pop_due(now)?;
         self.deadlines.set(id, now + RETRY);
         self.expired.insert(id);
+        self.awaiting.remove(&id);
         Some(Command::DestroySession { id, expired: true })
     }
 }
@@ -89,7 +119,7 @@ impl SessionTimers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::catalog::{Node, Registration};
+    use crate::api::catalog::{Check, Node, Registration};
     use crate::api::session::Ttl;
     use uuid::Uuid;
 
@@ -111,6 +141,26 @@ mod tests {
             store.apply(store.index().next(), Command::CreateSession(Box::new(session))).response.unwrap();
         }
         store
+    }
+
+    #[test]
+    fn session_from_a_bootstrap_waits_for_its_agent() {
+        let mut saved = store();
+        let node = Node::clone(saved.node("n").unwrap());
+        let check = Check { id: SERF_CHECK_ID.to_owned(), status: "passing".to_owned(), ..Check::default() };
+        let registration = Box::new(Registration { node, service: None, checks: vec![check] });
+        saved.apply(saved.index().next(), Command::Register(registration)).response.unwrap();
+        let store = Store::bootstrapped(Uuid::max(), saved.clone(), saved.index()).unwrap();
+        let mut timers = SessionTimers::default();
+        for (store, has_joined, expiry) in [(&saved, false, 20), (&store, true, 20), (&store, false, 140)] {
+            timers.arm(at(0), store);
+            timers.await_agents(at(0), store, |_| has_joined);
+            assert_eq!(timers.poll_timeout(), Some(at(expiry)));
+        }
+        timers.note_member(at(30), "other");
+        timers.note_member(at(50), "n");
+        timers.note_member(at(60), "n");
+        assert_eq!(timers.poll_timeout(), Some(at(70)));
     }
 
     #[test]

@@ -17,6 +17,10 @@
 //! proposal unless it includes every server that is visible in the pool. If the pool contains a failed server, the
 //! others wait until that server returns or is forced to leave. The reason is that the failed server may hold the log
 //! of an existing cluster.
+//!
+//! A server with a [bootstrap file](crate::recovery::bootstrap) advertises its snapshot in gossip. If there are such
+//! servers, the one with the lowest ID proposes, and only if their snapshots are the same. They decline the proposal of
+//! any server that lacks their snapshot, because that server may not have seen their tags yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,7 +36,7 @@ use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Status};
 use crate::id::{Index, PeerId};
-use crate::identity::{LOG_ID_TAG, LogId};
+use crate::identity::{Event, LOG_ID_TAG, LogId, PROMISE_FILE, SnapshotId};
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, BootstrapMessage};
 use crate::peers::server_info::ServerInfo;
@@ -41,8 +45,8 @@ use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::time::Instant;
 
-/// The state file that holds a promise.
-const FILE: &str = "founding";
+/// The gossip tag that names the snapshot in a server's bootstrap file.
+pub(super) const SNAPSHOT_TAG: &str = "snapshot";
 
 /// One server's state in the bootstrap protocol.
 #[derive(Debug, Default)]
@@ -56,7 +60,11 @@ pub(super) struct Bootstrapper {
     /// The time of the next resend.
     next: Option<Instant>,
     /// The last reported reason for not bootstrapping.
-    reported: Option<ServerEvent>,
+    reported: Option<Wait>,
+    /// The snapshot in this server's bootstrap file.
+    pub(super) snapshot: Option<SnapshotId>,
+    /// Whether this server has carried out its proposal. Raft stays blank until the first snapshot is durable.
+    has_founded: bool,
 }
 
 #[derive(Debug)]
@@ -85,6 +93,8 @@ enum Wait {
     Quietly,
     /// The server cannot propose a bootstrap yet, and reports the reason to the operator with this event.
     Report(ServerEvent),
+    /// Like `Report`, for a problem with the snapshots.
+    Warn(Event),
 }
 
 /// The agent state that the bootstrap protocol needs.
@@ -101,6 +111,30 @@ impl BootstrapContext<'_> {
         ServerInfo::all(self.gossip, &self.agent.config.datacenter)
     }
 
+    /// Returns the snapshot that a server advertises.
+    fn snapshot_of(&self, server: &ServerInfo) -> Option<&String> {
+        self.gossip.member(server.name.as_str())?.tags.get(SNAPSHOT_TAG)
+    }
+
+    /// Returns the lowest ID among the servers that have a snapshot. Fails unless all servers can start from it.
+    fn first_with_snapshot(&self) -> Result<Option<PeerId>, Wait> {
+        let present = || self.servers().filter(|server| server.status != Status::Left);
+        let prepared = || present().filter_map(|server| Some((self.snapshot_of(&server)?, server)));
+        let Some(first) = prepared().min_by_key(|(_, server)| server.id) else { return Ok(None) };
+        if let Some(other) = prepared().find(|(snapshot, _)| *snapshot != first.0) {
+            let [first, other] =
+                [first, other].map(|(id, server)| format!("{} has {}", server.name, id.escape_debug()));
+            return Err(Wait::Warn(Event::SnapshotsDiffer(first, other)));
+        }
+        let needed = Protocol::V11;
+        match present().find(|server| server.protocol < needed) {
+            Some(old) => {
+                Err(Wait::Report(ServerEvent::TooOld { name: old.name.to_string(), knows: old.protocol, needed }))
+            }
+            None => Ok(Some(first.1.id)),
+        }
+    }
+
     fn send_to(&mut self, to: PeerId, address: SocketAddr, message: BootstrapMessage) {
         self.agent.send_to(to, address, Body::Bootstrap(message));
     }
@@ -115,7 +149,7 @@ impl Bootstrapper {
     /// Restores the bootstrap state from disk. If this server had promised to take part in a bootstrap before it
     /// restarted, that promise remains binding.
     pub(super) fn recovered(files: &BTreeMap<FileName, Bytes>) -> Self {
-        let file = files.get(&format!("{FOLDER}{FILE}")).map(|bytes| state_file::open::<Promise>(bytes));
+        let file = files.get(&format!("{FOLDER}{PROMISE_FILE}")).map(|bytes| state_file::open::<Promise>(bytes));
         let unreadable = Promise { proposer: PeerId::default(), name: String::new(), number: 0, is_durable: true };
         let promise = file.map(|promise| match promise {
             Ok(promise) => Promise { is_durable: true, ..promise },
@@ -136,7 +170,7 @@ impl Bootstrapper {
 
     /// Advances the bootstrap, unless this server already belongs to a cluster.
     pub(super) fn poll(&mut self, cx: &mut BootstrapContext<'_>, pool_has_changed: bool) {
-        if self.promise.is_none() && self.proposal.is_none() && !cx.may_bootstrap() {
+        if self.has_founded || self.promise.is_none() && self.proposal.is_none() && !cx.may_bootstrap() {
             // A withdrawn proposal may have left a timer behind.
             self.next = None;
             return;
@@ -166,7 +200,7 @@ impl Bootstrapper {
         // The promise must be kept until the log has a durable entry.
         if self.promise.is_some() && cx.raft.durable > Index(0) {
             self.promise = None;
-            cx.agent.delete_state(FILE);
+            cx.agent.delete_state(PROMISE_FILE);
         }
     }
 
@@ -174,7 +208,7 @@ impl Bootstrapper {
     fn first_members(&self, cx: &BootstrapContext<'_>) -> Result<Configuration, Wait> {
         let config = &cx.agent.config;
         let expect = config.gossip.bootstrap_expect;
-        if !cx.may_bootstrap() || self.promise.is_some() {
+        if self.has_founded || !cx.may_bootstrap() || self.promise.is_some() {
             return Err(Wait::Quietly);
         }
         let mut members = BTreeMap::new();
@@ -212,7 +246,7 @@ impl Bootstrapper {
             let (found, names) = (members.len(), names.join(", "));
             return Err(Wait::Report(ServerEvent::WaitingForOthers { found, expects: expect, names }));
         }
-        let is_proposer = members.keys().next() == Some(&config.id);
+        let is_proposer = cx.first_with_snapshot()?.or_else(|| members.keys().next().copied()) == Some(config.id);
         if is_proposer { Ok(Configuration::new(members)) } else { Err(Wait::Quietly) }
     }
 
@@ -234,11 +268,13 @@ impl Bootstrapper {
             }
             Err(wait) => {
                 self.withdraw(cx);
-                let Wait::Report(event) = wait else { return };
-                if self.reported.as_ref() != Some(&event) {
-                    self.reported = Some(event.clone());
-                    cx.agent.notify(Notice::Servers(event));
+                match &wait {
+                    Wait::Quietly => return,
+                    _ if self.reported.as_ref() == Some(&wait) => {}
+                    Wait::Report(event) => cx.agent.notify(Notice::Servers(event.clone())),
+                    Wait::Warn(event) => cx.agent.warn(event.clone()),
                 }
+                self.reported = Some(wait);
             }
         }
     }
@@ -277,8 +313,9 @@ impl Bootstrapper {
         let all = |proposal: &mut Proposal| proposal.promised.len() == proposal.configuration.servers.len();
         let Some(proposal) = self.proposal.take_if(all) else { return };
         let is_too_old = |server: ServerInfo| proposal.promised.contains(&server.id) && server.protocol < Protocol::V11;
-        let log = (!cx.servers().any(is_too_old)).then_some(LogId(proposal.number));
+        let log = (self.snapshot.is_some() || !cx.servers().any(is_too_old)).then_some(LogId(proposal.number));
         cx.agent.act(Action::Bootstrap(proposal.configuration, log));
+        self.has_founded = true;
         self.next = None;
     }
 
@@ -290,6 +327,10 @@ impl Bootstrapper {
         address: SocketAddr,
         message: BootstrapMessage,
     ) {
+        if self.has_founded && cx.raft.is_blank {
+            // Only a crash decides whether the proposal is void, so no answer would be true yet.
+            return;
+        }
         match message {
             BootstrapMessage::Proposed { number, configuration } => {
                 self.handle_proposal(cx, (from, address), number, &configuration);
@@ -344,7 +385,7 @@ impl Bootstrapper {
             Some(_) => {}
             None => {
                 let promise = Promise { proposer: from, name, number, is_durable: false };
-                cx.agent.write_state(FILE, &promise, WhenDurable::Promise(number));
+                cx.agent.write_state(PROMISE_FILE, &promise, WhenDurable::Promise(number));
                 self.promise = Some(promise);
             }
         }
@@ -366,7 +407,9 @@ impl Bootstrapper {
         }
         let here: Vec<ServerInfo> = cx.servers().filter(|server| server.status != Status::Left).collect();
         let all = here.iter().all(|server| configuration.is_voter(server.id));
-        here.into_iter().find(|server| all && server.id == proposer).map(|server| server.name.to_string())
+        let proposer = here.into_iter().find(|server| all && server.id == proposer)?;
+        let has_snapshot = self.snapshot.is_none_or(|own| cx.snapshot_of(&proposer) == Some(&own.to_string()));
+        has_snapshot.then(|| proposer.name.to_string())
     }
 
     /// Handles the result of writing this server's bootstrap promise to disk. If the write succeeded, sends the promise
@@ -400,7 +443,7 @@ impl Bootstrapper {
     /// Deletes this server's persisted promise to take part in a bootstrap. Then checks whether this server should
     /// propose a bootstrap itself.
     fn release(&mut self, cx: &mut BootstrapContext<'_>) {
-        cx.agent.delete_state(FILE);
+        cx.agent.delete_state(PROMISE_FILE);
         self.next = None;
         self.reconsider(cx);
     }

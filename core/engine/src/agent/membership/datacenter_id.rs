@@ -23,6 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::bootstrap::SNAPSHOT_TAG;
 use super::datacenter_names::taken_name_tag;
 use super::{Membership, notify};
 use crate::agent::context::Context;
@@ -33,7 +34,7 @@ use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Tags};
 use crate::id::PeerId;
-use crate::identity::{Cluster, LOG_ID_TAG};
+use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
 use crate::peers::server_info::ServerInfo;
 use crate::raft::Configuration;
@@ -237,6 +238,12 @@ impl Membership {
         self.affiliation.is_due = true;
     }
 
+    /// Advertises the snapshot that this server's cluster must start with.
+    pub(in crate::agent) fn show_initial_snapshot(&mut self, cx: &Context, snapshot: Option<SnapshotId>) {
+        self.bootstrapper.snapshot = snapshot;
+        self.update_tags(cx);
+    }
+
     /// Advertises the status of this server's scheduled snapshots in its gossip tags.
     pub(in crate::agent) fn show_backups(&mut self, cx: &Context, report: crate::backup::Report) {
         self.backups = Some(report);
@@ -255,6 +262,7 @@ impl Membership {
             identity.tags.insert(tag.to_owned(), own.id.to_string());
         }
         identity.tags.extend(self.affiliation.tags.clone());
+        identity.tags.extend(self.bootstrapper.snapshot.map(|id| (SNAPSHOT_TAG.to_owned(), id.to_string())));
         for (name, id) in self.wan.iter().flat_map(|wan| wan.names.taken()) {
             let tag = taken_name_tag(name);
             identity.tags.insert(tag.clone(), id.to_string());

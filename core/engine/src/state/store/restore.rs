@@ -139,6 +139,23 @@ impl fmt::Debug for Staging {
 }
 
 impl Store {
+    /// Returns the store after the first log entry of a cluster that starts from `image`. That entry acts like a restore
+    /// with this `id`, at a visible index above `min_index`. Returns `None` if an index is too large.
+    pub(crate) fn bootstrapped(id: Uuid, image: Self, min_index: Index) -> Option<Self> {
+        if image.visible_index().max(min_index) >= MAX_INDEX {
+            return None;
+        }
+        let protocol = image.protocol.max(Protocol::V11);
+        let mut store = Self { applied: Index(1), shift: min_index.0, protocol, ..Self::default() };
+        store.replace_with_image(id, image);
+        Some(store)
+    }
+
+    /// Returns whether a row with this create index comes from the snapshot that the cluster started from.
+    pub(crate) fn is_from_bootstrap(&self, create_index: Index) -> bool {
+        create_index < self.restored_at && self.restored_at == Index(self.shift).next()
+    }
+
     /// Returns the restore in progress as `(ID, number of chunks, log index of the last step)`. The index is a raw log
     /// index, not a visible index. The caller can treat a restore as abandoned, and abort it, if it makes no progress
     /// for a long time.

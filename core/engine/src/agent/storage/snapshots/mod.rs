@@ -55,6 +55,8 @@ pub(crate) struct Snapshots {
     /// The end of the current pause. During a pause, the server neither takes nor receives snapshots. A pause starts if
     /// the disk is full or a received snapshot is invalid.
     pause_until: Instant,
+    /// The time at which a founder tries again to write its first snapshot.
+    retry_first_at: Option<Instant>,
     /// The snapshot position up to which the log is being compacted, or `None` if no compaction is in progress.
     compacting: Option<Position>,
     /// The stores that are no longer needed. The driver drops them.
@@ -98,6 +100,7 @@ impl Snapshots {
             downloads: Downloads::default(),
             receiver: None,
             pause_until: Instant::ZERO,
+            retry_first_at: None,
             compacting: None,
             obsolete: Vec::new(),
         }
@@ -121,7 +124,16 @@ impl Snapshots {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.downloads.poll_timeout()
+        Instant::earlier(self.downloads.poll_timeout(), self.retry_first_at)
+    }
+
+    /// Starts writing the snapshot that a new log begins with, unless that is in progress. Call this after every input
+    /// until [`newest`](Self::newest) returns the snapshot.
+    pub(crate) fn write_first(&mut self, cx: &Context, meta: &SnapshotMeta, store: &Store) {
+        self.retry_first_at = Some(self.pause_until).filter(|until| *until > cx.now);
+        if self.own.is_none() && cx.file_tasks.own_snapshot_len() == 0 && self.retry_first_at.is_none() {
+            self.own = Some(OwnSnapshot::new(meta, store.clone(), cx.config.snapshots.piece_bytes, Growth::default()));
+        }
     }
 
     /// Returns a chunk of a snapshot that another agent is downloading. The request for the first chunk creates the

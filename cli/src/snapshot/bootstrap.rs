@@ -1,0 +1,75 @@
+//! `lictor snapshot bootstrap`: prepares a data directory, so that a new cluster starts with a snapshot's state.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{BufReader, Seek as _};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use lictor_core::id::Index;
+use lictor_core::recovery::bootstrap::Options;
+use uuid::Uuid;
+
+use super::{load, only_file, open_seekable};
+use crate::error::{self, CommandError};
+
+/// Prepares a stopped server to start a new cluster from a snapshot
+#[derive(Debug, clap::Args)]
+#[command(
+    disable_help_flag = true,
+    long_about = "Prepares a stopped server to start a new cluster from a snapshot that was saved by Lictor or by\n\
+                  Consul. Run the command on every server, with the same file and options. Then start the servers\n\
+                  with -bootstrap-expect. Requests fail until the snapshot's data is present. The command needs\n\
+                  no token, and does not change Consul's files.\n\n    \
+                  $ lictor snapshot bootstrap -data-dir=/var/lib/lictor backup.snap"
+)]
+pub(crate) struct Args {
+    /// Data directory of the server: a new directory, or the one that Consul has used.
+    #[arg(long, value_name = "path")]
+    data_dir: PathBuf,
+    /// Datacenter ID of the lost Lictor cluster, so that its client agents accept the new servers. `lictor status` on a
+    /// client agent shows the ID.
+    #[arg(long, value_name = "UUID", value_parser = Uuid::try_parse)]
+    datacenter_id: Option<Uuid>,
+    /// Index that all new indexes exceed. Set it if the lost cluster accepted writes after the snapshot. [default: the
+    /// snapshot's index]
+    #[arg(long, value_name = "index")]
+    min_index: Option<u64>,
+    /// Snapshot file, or - for standard input.
+    file: Vec<OsString>,
+}
+
+pub(super) fn run(args: Args) -> ExitCode {
+    error::status(bootstrap(args))
+}
+
+fn bootstrap(args: Args) -> Result<(), CommandError> {
+    let file = open_seekable(&only_file(args.file)?)?;
+    let invalid = |why| CommandError(format!("Error verifying snapshot: {why}"));
+    let (store, left_out) = load(&file).map_err(invalid)?;
+    let checksum = checksum(&file).map_err(|error| invalid(error.to_string()))?;
+    let summary = format!(
+        "index: {}, keys: {}, nodes: {}, sessions: {}",
+        store.visible_index(),
+        store.kv_len(),
+        store.nodes().count(),
+        store.sessions().count()
+    );
+    let mut options = Options::default();
+    options.datacenter_id = args.datacenter_id;
+    options.min_index = Index(args.min_index.unwrap_or(0));
+    let directory = args.data_dir.display();
+    lictor_runtime::bootstrap_directory(&args.data_dir, store, checksum, options)
+        .map_err(|refusal| CommandError(format!("Error bootstrapping {directory}: {refusal}")))?;
+    say!("Prepared {directory} with snapshot {checksum:016x} ({summary})");
+    if let Some(left_out) = left_out.filter(|left_out| !left_out.is_empty()) {
+        say!("The snapshot was saved by Consul. This unsupported data was skipped: {left_out}");
+    }
+    say!("Prepare every other server with the same file, and then start the servers.");
+    Ok(())
+}
+
+fn checksum(mut file: &File) -> std::io::Result<u64> {
+    file.rewind()?;
+    lictor_runtime::archive_checksum(BufReader::new(file))
+}

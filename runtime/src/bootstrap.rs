@@ -1,0 +1,61 @@
+//! Writes the [bootstrap file](lictor_core::recovery::bootstrap) into a data directory.
+
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::Path;
+
+use lictor_core::recovery::bootstrap::{self, Options, Refusal};
+use lictor_core::state_file;
+use lictor_core::store::Store;
+
+use crate::disk::{Files, Quota, create_directory, sync_directory};
+use crate::error::StartError;
+use crate::recover::OnDisk;
+use crate::restore::{LOCK, create_all, lock};
+
+/// Prepares the data directory of a stopped server, so that its new cluster starts with the state `saved`. Creates the
+/// directory if it does not exist. `checksum` comes from [`archive_checksum`].
+///
+/// # Errors
+/// Fails if the directory is in use, belongs to a cluster, or cannot be read or written.
+pub fn bootstrap_directory(
+    path: &Path,
+    saved: Store,
+    checksum: u64,
+    options: Options,
+) -> Result<(), Refusal<StartError>> {
+    let lock = create_all(path).and_then(|()| lock(path)).map_err(Refusal::Files)?;
+    let ops = bootstrap::prepare(&mut OnDisk::of_server(path), saved, checksum, options)?;
+    let mut files = Files::new(path.to_owned(), Quota::default(), lock);
+    let folder = path.join(state_file::FOLDER.trim_end_matches('/'));
+    let write = || -> Result<(), StartError> {
+        create_directory(&folder)?;
+        for op in ops {
+            files.apply(&op)?;
+        }
+        files.sync()?;
+        // The agent must be able to use files that root has created in the agent's directory.
+        let owner = path.metadata().map_err(StartError::io("read the metadata of", path))?;
+        if rustix::process::geteuid().is_root() && owner.uid() != 0 {
+            for file in [&path.join(LOCK), &path.join(bootstrap::FILE), &folder] {
+                lchown(file, Some(owner.uid()), Some(owner.gid()))
+                    .map_err(StartError::io("change the owner of", file))?;
+            }
+        }
+        Ok(sync_directory(&folder)?)
+    };
+    write().map_err(Refusal::Files)
+}
+
+/// Returns the first eight bytes of an archive's SHA-256 hash, by which servers compare their snapshots.
+///
+/// # Errors
+/// Fails if the archive cannot be read.
+pub fn archive_checksum(mut archive: impl Read) -> io::Result<u64> {
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut block = vec![0; 1 << 16];
+    while let count @ 1.. = archive.read(&mut block)? {
+        hash.update(&block[..count]);
+    }
+    Ok(hash.finish().as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes))
+}

@@ -1,0 +1,95 @@
+//! Tests of `lictor snapshot bootstrap`. `.ci/moving` covers Consul's snapshots, and the simulator covers crashes.
+
+use std::path::Path;
+use std::process::Command;
+
+use lictor_tests::agent::Signal;
+use lictor_tests::cluster::{client, cluster_stat, joining, server_of};
+use lictor_tests::{Agent, binary, until};
+
+use super::ready::wait_until_ready;
+
+/// Stores `value` in the key `owner`, and saves a snapshot in a file of that name.
+fn save(agent: &Agent, root: &Path, value: &str) {
+    agent.put("/v1/kv/owner", value.as_bytes());
+    std::fs::write(root.join(value), agent.get("/v1/snapshot").body).unwrap();
+}
+
+/// Runs the command in `root` for the server `name`. Returns its error message if it fails.
+fn bootstrap(root: &Path, name: &str, arguments: &[&str]) -> Result<(), String> {
+    let mut command = Command::new(binary::lictor());
+    command.current_dir(root).args(["snapshot", "bootstrap", "-data-dir", name]).args(arguments);
+    let output = command.output().unwrap();
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+}
+
+/// Asserts that the first response that is not an error has `value`, and returns its index.
+fn assert_owner(agent: &Agent, value: &str) -> u64 {
+    let answer = until("a read succeeds", || Some(agent.get("/v1/kv/owner?raw&stale")).filter(|it| it.status < 500));
+    assert_eq!(answer.text(), value);
+    answer.index()
+}
+
+fn wait_for_log(agent: &Agent, text: &str) {
+    until(text, || agent.output().contains(text).then_some(()));
+}
+
+#[test]
+fn lost_cluster_is_rebuilt_for_its_client_agents() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let lost = Agent::start(&server_of(1, "lost", root));
+    wait_until_ready(&lost);
+    let agent = Agent::start(&joining(client("c1", root), &lost));
+    wait_until_ready(&agent);
+    save(&agent, root, "saved");
+    let id = cluster_stat(&agent, "datacenter_id");
+    assert!(bootstrap(root, "lost", &["saved"]).unwrap_err().contains("in use by another agent"));
+    lost.end(Signal::KILL);
+    assert!(bootstrap(root, "lost", &["saved"]).unwrap_err().contains("already belongs to a Lictor cluster"));
+
+    bootstrap(root, "new", &["-datacenter-id", &id, "-min-index=5000", "saved"]).unwrap();
+    let server = Agent::start(&joining(server_of(1, "new", root), &agent));
+    assert!(assert_owner(&server, "saved") > 5000);
+    assert_owner(&agent, "saved");
+    until("the file is deleted", || (!root.join("new/agent/bootstrap").exists()).then_some(()));
+    server.put("/v1/kv/owner", b"later");
+    server.end(Signal::KILL);
+    assert_eq!(Agent::start(&server_of(1, "new", root)).get("/v1/kv/owner?raw").text(), "later");
+}
+
+#[test]
+fn servers_never_mix_different_snapshots() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let source = Agent::dev();
+    for (name, value) in [("s1", "right"), ("s2", "wrong")] {
+        save(&source, root, value);
+        bootstrap(root, name, &[value]).unwrap();
+    }
+    let first = Agent::start(&server_of(3, "s1", root));
+    let start = |name| Agent::start(&joining(server_of(3, name, root), &first));
+    let [second, unprepared] = ["s2", "s3"].map(start);
+    wait_for_log(&unprepared, "the servers have different snapshots");
+    second.end(Signal::KILL);
+    bootstrap(root, "s2", &["right"]).unwrap();
+    let second = start("s2");
+    for server in [&unprepared, &second, &first] {
+        assert_owner(server, "right");
+    }
+
+    bootstrap(root, "s4", &["wrong"]).unwrap();
+    wait_for_log(&start("s4"), "it did not start from this server's snapshot");
+}
+
+#[test]
+fn bad_input_prepares_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    save(&Agent::dev(), root, "saved");
+    let bytes = std::fs::read(root.join("saved")).unwrap();
+    std::fs::write(root.join("cut"), &bytes[..bytes.len() / 2]).unwrap();
+    assert!(bootstrap(root, "s1", &["cut"]).unwrap_err().starts_with("Error verifying snapshot"));
+    assert!(bootstrap(root, "s1", &["-min-index", &u64::MAX.to_string(), "saved"]).unwrap_err().contains("2^62"));
+    assert!(!root.join("s1/agent").exists());
+}
