@@ -12,7 +12,6 @@ use uuid::Uuid;
 
 use super::snapshots::SnapshotScan;
 use super::{Failure, FileNames, Files, LOG_MARK, Recovered, read_log};
-use crate::config::Config;
 use crate::disk::file::FileOp;
 use crate::disk::state_file::{FOLDER, UNFINISHED};
 use crate::id::{Index, Term, WriteSeq};
@@ -161,18 +160,6 @@ impl Recovered {
     pub(crate) fn take_bootstrap(&mut self) -> Option<(Header, Store)> {
         let header = wire::decode(self.files.get(FILE)?).ok()?;
         Some((header, self.snapshot.take()?.store))
-    }
-
-    /// Checks that an agent with this configuration can use the bootstrap file, if there is one.
-    pub(super) fn check_bootstrap(&self, config: &Config) -> Result<(), String> {
-        let remedy = match &config.bootstrap {
-            _ if !self.awaits_bootstrap() => return Ok(()),
-            _ if !config.server => "start this agent as a server",
-            _ if self.forced.is_some() => "remove raft/peers.json",
-            Some(members) if !members.voters().eq([config.id]) => "use bootstrap_expect instead of a list of voters",
-            _ => return Ok(()),
-        };
-        Err(format!("{FILE} holds a snapshot for a new cluster: {remedy}, or remove {FILE}"))
     }
 }
 

@@ -189,6 +189,19 @@ impl Recovered {
         ))
     }
 
+    /// Checks that an agent with this configuration can use the bootstrap file, if there is one.
+    fn check_bootstrap(&self, config: &Config) -> Result<(), String> {
+        let remedy = match &config.bootstrap {
+            _ if !self.awaits_bootstrap() => return Ok(()),
+            _ if !config.server => "start this agent as a server",
+            _ if self.forced.is_some() => "remove raft/peers.json",
+            Some(members) if !members.voters().eq([config.id]) => "use bootstrap_expect instead of a list of voters",
+            _ => return Ok(()),
+        };
+        let file = bootstrap::FILE;
+        Err(format!("{file} holds a snapshot for a new cluster: {remedy}, or remove {file}"))
+    }
+
     /// Returns the latest membership in the log or the snapshot.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
