@@ -31,6 +31,7 @@ mod login;
 mod maint;
 mod man;
 mod members;
+mod migrate;
 mod missing;
 mod monitor;
 mod operator;
@@ -90,6 +91,7 @@ enum Commands {
     Maint(maint::Args),
     Man(man::Args),
     Members(members::Args),
+    Migrate(migrate::Args),
     Monitor(monitor::Args),
     Operator(operator::Args),
     Ready(ready::Args),
@@ -183,6 +185,7 @@ fn execute(definition: Command, args: Vec<OsString>) -> ExitCode {
         Commands::Maint(args) => maint::run(args),
         Commands::Man(args) => man::run(args),
         Commands::Members(args) => members::run(args),
+        Commands::Migrate(args) => migrate::run(args),
         Commands::Monitor(args) => monitor::run(args),
         Commands::Operator(args) => operator::run(args),
         Commands::Ready(args) => ready::run(args),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use lictor_core::file::FileName;
 use lictor_core::id::PeerId;
 use lictor_core::keyring;
+use lictor_core::migration;
 use lictor_core::raft::Position;
 use lictor_core::recovery::{self, Failure, PEERS_INFO, Recovered};
 use lictor_core::state_file;
@@ -153,13 +154,24 @@ impl<'a> OnDisk<'a> {
         Self { directory, server: true, folders: Vec::new() }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    /// Lists the directories that recovery reads, including any of Consul's files in them.
+    pub(crate) fn all_names(&mut self) -> Result<Vec<FileName>, StartError> {
+        let mut names = Vec::new();
+        if self.server {
+            self.list(wal::DIRECTORY, 0, &mut names)?;
+        }
+        self.list(state_file::FOLDER.trim_end_matches('/'), AGENT_DEPTH, &mut names)?;
+        self.list(keyring::FOLDER.trim_end_matches('/'), 0, &mut names)?;
+        Ok(names)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
     /// Adds the names of all files in a directory to `names`, descending `depth` levels into subdirectories.
     /// Directories beyond that depth, symbolic links and special files are all listed as if they were regular files.
-    fn list(&mut self, folder: &str, depth: usize, names: &mut Vec<FileName>) -> Result<(), StartError> {
+    pub(crate) fn list(&mut self, folder: &str, depth: usize, names: &mut Vec<FileName>) -> Result<(), StartError> {
         let path = self.path(folder);
         let failed = || StartError::io("read the directory", &path);
         let entries = match path.read_dir() {
@@ -168,7 +180,7 @@ impl<'a> OnDisk<'a> {
         };
         for entry in entries {
             let entry = entry.map_err(failed())?;
-            let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
+            let name = Path::new(folder).join(entry.file_name()).to_string_lossy().into_owned();
             if depth > 0 && entry.file_type().map_err(failed())?.is_dir() {
                 self.list(&name, depth - 1, names)?;
             } else {
@@ -184,12 +196,8 @@ impl recovery::Files for OnDisk<'_> {
     type Error = StartError;
 
     fn names(&mut self) -> Result<Vec<FileName>, StartError> {
-        let mut names = Vec::new();
-        if self.server {
-            self.list(wal::DIRECTORY, 0, &mut names)?;
-        }
-        self.list(state_file::FOLDER.trim_end_matches('/'), AGENT_DEPTH, &mut names)?;
-        self.list(keyring::FOLDER.trim_end_matches('/'), 0, &mut names)?;
+        let mut names = self.all_names()?;
+        migration::hide_consul_files(&mut names);
         Ok(names)
     }
 

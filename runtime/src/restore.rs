@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lock` | locked by the agent that uses the directory; contains that agent's process ID for diagnostics |
 //! | `node-id` | the server's stable ID, written once |
+//! | `lictor-node-id` | a different ID that replaces the one in Consul's `node-id`, which is never changed |
 //! | `raft/` | a server's log and its snapshots, see [`lictor_core::recovery`] |
 //! | `agent/` | small state files outside the log, see [`lictor_core::state_file`] |
 
@@ -11,6 +12,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
+use lictor_core::config::Config;
 use lictor_core::id::PeerId;
 use lictor_core::recovery::Recovered;
 use lictor_core::wal;
@@ -21,9 +23,11 @@ use crate::disk::{Ballast, Files, LockedFile, Quota, create_directory, is_full, 
 use crate::error::StartError;
 use crate::random::random_bytes;
 use crate::recover::{inspect, recover};
+use crate::takeover;
 
 pub(crate) const LOCK: &str = "lock";
 const NODE_ID: &str = "node-id";
+const OWN_NODE_ID: &str = "lictor-node-id";
 const NODE_ID_DRAFT: &str = "node-id.new";
 
 /// A data directory that this process has locked. The lock is held until this value is dropped or its agent stops.
@@ -57,13 +61,16 @@ impl DataDir {
     fn open_with(path: PathBuf, wanted: Option<PeerId>) -> Result<Self, StartError> {
         create_all(&path)?;
         let lock = lock(&path)?;
-        let node_id = match read_node_id(&path)? {
+        let is_from_consul = takeover::listing(&path)?.awaits_import();
+        // Consul neither reads nor writes the file if its configuration has an ID.
+        let is_obsolete = |found: &PeerId| is_from_consul && wanted.is_some_and(|wanted| wanted != *found);
+        let node_id = match read_node_id(&path)?.filter(|found| !is_obsolete(found)) {
             Some(found) if wanted.is_some_and(|wanted| wanted != found) => {
                 return Err(StartError::OtherNodeId { path, found, wanted: wanted.unwrap_or(found) });
             }
             Some(found) => found,
             // With a new ID and its old log, the server could vote twice in the same term.
-            None if wanted.is_none() && path.join(wal::DIRECTORY).exists() => {
+            None if wanted.is_none() && !is_from_consul && path.join(wal::DIRECTORY).exists() => {
                 return Err(StartError::MissingNodeId { path: path.join(NODE_ID) });
             }
             None => {
@@ -95,13 +102,13 @@ impl DataDir {
         inspect(&self.path)
     }
 
-    /// Reads the persisted state, and repairs the files so that they can be written again. The raft log is read only if
-    /// `server` is set.
+    /// Reads the persisted state, and repairs the files so that they can be written again. The raft log is read only on
+    /// a server. The local state of a Consul agent is imported first.
     ///
     /// Returns the state, the files and the server's ID. A server that has lost the end of its log gets a new ID.
     /// Dropping the returned files releases the directory's lock.
-    pub(crate) fn restore(self, quota: Quota, server: bool) -> Result<(Recovered, Files, PeerId), StartError> {
-        let ballast = Ballast::if_needed(&self.path).filter(|_| server);
+    pub(crate) fn restore(self, quota: Quota, config: &Config) -> Result<(Recovered, Files, PeerId), StartError> {
+        let ballast = Ballast::if_needed(&self.path).filter(|_| config.server);
         let mut files = Files::new(self.path.clone(), quota, self.lock).with_ballast(ballast);
         let mut node_id = self.node_id;
         let renew_id = || {
@@ -112,7 +119,9 @@ impl DataDir {
             write_node_id(&self.path, node_id)?;
             Ok(Some(node_id))
         };
-        let recovered = recover(&self.path, &mut files, server, self.node_id, renew_id)?;
+        let takeover = takeover::take_over(&self.path, &mut files, config)?;
+        let recovered = recover(&self.path, &mut files, config.server, self.node_id, renew_id)?;
+        takeover.check(&recovered).map_err(|why| takeover::refusal(&self.path, &why))?;
         Ok((recovered, files, node_id))
     }
 }
@@ -158,8 +167,13 @@ pub(crate) fn lock(directory: &Path) -> Result<LockedFile, StartError> {
     }
 }
 
+fn node_id_file(directory: &Path) -> PathBuf {
+    let own = directory.join(OWN_NODE_ID);
+    if own.exists() { own } else { directory.join(NODE_ID) }
+}
+
 fn read_node_id(directory: &Path) -> Result<Option<PeerId>, StartError> {
-    let path = directory.join(NODE_ID);
+    let path = node_id_file(directory);
     match std::fs::read_to_string(&path) {
         Ok(text) => match Uuid::try_parse(text.trim()) {
             Ok(id) => Ok(Some(PeerId(id))),
@@ -173,7 +187,11 @@ fn read_node_id(directory: &Path) -> Result<Option<PeerId>, StartError> {
 
 /// Writes the node ID atomically, by syncing a temporary file and then renaming it.
 fn write_node_id(directory: &Path, id: PeerId) -> Result<(), StartError> {
-    let (draft, path) = (directory.join(NODE_ID_DRAFT), directory.join(NODE_ID));
+    let draft = directory.join(NODE_ID_DRAFT);
+    let mut path = node_id_file(directory);
+    if path.exists() && takeover::listing(directory)?.is_shared() {
+        path = directory.join(OWN_NODE_ID);
+    }
     File::create(&draft)
         .and_then(|mut file| {
             writeln!(file, "{}", id.0)?;
@@ -239,7 +257,8 @@ mod tests {
     #[test]
     fn log_without_node_id_is_refused() {
         let root = tempfile::tempdir().unwrap();
-        drop(DataDir::open(root.path()).unwrap().restore(Quota::default(), true).unwrap());
+        let config = Config::new(PeerId::numbered(1), "a", "127.0.0.1:8300".parse().unwrap());
+        drop(DataDir::open(root.path()).unwrap().restore(Quota::default(), &config).unwrap());
         std::fs::remove_file(root.path().join(NODE_ID)).unwrap();
         let error = DataDir::open(root.path()).unwrap_err();
         assert!(matches!(error, StartError::MissingNodeId { .. }), "{error}");

@@ -139,7 +139,7 @@ impl Runtime {
                     let (path, found) = (directory.path().to_owned(), directory.node_id());
                     return Err(StartError::OtherNodeId { path, found, wanted: config.id });
                 }
-                let (recovered, files, id) = directory.restore(quota, config.server)?;
+                let (recovered, files, id) = directory.restore(quota, &config)?;
                 config.id = id;
                 let refuse = |why| StartError::Refused { path: path.clone().unwrap_or_default(), why };
                 recovered.check_config(&config).map_err(refuse)?;

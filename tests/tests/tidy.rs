@@ -168,6 +168,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("wire", &["layout", "packet", "rpc"]),
     ("wal", &["file", "wire"]),
     ("recovery", &["file", "identity", "keyring", "state_file", "snapshot", "store", "wal", "wire"]),
+    (
+        "migration",
+        &["agent", "api", "config", "file", "keyring", "recovery", "registrations", "snapshot", "state_file", "wal"],
+    ),
     ("config", &["acl", "api", "identity", "wal", "wire"]),
     ("authorize", &["acl", "api", "config", "exec", "prepared", "store"]),
     (

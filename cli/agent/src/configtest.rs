@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use lictor_core::config::Config;
+
 use crate::plan::Plan;
 use crate::running::Certificates;
 use crate::settings::files::{self, Format};
@@ -13,6 +15,19 @@ use crate::settings::files::{self, Format};
 ///
 /// Returns a message for the user if a file is unreadable or the configuration is invalid.
 pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
+    load(paths, format).map(|(_, warnings)| warnings)
+}
+
+/// Returns the engine's configuration, without the node ID and the ports that an agent determines at startup.
+///
+/// # Errors
+///
+/// Fails like [`validate`].
+pub fn engine_config(paths: &[PathBuf], format: &str) -> Result<Config, String> {
+    load(paths, format).map(|(config, _)| config)
+}
+
+fn load(paths: &[PathBuf], format: &str) -> Result<(Config, Vec<String>), String> {
     let files = files::read(paths, Format::parse(format)?)?;
     let mut config = files.config;
     // The data directory may be given on the command line instead.
@@ -29,7 +44,7 @@ pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> 
     }
     let mut certificate_warnings = Vec::new();
     Certificates::load_reporting(&plan, &mut |warning| certificate_warnings.push(warning))?;
-    Ok([files.warnings, plan.warnings, certificate_warnings].concat())
+    Ok((plan.core, [files.warnings, plan.warnings, certificate_warnings].concat()))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Inspect a cluster", &["status", "ready", "members", "info", "monitor", "rtt"]),
     ("Work with services and data", &["services", "catalog", "maint", "kv", "watch"]),
     ("Run commands and coordinate nodes", &["exec", "lock", "event"]),
-    ("Operate a cluster", &["join", "force-leave", "snapshot", "operator"]),
+    ("Operate a cluster", &["join", "force-leave", "snapshot", "operator", "migrate"]),
     ("Secure a cluster", &["acl", "login", "logout", "tls", "keygen", "keyring"]),
 ];
 

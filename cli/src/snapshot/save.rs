@@ -26,7 +26,8 @@ use crate::error::{self, CommandError};
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Format of the file: lictor, or consul for a snapshot that Consul 0.7 to 1.10 can restore.
+    /// Format of the file: lictor, or consul for a snapshot that Consul 0.7 to 1.10 can restore. A snapshot
+    /// of a Consul cluster is always saved in Consul's format.
     #[arg(long, value_name = "format", default_value = "lictor")]
     format: String,
     /// Snapshot file, or - for standard output.
@@ -85,7 +86,7 @@ fn download(options: Options, name: &OsStr, is_for_consul: bool) -> Result<(Part
     let download = async { client::copy(client.api().operator().save_snapshot().await?, &mut partial.file).await };
     client::runtime().and_then(|runtime| runtime.block_on(download)).map_err(failed)?;
     let meta = partial.verify().map_err(|error| CommandError(format!("Error verifying snapshot file: {error}")))?;
-    if is_for_consul {
+    if is_for_consul && !partial.is_from_consul() {
         let datacenter = client.datacenter().map_or_else(|| own_datacenter(&client), str::to_owned);
         partial = partial.for_consul(name, &datacenter)?;
     }
@@ -131,9 +132,17 @@ impl PartialFile {
         Ok(Self { path: path.into(), file })
     }
 
+    fn is_from_consul(&mut self) -> bool {
+        self.file.rewind().is_ok() && archive::consul::is_one(BufReader::new(&self.file))
+    }
+
     /// Verifies the archive on the disk.
     fn verify(&mut self) -> Result<archive::Meta, archive::Error> {
+        let is_from_consul = self.is_from_consul();
         self.file.rewind().map_err(archive::Error::Io)?;
+        if is_from_consul {
+            return archive::read(BufReader::new(&self.file), u64::MAX, |_| Ok(()));
+        }
         archive::verify(BufReader::new(&self.file), u64::MAX)
     }
 

@@ -18,6 +18,7 @@
 //! | [`config`] | the agent's configuration |
 //! | [`notice`] | notices for operators, tests and checkers |
 //! | [`recovery`] | recovery from the data directory at startup |
+//! | [`migration`] | the import of a Consul agent's data directory |
 //! | [`backup`] | scheduled snapshots for backups |
 //! | [`identity`] | the IDs of a cluster, refusals of other clusters, and readiness |
 //! | [`protocol`] | versions of messages and log entries |
@@ -87,6 +88,7 @@ pub mod error;
 pub mod identity;
 pub mod io;
 pub mod log_text;
+pub mod migration;
 pub mod notice;
 mod peers;
 pub mod protocol;

@@ -144,9 +144,10 @@ impl fmt::Display for JoinError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(reason) => reason.fmt(f),
-            Self::Silent => {
-                f.write_str("i/o timeout. Agents do not respond if their datacenter or gossip encryption key differs")
-            }
+            Self::Silent => f.write_str(
+                "i/o timeout. Agents do not respond if their datacenter or gossip encryption key differs, or if they \
+                 run Consul, which Lictor cannot join (see docs/guide/moving.md)",
+            ),
         }
     }
 }

@@ -45,6 +45,7 @@ mod login;
 mod logs;
 mod memory;
 mod metrics;
+mod migrate;
 mod netns;
 mod operator;
 mod paging;

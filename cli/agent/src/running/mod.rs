@@ -15,7 +15,7 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use lictor_client::{Client, HttpTransport};
 use lictor_core::config::{ApiScripts, Config, DefaultPolicy};
 use lictor_core::id::PeerId;
-use lictor_core::keyring;
+use lictor_core::migration::keyring_file;
 use lictor_http::{Connector, Hooks};
 use lictor_runtime::descriptors::http_connections;
 use lictor_runtime::dns;
@@ -107,7 +107,7 @@ impl Running {
         addresses.dns = ports.dns;
         let config = plan.config(id, ports);
         config.check().map_err(|error| error.to_string())?;
-        let stored = plan.data_dir.as_ref().map(|directory| directory.join(keyring::LOCAL));
+        let stored = plan.data_dir.as_ref().map(|path| path.join(keyring_file(|name| path.join(name).exists())));
         let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
         let given = &plan.given.0;
         let dns_addresses: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();

@@ -44,7 +44,7 @@ use lictor_core::protocol::Protocol;
 #[cfg(test)]
 pub(crate) use reload::samples;
 use table::settings;
-pub(crate) use without_effect::reason_ignored;
+pub use without_effect::reason_ignored;
 pub use without_effect::{ignored_options, with_ignored_options};
 
 use crate::watch;

@@ -142,7 +142,8 @@ pub(super) fn keys() -> impl Iterator<Item = &'static str> {
 
 /// Returns the reason why `key` is ignored, for use in a warning. Returns `None` for the key of an unsupported security
 /// feature. Such a key is accepted only if it leaves the feature disabled, so it needs no warning.
-pub(crate) fn reason_ignored(key: &str) -> Option<&'static str> {
+#[must_use]
+pub fn reason_ignored(key: &str) -> Option<&'static str> {
     WITHOUT_EFFECT.iter().find(|some| some.keys.contains(&key)).map(|some| some.why)
 }
 

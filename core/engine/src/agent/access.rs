@@ -15,9 +15,11 @@ use crate::api::acl::AgentToken;
 use crate::api::{Error, Reply, Response};
 use crate::config::DefaultPolicy;
 use crate::disk::file::FileName;
+use crate::disk::state_file::seal;
 use crate::id::{Index, Ticket};
 use crate::io::Notice;
 use crate::rules::acl::{self, BadRules};
+use crate::services::registrations::StateFileChange;
 use crate::state::authorize;
 use crate::state::store::Store;
 use crate::state::store::acl::flaw_of;
@@ -128,6 +130,15 @@ impl Access {
         }
         self.unparsable = unparsable.clone();
     }
+}
+
+/// Returns the state files for tokens that were set through Consul's API.
+pub(crate) fn imported_tokens(tokens: &BTreeMap<AgentToken, String>) -> [StateFileChange; 2] {
+    [FILE, LATER_FILE].map(|file| {
+        let mut in_file = tokens.clone();
+        in_file.retain(|which, _| file_of(*which) == file);
+        StateFileChange { name: file.to_owned(), content: Some(seal(&in_file)) }
+    })
 }
 
 /// Returns the state file that stores a kind of token.

@@ -95,6 +95,9 @@ pub use crate::state::view::View;
 use crate::time::{Duration, Instant};
 pub use calls::activity::Operation;
 
+pub(crate) use access::imported_tokens;
+pub(crate) use membership::{persisted::imported_members, wan::imported_wan};
+
 /// The deterministic state machine of one agent. See [`crate::io`] for the contract with its driver.
 ///
 /// Three invariants hold between batches. All committed entries are applied. Every open call is in exactly one stage.

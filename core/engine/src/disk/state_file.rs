@@ -17,6 +17,9 @@ use crate::peers::wire;
 /// The directory of the state files.
 pub const FOLDER: &str = "agent/";
 
+/// The file that marks a data directory as imported from Consul.
+pub(crate) const IMPORTED: &str = "agent/imported";
+
 /// The suffix of a state file that is still being written.
 pub const UNFINISHED: &str = ".new";
 

@@ -20,6 +20,11 @@ pub const LOCAL: &str = "serf/local.keyring";
 /// The keyring file of the WAN pool.
 pub const REMOTE: &str = "serf/remote.keyring";
 
+/// Returns the keyring files of the LAN and WAN pools. In an imported data directory, [`FOLDER`] belongs to Consul.
+pub(crate) const fn files(is_imported: bool) -> &'static [&'static str; 2] {
+    if is_imported { &["agent/local.keyring", "agent/remote.keyring"] } else { &[LOCAL, REMOTE] }
+}
+
 /// The reason why a string is not a valid key. The messages match Consul's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {

@@ -164,10 +164,11 @@ impl Recovered {
     /// Checks that a server can take part in its cluster, given `config` and the recovered state.
     ///
     /// # Errors
-    /// Fails if `max_protocol` is below the active protocol version, or if [`PEERS`] does not list the server. The
-    /// error gives the reason and the remedy.
+    /// Fails if `max_protocol` is below the active protocol version, or if [`PEERS`] does not list the server. Also
+    /// fails if a keyring is invalid. The error gives the reason and the remedy.
     pub fn check_config(&self, config: &Config) -> Result<(), String> {
         self.check_bootstrap(config)?;
+        self.check_keyrings(config)?;
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
             return Err(format!(
@@ -200,6 +201,18 @@ impl Recovered {
         };
         let file = bootstrap::FILE;
         Err(format!("{file} holds a snapshot for a new cluster: {remedy}, or remove {file}"))
+    }
+
+    fn check_keyrings(&self, config: &Config) -> Result<(), String> {
+        let pools = if config.wan.is_some() { 2 } else { 1 };
+        for file in &keyring::files(self.files.contains_key(state_file::IMPORTED))[..pools] {
+            if let Some(Err(why)) = self.files.get(*file).map(|bytes| keyring::decode(bytes)) {
+                return Err(format!(
+                    "{file}: {why}. Correct the file, or remove it to use the key from the configuration"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the latest membership in the log or the snapshot.

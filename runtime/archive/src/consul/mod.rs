@@ -55,6 +55,11 @@ impl LeftOut {
         self.0.is_empty()
     }
 
+    /// Returns each kind of item with its count.
+    pub fn counts(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.0.iter().map(|(what, count)| (what.as_str(), *count))
+    }
+
     fn count(&mut self, what: &str) {
         *self.0.entry(what.to_owned()).or_default() += 1;
     }

@@ -10,9 +10,10 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::config::Config;
 use crate::disk::file::{FileName, JobOutcome};
+use crate::disk::state_file::IMPORTED;
 use crate::gossip::{Encryption, Gossip, Keyring};
 use crate::io::{Notice, Output, PoolEvent};
-use crate::peers::keyring::{self, LOCAL, REMOTE};
+use crate::peers::keyring;
 use crate::time::{Duration, Instant};
 
 /// The delay before retrying a keyring write that failed because the disk was full.
@@ -29,20 +30,23 @@ pub(super) struct StoredKeyring {
     /// Whether the first write of the keyring is still deferred. The configured key may be wrong, so the agent writes
     /// it only after the key has worked with another member.
     is_unproven: bool,
+    /// Whether the data directory was imported from Consul.
+    is_imported: bool,
 }
 
 impl StoredKeyring {
     pub(super) const fn new(pool: Pool) -> Self {
-        Self { pool, revision: 0, retry_at: None, is_unproven: false }
+        Self { pool, revision: 0, retry_at: None, is_unproven: false, is_imported: false }
     }
 
     /// Returns the files that store this pool's keyring. A server without a WAN pool writes its LAN keyring to both
     /// files.
     fn files(&self, config: &Config) -> &'static [&'static str] {
+        let both = keyring::files(self.is_imported);
         match self.pool {
-            Pool::Wan => &[REMOTE],
-            Pool::Lan if config.server && config.wan.is_none() => &[LOCAL, REMOTE],
-            Pool::Lan => &[LOCAL],
+            Pool::Wan => &both[1..],
+            Pool::Lan if config.server && config.wan.is_none() => both,
+            Pool::Lan => &both[..1],
         }
     }
 
@@ -51,7 +55,7 @@ impl StoredKeyring {
     /// member.
     ///
     /// # Panics
-    /// Panics if the keyring on disk cannot be read, which [`recover`](crate::recovery::recover) detects beforehand.
+    /// Panics if the keyring on disk cannot be read, which `Recovered::check_config` detects beforehand.
     pub(super) fn restore(
         &mut self,
         cx: &mut Context,
@@ -60,6 +64,7 @@ impl StoredKeyring {
         seed: u64,
     ) {
         let config = cx.config.gossip.encryption.clone();
+        self.is_imported = stored.contains_key(IMPORTED);
         let files = self.files(&cx.config);
         let found = stored
             .get(files[0])

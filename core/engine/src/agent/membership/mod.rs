@@ -34,12 +34,12 @@ mod leave;
 mod leaving_members;
 mod networks;
 mod parsed_tags;
-mod persisted;
+pub(super) mod persisted;
 mod rejoin;
 mod rivals;
 pub(super) mod router;
 mod view;
-mod wan;
+pub(super) mod wan;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -25,8 +25,10 @@ use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::disk::file::{FileName, JobOutcome};
+use crate::disk::state_file::seal;
 use crate::gossip::{Name, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
+use crate::services::registrations::StateFileChange;
 use crate::time::{Duration, Instant};
 
 const MEMBERS: &str = "members";
@@ -65,6 +67,14 @@ enum PersistedStatus {
     Here,
     Failed,
     Left,
+}
+
+/// Returns the state file with which an agent rejoins the members that Consul knew.
+pub(crate) fn imported_members(members: BTreeMap<String, SocketAddr>) -> StateFileChange {
+    let member =
+        |(name, address)| PersistedMember { name, address, tags: Arc::default(), status: PersistedStatus::Here };
+    let file = MembersFile { left: false, members: members.into_iter().map(member).collect() };
+    StateFileChange { name: MEMBERS.to_owned(), content: Some(seal(&file)) }
 }
 
 /// The content of `agent/clocks`.

@@ -36,6 +36,7 @@ use crate::identity::{Cluster, prevailing_log};
 use crate::io::{Output, PoolEvent};
 use crate::peers::server_info::ServerInfo;
 use crate::rng::Rng;
+use crate::services::registrations::StateFileChange;
 use crate::time::{Duration, Instant};
 use uuid::Uuid;
 
@@ -58,6 +59,12 @@ struct WanFile {
     left: bool,
     /// The addresses of the servers of other datacenters.
     servers: BTreeSet<SocketAddr>,
+}
+
+/// Returns the state file with which a server rejoins the remote servers that Consul knew.
+pub(crate) fn imported_wan(servers: impl Iterator<Item = SocketAddr>) -> StateFileChange {
+    let file = WanFile { left: false, servers: servers.take(MAX_REMEMBERED).collect() };
+    StateFileChange { name: FILE.to_owned(), content: Some(state_file::seal(&file)) }
 }
 
 /// This server's state in the WAN pool.

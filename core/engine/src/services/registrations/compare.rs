@@ -180,7 +180,7 @@ impl Registrations {
     /// written first.
     fn may_write(&self, item: &Item) -> bool {
         let check = match item {
-            Item::Service(id) => return !self.sync.is_busy(id, None),
+            Item::Service(id) => return !self.sync.is_busy(id, None) && !self.awaits_first_run(id),
             Item::Check(id) => id,
         };
         let service = match self.sync.deregistered(item) {
@@ -191,7 +191,7 @@ impl Registrations {
             },
         };
         let after = !service.is_empty() && self.sync.is_dirty(&Item::Service(service.clone()));
-        !after && !self.sync.is_busy(service, Some(item))
+        !after && !self.sync.is_busy(service, Some(item)) && !self.awaits_first_run(service)
     }
 
     /// Returns a write that registers a service, checks, or both. The write also includes the node.
@@ -286,6 +286,7 @@ impl Registrations {
                 _ => self.sync.settle(&item),
             }
         }
+        self.inherit_statuses(now, &checks);
         self.compare_services(&services);
         self.compare_checks(&checks);
         self.find_displaced(refused, &services, &checks);

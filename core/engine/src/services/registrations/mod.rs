@@ -24,6 +24,7 @@
 //! | `evidence.rs` | the times at which passing results were observed |
 //! | `reload.rs` | reloading the definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
+//! | `imported.rs` | registrations from a Consul agent |
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
 //! | `alias.rs`, `other_nodes.rs` | alias checks, which mirror the health of a service or node |
 //! | `schedule.rs` | the times at which checks run and expire |
@@ -37,6 +38,7 @@ mod compare;
 mod definition;
 mod event;
 mod evidence;
+pub(crate) mod imported;
 mod maintenance;
 mod other_nodes;
 mod persisted;
@@ -129,6 +131,10 @@ pub struct Registrations {
     other_nodes: OtherNodes,
     /// Whether anti-entropy is paused.
     is_sync_paused: bool,
+    /// Whether checks without a result take their status from the next comparison with the catalog.
+    inherits_statuses: bool,
+    /// The IDs of the checks that have had no status since an import from Consul, and are about to get one from a run.
+    first_runs: BTreeSet<String>,
     outputs: VecDeque<RegistrationsOutput>,
 }
 
@@ -154,10 +160,13 @@ impl Registrations {
             are_aliases_stale: true,
             other_nodes: OtherNodes::default(),
             is_sync_paused: config.local.sync_interval.is_zero(),
+            inherits_statuses: false,
+            first_runs: BTreeSet::new(),
             outputs: VecDeque::new(),
         };
         local.tokens.update(&config.acl);
         local.restore(now, &definitions, files);
+        local.resume_imported(now, files);
         local
     }
 

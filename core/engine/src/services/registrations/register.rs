@@ -239,6 +239,7 @@ impl Registrations {
 
     /// Cancels a check's scheduled events and any run in progress.
     pub(super) fn cancel_check(&mut self, check: &str) {
+        self.first_runs.remove(check);
         if let Some(run) = self.schedule.cancel(check) {
             self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
         }

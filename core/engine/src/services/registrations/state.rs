@@ -116,6 +116,7 @@ impl Registrations {
     /// immediately. If only the output changed, the sync is deferred. Without that delay, a check whose output keeps
     /// changing would cause a write on every run.
     pub(super) fn set_state(&mut self, now: Instant, id: &str, status: &str, output: String) {
+        self.first_runs.remove(id);
         let interval = self.options.output_interval;
         let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };
         let Some(check) = self.registry.check_mut(id) else { return };

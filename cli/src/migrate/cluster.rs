@@ -1,0 +1,143 @@
+//! Finds the data of a running Consul datacenter that Lictor does not support. The API provides the names of objects.
+//! A trial conversion of a snapshot finds everything else.
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, Seek as _};
+
+use hyper::StatusCode;
+use lictor_core::registrations::validation::{is_mesh_kind, is_set};
+use lictor_http::archive::consul;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::report::Report;
+use super::settings;
+use crate::client::{Client, Error};
+
+/// The records that Consul creates by itself. Their loss affects no application.
+const HOUSEKEEPING: [&str; 5] = [
+    "certificate authority records",
+    "federation states",
+    "invalid or incompatible network coordinates",
+    "service mesh virtual IPs",
+    "system metadata",
+];
+
+/// The lists that only some editions and releases of Consul have: the kind of finding, the path, and the explanation.
+const OPTIONAL_LISTS: [(&str, &str, &str); 4] = [
+    ("auth-method", "acl/auth-methods", "Lictor supports only the type jwt"),
+    ("namespace", "namespaces", "Lictor imports only the default namespace"),
+    ("partition", "partitions", "Lictor imports only the default admin partition"),
+    ("peering", "peerings", "Lictor has no cluster peering"),
+];
+
+/// Examines the datacenter and the agent. Fails if the agent cannot be queried, and reports later errors as findings.
+pub(super) fn examine(client: &Client) -> Result<Report, Error> {
+    let agent: Value = get(client, "agent/self")?;
+    let config = &agent["Config"];
+    let mut report = Report::default();
+    report.version = text(&config["Version"]).into();
+    report.node = text(&config["NodeName"]).into();
+    report.datacenter = client.datacenter().unwrap_or(text(&config["Datacenter"])).into();
+    settings::examine(&agent["DebugConfig"], &mut report);
+    let mut results = vec![("service", services(client, &mut report))];
+    results.extend(OPTIONAL_LISTS.map(|list| (list.0, optional_list(client, list, &mut report))));
+    results.push(("snapshot", snapshot(client, &mut report)));
+    results.push(("datacenter", datacenters(client, &mut report)));
+    for (kind, result) in results {
+        match result {
+            Ok(()) => {}
+            Err(error @ Error::Status { status: StatusCode::FORBIDDEN, .. }) => {
+                report.unchecked(kind, format!("{error}. Use a management token"));
+            }
+            Err(error) => report.unchecked(kind, error),
+        }
+    }
+    Ok(report)
+}
+
+fn services(client: &Client, report: &mut Report) -> Result<(), Error> {
+    for name in get::<BTreeMap<String, Value>>(client, "catalog/services")?.keys() {
+        let instances: Vec<Value> = get(client, &format!("catalog/service/{name}"))?;
+        let mut kinds = instances.iter().map(|instance| &instance["ServiceKind"]);
+        if let Some(kind) = kinds.find(|kind| kind.is_string() && is_mesh_kind(kind)) {
+            report.problem("service", name, format!("the kind {} needs the service mesh", text(kind)));
+        }
+        for (field, why) in [
+            ("ServiceConnect", "a Connect-native service needs the service mesh"),
+            ("ServiceSocketPath", "Lictor does not store socket paths"),
+            ("ServicePorts", "Lictor stores only one port per instance"),
+        ] {
+            if instances.iter().any(|instance| is_set(&instance[field])) {
+                report.problem("service", name, why);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn optional_list(
+    client: &Client,
+    (kind, path, why): (&'static str, &str, &str),
+    report: &mut Report,
+) -> Result<(), Error> {
+    let items: Option<Vec<Value>> = match get(client, path) {
+        Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => None,
+        Err(Error::Status { text, .. })
+            if text.contains("ACL support disabled") || text.contains("must be enabled") =>
+        {
+            None
+        }
+        other => other?,
+    };
+    for item in items.iter().flatten() {
+        let name = text(&item["Name"]);
+        match (kind, text(&item["Type"])) {
+            ("auth-method", "jwt") => {}
+            ("auth-method", other) => report.problem(kind, name, format!("{why}, not {other}")),
+            ("namespace" | "partition", _) if name == "default" => {}
+            _ => report.problem(kind, name, why),
+        }
+    }
+    Ok(())
+}
+
+fn snapshot(client: &Client, report: &mut Report) -> Result<(), Error> {
+    let unwritable = |error| Error::Unsupported(format!("{error}. Set TMPDIR to a writable directory"));
+    let mut file = tempfile::tempfile().map_err(unwritable)?;
+    client.download("snapshot", &mut file)?.ok()?;
+    file.rewind().map_err(Error::Output)?;
+    if !consul::is_one(BufReader::new(&file)) {
+        return Err(Error::Unsupported(
+            "the snapshot is not in Consul's format. Does the agent run Lictor?".to_owned(),
+        ));
+    }
+    file.rewind().map_err(Error::Output)?;
+    let verified = consul::verify(BufReader::new(&file), u64::MAX, &std::env::temp_dir());
+    let (_, left_out) = verified.map_err(|error| Error::Unsupported(error.to_string()))?;
+    for (what, count) in left_out.counts() {
+        match HOUSEKEEPING.contains(&what) {
+            true => report.note("snapshot", what, format!("{count} skipped; only Consul itself needs them")),
+            false => report.problem("snapshot", what, format!("{count} skipped")),
+        }
+    }
+    Ok(())
+}
+
+fn datacenters(client: &Client, report: &mut Report) -> Result<(), Error> {
+    for name in get::<Vec<String>>(client, "catalog/datacenters")? {
+        if name != report.datacenter {
+            report.note("datacenter", &name, "Lictor cannot federate with Consul: check and migrate this one too");
+        }
+    }
+    Ok(())
+}
+
+fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Error> {
+    serde_json::from_slice(&client.get(path, &[])?.ok()?)
+        .map_err(|error| Error::Unsupported(format!("the response of /v1/{path} is invalid: {error}")))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

@@ -1,0 +1,64 @@
+//! Finds the settings of a running Consul agent whose loss would change the agent's behavior.
+
+use lictor_agent::daemon::reason_ignored;
+use lictor_core::registrations::validation::is_set;
+use serde_json::Value;
+
+use super::report::Report;
+
+/// The ignored settings that are off by default: the JSON pointer into `DebugConfig`, and the configuration key.
+const IGNORED: [(&str, &str); 18] = [
+    ("/AutopilotMinQuorum", "autopilot.min_quorum"),
+    ("/AutopilotRedundancyZoneTag", "autopilot.redundancy_zone_tag"),
+    ("/ConfigEntryBootstrap", "config_entries"),
+    ("/DNSARecordLimit", "dns_config.a_record_limit"),
+    ("/DisableKeyringFile", "disable_keyring_file"),
+    ("/DiscardCheckOutput", "discard_check_output"),
+    ("/DiscoveryMaxStale", "discovery_max_stale"),
+    ("/EnableAgentTLSForChecks", "enable_agent_tls_for_checks"),
+    ("/NonVotingServer", "non_voting_server"),
+    ("/PrimaryGateways", "primary_gateways"),
+    ("/ReadReplica", "read_replica"),
+    ("/SegmentName", "segment"),
+    ("/Segments", "segments"),
+    ("/Telemetry/CirconusSubmissionURL", "telemetry.circonus_submission_url"),
+    ("/Telemetry/DogstatsdAddr", "telemetry.dogstatsd_addr"),
+    ("/Telemetry/StatsiteAddr", "telemetry.statsite_address"),
+    ("/UIConfig/Dir", "ui_config.dir"),
+    ("/UIDir", "ui_dir"),
+];
+
+/// Examines the `DebugConfig` of `/v1/agent/self`.
+pub(super) fn examine(config: &Value, report: &mut Report) {
+    if !config.is_object() {
+        return report.note("setting", "", "this agent does not report its settings: check them with -config-dir");
+    }
+    let is_on = |pointer| config.pointer(pointer).is_some_and(|value| is_set(value) && value != "0s");
+    for (_, key) in IGNORED.into_iter().filter(|(pointer, _)| is_on(*pointer)) {
+        report.problem("setting", key, reason_ignored(key).unwrap_or_default());
+    }
+    if is_on("/AutoConfig/Enabled") || is_on("/AutoConfig/Authorizer/Enabled") {
+        report.problem("setting", "auto_config", "give each agent its own settings and certificate");
+    }
+    for (field, key) in [("RetryJoinLAN", "retry_join"), ("RetryJoinWAN", "retry_join_wan")] {
+        if config[field].as_array().into_iter().flatten().filter_map(Value::as_str).any(|to| to.contains("provider=")) {
+            report.problem("setting", key, "Lictor has no built-in cloud providers: replace provider= with exec=");
+        }
+    }
+    if is_on("/ACLsEnabled") && !is_on("/ACLEnableTokenPersistence") && !is_on("/ACLTokens/EnablePersistence") {
+        let why = "the setting is off, so any token from `acl set-agent-token` is lost when the agent stops";
+        report.note("setting", "acl.enable_token_persistence", why);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_settings_are_ignored_by_the_agent() {
+        for (_, key) in IGNORED {
+            assert!(reason_ignored(key).is_some(), "{key}");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Reads and imports the data directory of a Consul agent. [`lictor_core::migration`] makes the decisions.
+
+use std::path::Path;
+
+use lictor_core::config::Config;
+use lictor_core::file::FileName;
+use lictor_core::migration::{FOLDERS, Listing, Refusal, Takeover};
+use lictor_core::recovery;
+
+use crate::disk::Files;
+use crate::error::StartError;
+use crate::recover::OnDisk;
+
+/// Returns what an agent with `config` would import from a data directory. Neither locks nor changes the directory.
+///
+/// # Errors
+/// Fails if the directory is unreadable, or if the agent would refuse to start because of Consul's files.
+pub fn plan_takeover(directory: &Path, config: &Config) -> Result<Takeover, StartError> {
+    Takeover::plan(&mut WithConsulFiles::of(directory), config).map_err(|why| refusal(directory, &why))
+}
+
+/// Imports the local state of a Consul agent, unless there is none or the directory already holds Lictor's state.
+pub(crate) fn take_over(directory: &Path, files: &mut Files, config: &Config) -> Result<Takeover, StartError> {
+    let takeover = plan_takeover(directory, config)?;
+    for op in &takeover.ops {
+        files.apply(op)?;
+    }
+    files.sync()?;
+    for op in &takeover.ops {
+        // The background thread replaces and removes these files from now on.
+        files.close(op.file());
+    }
+    for item in &takeover.imported {
+        tracing::info!("agent: imported from Consul: {item}");
+    }
+    for item in &takeover.skipped {
+        tracing::warn!("agent: skipped in the import from Consul: {item}");
+    }
+    Ok(takeover)
+}
+
+pub(crate) fn listing(directory: &Path) -> Result<Listing, StartError> {
+    Listing::of(&mut WithConsulFiles::of(directory))
+}
+
+pub(crate) fn refusal(directory: &Path, why: &Refusal) -> StartError {
+    StartError::Refused { path: directory.to_owned(), why: why.to_string() }
+}
+
+/// The files of both programs in a data directory.
+struct WithConsulFiles<'a>(OnDisk<'a>);
+
+impl<'a> WithConsulFiles<'a> {
+    fn of(directory: &'a Path) -> Self {
+        Self(OnDisk::of_server(directory))
+    }
+}
+
+impl recovery::Files for WithConsulFiles<'_> {
+    type Error = StartError;
+
+    fn names(&mut self) -> Result<Vec<FileName>, StartError> {
+        let mut names = self.0.all_names()?;
+        for folder in FOLDERS {
+            if self.0.path(folder).is_dir() {
+                self.0.list(folder, 0, &mut names)?;
+            }
+        }
+        Ok(names)
+    }
+
+    fn read(&mut self, name: &str, take: &mut dyn FnMut(&[u8])) -> Result<(), StartError> {
+        let path = self.0.path(name);
+        if !path.is_file() {
+            // Reading a pipe or a device may never end.
+            return Err(StartError::io("read", &path)(std::io::Error::other("not a regular file")));
+        }
+        self.0.read(name, take)
+    }
+
+    fn size(&mut self, name: &str) -> Result<u64, StartError> {
+        self.0.size(name)
+    }
+}
