@@ -20,7 +20,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, login, pools, recipes, resolvers, upgrade, wan_keys};
+use crate::workload::{Cluster, access, bootstrap, kinds, login, pools, recipes, resolvers, upgrade, wan_keys};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 use preset::{ClientAgents, Preset};
@@ -220,7 +220,7 @@ impl Plan {
             long_ms: preset.long_ms,
         };
         let cluster = Cluster { agents, election_ms, fault_ms };
-        let kinds = KINDS.iter().filter(|kind| preset.workloads.contains(&kind.key));
+        let kinds = kinds().filter(|kind| preset.workloads.contains(&kind.key));
         let mut plan = Self {
             seed,
             scenario: name,
@@ -259,6 +259,12 @@ impl Plan {
         }
         if preset.has_mistakes {
             fault::mistakes::add(&mut rng, frame, &mut plan);
+        }
+        if plan.has(bootstrap::KIND.key) {
+            fault::add_founding_crashes(&mut rng, &mut plan.faults);
+            if !plan.pool.as_ref().is_some_and(|pool| pool.expects) {
+                plan.hosts[1..].iter_mut().for_each(|host| host.joins = !host.client);
+            }
         }
         if let Some(settings) = plan.workloads.get_mut(upgrade::KIND.key) {
             upgrade::draw_release(seed, settings);

@@ -67,6 +67,13 @@ impl Timeline {
         self.steps.push(Step { state: Arc::new(state), command, stamp, effect });
     }
 
+    /// Appends an entry without a command that replaces the state, as the first entry after a bootstrap does.
+    pub fn append_restored(&mut self, state: State) {
+        let effect = Effect { keys: state.keys.keys().cloned().collect(), is_restore: true, ..Effect::default() };
+        self.restores.push(state.applied);
+        self.steps.push(Step { state: Arc::new(state), effect, ..Step::default() });
+    }
+
     /// Returns the state from which an image was saved. If that state is unknown, loads the image's rows.
     fn origin_of(&self, image: &Store) -> State {
         let mut known = std::iter::once(self.at(image.index())).chain(&self.images);

@@ -5,6 +5,7 @@
 //! additional checkers, and you can add your own with [`Simulation::checker`](crate::run::Simulation::checker).
 
 pub(crate) mod access;
+pub(crate) mod bootstrap;
 pub(crate) mod budget;
 pub(crate) mod catalog;
 pub(crate) mod catch_up;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::machines::{Crash, Pause, PowerCut};
 use super::network::{Cut, Partition};
-use super::{Common, Fault, Frame, Target, fault, of_kind};
+use super::{Common, Fault, Frame, ScheduledFault, Target, fault, of_kind};
 use crate::kernel::CheckOutcome;
 use crate::kernel::World;
 use crate::kernel::aims::Aim;
@@ -79,6 +79,20 @@ impl Aimed {
             Blow::Isolation => Arc::new(Partition { cut: Cut::Alone(target), ms }),
         }
     }
+}
+
+/// Adds crashes that wait for the steps in which servers found a cluster from a snapshot.
+pub(crate) fn add_founding_crashes(rng: &mut Rng, faults: &mut Vec<ScheduledFault>) {
+    for moment in MOMENTS.into_iter().chain([Moment::WritesFile, Moment::Writes]) {
+        if rng.one_in(2) {
+            let blow = *rng.pick(&[Blow::Crash, Blow::PowerCut]);
+            let after_us = *rng.pick(&[0, 0, 300, 5_000]);
+            let aimed = Aimed { moment, blow, hits_leader: false, after_us, ms: rng.between(1, 800) };
+            let latest_ms = *rng.pick(&[1, 30, 1_000]);
+            faults.push(ScheduledFault::new(rng.below(latest_ms), aimed));
+        }
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
 }
 
 impl Fault for Aimed {

@@ -30,6 +30,7 @@ pub use crate::kernel::fault::{Fault, ScheduledFault, Target};
 use machines::Crash;
 use members::Leave;
 
+pub(crate) use aimed::add_founding_crashes;
 pub(crate) use draw::{
     Frame, add_early_crashes, add_recovery, add_replacement, add_taken_name, add_unknown_peers, draw,
 };

@@ -264,6 +264,7 @@ impl World {
     /// Starts all hosts and workloads.
     pub(crate) fn begin(&mut self) -> CheckOutcome {
         self.had_old_build = self.hosts.iter().any(|host| host.config.protocol < Protocol::NEWEST);
+        self.each_workload(|workload, world| workload.prepare(world))?;
         for host in 0..self.hosts.len() {
             self.start_host(host)?;
         }

@@ -364,7 +364,7 @@ impl Plan {
 
     /// Returns whether agents restart even without a fault.
     pub(crate) fn restarts_agents(&self) -> bool {
-        self.has("upgrade")
+        self.has("upgrade") || self.has("bootstrap")
     }
 
     /// Returns whether [access control](crate::workload::access) is enabled.

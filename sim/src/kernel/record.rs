@@ -25,6 +25,8 @@ const FIRST_WRITER: usize = 1 << 48;
 pub(crate) struct Record {
     pub(crate) raft: Watcher,
     pub(crate) model: Model,
+    /// The state after the log's first entry, if the cluster starts from a snapshot.
+    pub(crate) initial_state: Option<lictor_model::State>,
     /// The time at which each entry was first committed.
     committed_at: Vec<Instant>,
     /// The indexes that clients have seen.
@@ -43,6 +45,7 @@ impl Record {
         Self {
             raft: Watcher::new(plan.hosts.len()),
             model: Model::default(),
+            initial_state: None,
             committed_at: Vec::new(),
             reads: Reads::new(plan.servers()),
 
@@ -57,6 +60,13 @@ impl Record {
     /// it has just run a step.
     pub(super) fn observe(&mut self, now: Instant, server: usize, agent: &Agent, has_started: bool) -> CheckOutcome {
         let (status, raft) = (agent.raft_status(), agent.raft());
+        if let Some(state) = &self.initial_state {
+            self.raft.follow_founding(server, raft)?;
+            if self.raft.commit() > self.model.applied() {
+                self.committed_at.push(now);
+                self.model.start_with(state.clone());
+            }
+        }
         let fresh = match has_started {
             true => self.raft.started(server, &status, raft)?,
             false => self.raft.stepped(server, &status, raft)?,

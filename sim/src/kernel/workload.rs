@@ -27,6 +27,14 @@ pub trait Workload: fmt::Debug + Send {
         Vec::new()
     }
 
+    /// Prepares the hosts before their first start.
+    ///
+    /// # Errors
+    /// Fails like [`begin`](Self::begin).
+    fn prepare(&mut self, _world: &mut World) -> CheckOutcome {
+        Ok(())
+    }
+
     /// Starts the workload. The kernel calls this method after all hosts have started.
     ///
     /// # Errors

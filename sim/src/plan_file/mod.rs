@@ -172,7 +172,7 @@ fn datacenter_mut(plan: &mut Plan, number: usize) -> &mut Plan {
 }
 
 fn workload_keys() -> impl Iterator<Item = &'static str> {
-    workload::KINDS.iter().map(|kind| kind.key).chain([ACCESS_KEY])
+    workload::kinds().map(|kind| kind.key).chain([ACCESS_KEY])
 }
 
 fn read(root: &Node<'_>) -> Result<Plan, String> {

@@ -7,7 +7,7 @@ use crate::kernel::rng::{Stream, stream};
 use crate::plan::{
     ClientPlan, DatacenterPlan, GUESTS, HostPlan, Mix, NetworkPlan, Plan, PoolPlan, ScenarioName, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, login, recipes, wan_keys};
+use crate::workload::{Cluster, access, kinds, login, recipes, wan_keys};
 
 /// The main settings of a hand-written plan. The defaults for all other settings are derived from these.
 #[derive(Clone, Debug)]
@@ -112,8 +112,7 @@ impl Outline {
             keys: 3,
             fault_ms: self.fault_ms,
             liveness_ms: 6_000 + 15 * election_ms,
-            workloads: KINDS
-                .iter()
+            workloads: kinds()
                 .filter(|kind| has(kind.key))
                 .map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster)))
                 .collect(),

@@ -33,6 +33,7 @@ const WORKLOADS: &[(&str, u64)] = &[
     ("certificates", 12),
     ("keyring", 12),
     ("login", 12),
+    ("bootstrap", 15),
 ];
 
 /// The features of one plan.
@@ -56,6 +57,11 @@ impl Features {
         // `tokens` enables ACLs with the settings of Consul 0.7, which exclude those of `access`.
         let has_tokens = rng.one_in(4) && datacenters == 1 && !has_access_control && !workloads.contains(&"login");
         workloads.extend(has_tokens.then_some("tokens"));
+        if workloads.contains(&"upgrade") {
+            // Earlier releases cannot start from a snapshot.
+            workloads.retain(|key| *key != "bootstrap");
+        }
+        let is_pooled = is_pooled || workloads.contains(&"bootstrap");
         let registers = workloads.iter().any(|key| ["registrar", "checks", "exec", "administrator"].contains(key));
         Self { workloads, datacenters: [datacenters], is_pooled: is_pooled || registers || has_mistakes, has_mistakes }
     }
@@ -118,8 +124,10 @@ mod tests {
         assert_eq!(all.len(), WORKLOADS.len() + 8, "{all:?}");
         for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
             let are_alternatives = one.starts_with("protocol") && other.starts_with("protocol");
-            let excludes =
-                |one: &str, other: &str| one == "tokens" && ["access", "login", "datacenters"].contains(&other);
+            let excludes = |one: &str, other: &str| {
+                one == "tokens" && ["access", "login", "datacenters"].contains(&other)
+                    || one == "bootstrap" && (other == "upgrade" || other.starts_with("protocol"))
+            };
             let meet = plans.iter().any(|plan| plan.contains(one) && plan.contains(other));
             assert!(
                 meet || are_alternatives || excludes(one, other) || excludes(other, one),

@@ -31,6 +31,20 @@ const ADDED: &[Scenario] = &[
             ..BASE
         },
     },
+    Scenario {
+        name: "bootstrap",
+        about: "servers that crash while they start a cluster from a snapshot, which some of them lack",
+        preset: Preset {
+            clients: (0, 2),
+            fault_ms: (5_000, 12_000),
+            small_in: Some(2),
+            piece_bytes: 300,
+            workloads: &["bootstrap"],
+            is_pooled: true,
+            sync_ms: &[3_000],
+            ..BASE
+        },
+    },
 ];
 
 /// The scenarios of version 0.3.0. The length is part of the type, so only [`all`] includes later ones.

@@ -306,6 +306,10 @@ impl Workload for Clients {
         self.traffic.configure(host, config);
     }
 
+    fn prepare(&mut self, world: &mut World) -> CheckOutcome {
+        self.traffic.prepare(world)
+    }
+
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
         self.traffic.checkers()
     }

@@ -11,6 +11,7 @@ mod agent_tokens;
 pub mod archives;
 mod audit;
 mod backups;
+pub(crate) mod bootstrap;
 mod cache_limits;
 mod certificates;
 mod changes;
@@ -122,12 +123,17 @@ pub const KINDS: [&Kind; 40] = [
     &components::KIND,
 ];
 
+/// Returns all kinds of workload: [`KINDS`], whose length is part of its type, and those added since.
+pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
+    KINDS.into_iter().chain([&bootstrap::KIND])
+}
+
 /// Builds the workloads of a plan.
 pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
     let mut workloads: Vec<Box<dyn Workload>> = vec![keys::KeyClients::boxed(plan)];
     for (key, settings) in plan.workloads.iter().filter(|(key, settings)| *key != access::KEY && !settings.is_null()) {
-        let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
-            let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).chain([access::KEY]).collect();
+        let Some(kind) = kinds().find(|kind| kind.key == key) else {
+            let keys: Vec<&str> = kinds().map(|kind| kind.key).chain([access::KEY]).collect();
             return Err(format!("unknown workload `{key}`: expected one of {}", keys.join(", ")));
         };
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);

@@ -117,6 +117,14 @@ impl State {
         };
     }
 
+    /// Returns the state after the first entry of a cluster that starts from `image`, with indexes above `min_index`.
+    pub fn bootstrapped(image: &Self, min_index: Index) -> Self {
+        let mut state = Self { applied: Index(1), shift: min_index.0, protocol: Protocol::V11, ..Self::default() };
+        state.acl.upgrade(state.protocol);
+        state.restore(image);
+        state
+    }
+
     /// Loads the rows of a store that another cluster or program has written. Tombstones and the indexes of topics are
     /// left out, as in a restore.
     pub fn of(store: &Store) -> Self {

@@ -130,6 +130,15 @@ impl Model {
         })
     }
 
+    /// Applies the first entry of a cluster that starts from a snapshot.
+    pub(crate) fn start_with(&mut self, state: State) {
+        let before = Arc::clone(self.latest());
+        self.timeline.append_restored(state);
+        self.index_sessions(&before);
+        self.index_keys(&before);
+        self.index_delays(&before);
+    }
+
     /// Applies the next committed entry.
     pub(crate) fn apply(&mut self, entry: &raft::Entry) -> CheckOutcome {
         assert_eq!(entry.index, self.applied().next(), "the model should apply committed entries in order");
@@ -192,7 +201,7 @@ impl Model {
     /// Adds a version to each key that the last entry changed.
     fn index_keys(&mut self, before: &State) {
         let Step { state, command, effect, .. } = self.timeline.step(self.applied());
-        let is_reverted = matches!(command, Some(Command::Restore { .. } | Command::History(_)));
+        let is_reverted = effect.is_restore || matches!(command, Some(Command::History(_)));
         for key in &effect.keys {
             let row = state.keys.get(key).map(|entry| Row::of(entry));
             let holder = row.as_ref().and_then(|row| row.holder).filter(|_| !is_reverted);

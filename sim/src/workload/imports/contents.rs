@@ -36,7 +36,7 @@ pub(super) const SESSION_TTL: Duration = Duration::from_secs(2);
 const FAR_FUTURE: Duration = Duration::from_secs(9_000_000_000);
 
 /// Generates random but internally consistent contents for a store. Each list is sorted as the store would return it.
-pub(super) fn draw(rng: &mut Rng) -> Contents {
+pub(crate) fn draw(rng: &mut Rng) -> Contents {
     // The other cluster's index may be far ahead of this cluster's, or far behind it.
     let index = Index(*rng.pick(&[1, 20, 1_000, 1 << 40]));
     let has_new_fields = !rng.one_in(4);

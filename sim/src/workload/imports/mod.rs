@@ -5,7 +5,7 @@
 //! does for a Consul archive. The workload also generates inconsistent contents and damaged images, which must be
 //! rejected without any effect.
 
-mod contents;
+pub(super) mod contents;
 mod damage;
 
 use bytes::Bytes;

@@ -130,7 +130,7 @@ impl Watcher {
     /// because they could elect a leader without it. A server that has lost its disk cannot vote, so it does not count
     /// toward that majority.
     pub(super) fn last_committed_is_durable(&self) -> CheckOutcome {
-        let (Some(last), Some((_, members))) = (self.committed.last(), self.committed_configurations.last()) else {
+        let (Some(last), Some(members)) = (self.committed.last(), self.members()) else {
             return Ok(());
         };
         let at = self.committed.len() - 1;
@@ -207,7 +207,7 @@ impl Watcher {
 
     /// Returns the latest committed configuration.
     pub(crate) fn members(&self) -> Option<&Configuration> {
-        self.committed_configurations.last().map(|(_, members)| &**members)
+        self.committed_configurations.last().filter(|_| self.is_founded()).map(|(_, members)| &**members)
     }
 
     /// Returns the index of the latest committed configuration.

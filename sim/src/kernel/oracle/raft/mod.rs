@@ -19,6 +19,7 @@
 //! another. It identifies servers by the numbers in their IDs, so a host that loses its disk restarts as a different
 //! server.
 
+mod founding;
 pub(crate) mod members;
 pub(crate) mod mirror;
 
