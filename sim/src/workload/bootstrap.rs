@@ -49,7 +49,7 @@ struct Settings {
     given: Vec<Given>,
     /// The time at which the operator replaces the wrong snapshots.
     corrected_ms: u64,
-    /// The command's `-min-index`.
+    /// An index that all new indexes must exceed.
     min_index: u32,
 }
 
