@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
+use lictor_core::migration::BOOTSTRAP_RUN;
 use lictor_core::recovery::bootstrap::{self, Options, Refusal};
 use lictor_core::state_file;
 use lictor_core::store::Store;
@@ -12,6 +13,7 @@ use crate::disk::{Files, Quota, create_directory, sync_directory};
 use crate::error::StartError;
 use crate::recover::OnDisk;
 use crate::restore::{LOCK, create_all, lock};
+use crate::takeover;
 
 /// Prepares the data directory of a stopped server, so that its new cluster starts with the state `saved`. Creates the
 /// directory if it does not exist. `checksum` comes from [`archive_checksum`].
@@ -26,18 +28,20 @@ pub fn bootstrap_directory(
 ) -> Result<(), Refusal<StartError>> {
     let lock = create_all(path).and_then(|()| lock(path)).map_err(Refusal::Files)?;
     let ops = bootstrap::prepare(&mut OnDisk::of_server(path), saved, checksum, options)?;
+    let record = takeover::record_bootstrap(path).map_err(Refusal::Files)?;
     let mut files = Files::new(path.to_owned(), Quota::default(), lock);
     let folder = path.join(state_file::FOLDER.trim_end_matches('/'));
     let write = || -> Result<(), StartError> {
         create_directory(&folder)?;
-        for op in ops {
+        for op in ops.chain(record) {
             files.apply(&op)?;
         }
         files.sync()?;
         // The agent must be able to use files that root has created in the agent's directory.
         let owner = path.metadata().map_err(StartError::io("read the metadata of", path))?;
         if rustix::process::geteuid().is_root() && owner.uid() != 0 {
-            for file in [&path.join(LOCK), &path.join(bootstrap::FILE), &folder] {
+            let created = [LOCK, BOOTSTRAP_RUN, bootstrap::FILE].map(|name| path.join(name));
+            for file in created.iter().chain([&folder]).filter(|file| file.exists()) {
                 lchown(file, Some(owner.uid()), Some(owner.gid()))
                     .map_err(StartError::io("change the owner of", file))?;
             }

@@ -35,7 +35,7 @@ pub enum StartError {
     },
     /// The node ID file does not contain a valid ID.
     #[error(
-        "{} does not contain a UUID: restore the file, or remove it so that this server rejoins its cluster with a \
+        "{} does not contain a UUID: restore the file, or remove it so that this agent rejoins its cluster with a \
          new node ID",
         path.display()
     )]

@@ -116,6 +116,9 @@ impl NoticeLog {
         if std::mem::replace(&mut self.restored_at, index) == index {
             return;
         }
+        if store.began_with_snapshot() {
+            return tracing::info!("snapshot: loaded the cluster's initial state at index {index}");
+        }
         if config.acl.datacenter.as_ref() != Some(&config.datacenter) {
             return tracing::info!("snapshot: replaced the cluster's state with a restored snapshot at index {index}");
         }

@@ -1,11 +1,13 @@
 //! Reads and imports the data directory of a Consul agent. [`lictor_core::migration`] makes the decisions.
 
+use std::fs::File;
 use std::path::Path;
 
 use lictor_core::config::Config;
-use lictor_core::file::FileName;
-use lictor_core::migration::{FOLDERS, Listing, Refusal, Takeover};
+use lictor_core::file::{FileName, FileOp};
+use lictor_core::migration::{self, FOLDERS, Listing, Refusal, Takeover};
 use lictor_core::recovery;
+use rustix::fs::{FlockOperation, flock};
 
 use crate::disk::Files;
 use crate::error::StartError;
@@ -37,6 +39,16 @@ pub(crate) fn take_over(directory: &Path, files: &mut Files, config: &Config) ->
         tracing::warn!("agent: skipped in the import from Consul: {item}");
     }
     Ok(takeover)
+}
+
+/// Returns the operations that record Consul's last run. Fails while a Consul server has its raft log locked.
+pub(crate) fn record_bootstrap(directory: &Path) -> Result<Vec<FileOp>, StartError> {
+    let is_locked = |file| flock(file, FlockOperation::NonBlockingLockShared) == Err(rustix::io::Errno::WOULDBLOCK);
+    let logs = ["raft/raft.db", "raft/wal/wal-meta.db"].map(|name| directory.join(name));
+    if logs.iter().any(|log| log.is_file() && File::open(log).is_ok_and(is_locked)) {
+        return Err(StartError::Locked { path: directory.to_owned(), pid: None });
+    }
+    migration::record_bootstrap(&mut WithConsulFiles::of(directory)).map_err(|why| refusal(directory, &why))
 }
 
 pub(crate) fn listing(directory: &Path) -> Result<Listing, StartError> {

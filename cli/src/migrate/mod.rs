@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use hyper::StatusCode;
 use lictor_agent::daemon;
 
-use crate::client::{Client, Options};
+use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::format::Format;
 use report::Report;
@@ -71,11 +72,26 @@ impl Check {
             return Err(CommandError::error("-data-dir needs the agent's settings: add -config-dir or -config-file"));
         }
         let examined = Client::new(self.client.clone()).and_then(|client| cluster::examine(&client));
-        let mut report = examined.map_err(|error| CommandError(format!("Error querying the Consul agent: {error}")))?;
+        let mut report = examined.map_err(|error| {
+            let is_denied = matches!(error, Error::Status { status: StatusCode::FORBIDDEN, .. });
+            let remedy = if is_denied { ". Use a management token" } else { "" };
+            CommandError(format!("Error querying the Consul agent: {error}{remedy}"))
+        })?;
         if !self.config_file.is_empty() {
             match daemon::validate(&self.config_file, &self.config_format) {
                 Ok(warnings) => warnings.iter().for_each(|warning| report.note("configuration", "", warning)),
                 Err(why) => report.problem("configuration", "", why),
+            }
+            if let Ok(config) = daemon::engine_config(&self.config_file, &self.config_format)
+                && config.server
+                && config.gossip.bootstrap_expect == 0
+                && !config.settings.bootstrap
+            {
+                report.problem(
+                    "configuration",
+                    "",
+                    "this server would not start a new cluster: set bootstrap_expect to the number of servers",
+                );
             }
         }
         if let Some(directory) = &self.data_dir {
@@ -86,6 +102,9 @@ impl Check {
 
     fn local_state(&self, directory: &Path, report: &mut Report) {
         const KIND: &str = "local-state";
+        if !directory.is_dir() {
+            return report.unchecked(KIND, format!("{} is not a directory", directory.display()));
+        }
         let Ok(mut config) = daemon::engine_config(&self.config_file, &self.config_format) else {
             return report.unchecked(KIND, "the configuration is invalid");
         };

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufReader, Seek as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use lictor_core::id::Index;
 use lictor_core::recovery::bootstrap::Options;
+use lictor_core::store::Store;
 use uuid::Uuid;
 
 use super::{load, only_file, open_seekable};
@@ -31,10 +32,10 @@ pub(crate) struct Args {
     /// client agent shows the ID.
     #[arg(long, value_name = "UUID", value_parser = Uuid::try_parse)]
     datacenter_id: Option<Uuid>,
-    /// Index that all new indexes exceed. Set it if the lost cluster accepted writes after the snapshot. [default: the
-    /// snapshot's index]
-    #[arg(long, value_name = "index")]
-    min_index: Option<u64>,
+    /// Number of indexes to skip. If the lost cluster accepted writes after the snapshot, skip more than that many, so
+    /// that indexes do not go back.
+    #[arg(long, value_name = "count", default_value_t = 0)]
+    bump_index: u64,
     /// Snapshot file, or - for standard input.
     file: Vec<OsString>,
 }
@@ -57,7 +58,8 @@ fn bootstrap(args: Args) -> Result<(), CommandError> {
     );
     let mut options = Options::default();
     options.datacenter_id = args.datacenter_id;
-    options.min_index = Index(args.min_index.unwrap_or(0));
+    options.min_index = Index(store.visible_index().0.saturating_add(args.bump_index));
+    let unknown_id = unknown_node_id(&args.data_dir, &store);
     let directory = args.data_dir.display();
     lictor_runtime::bootstrap_directory(&args.data_dir, store, checksum, options)
         .map_err(|refusal| CommandError(format!("Error bootstrapping {directory}: {refusal}")))?;
@@ -65,8 +67,18 @@ fn bootstrap(args: Args) -> Result<(), CommandError> {
     if let Some(left_out) = left_out.filter(|left_out| !left_out.is_empty()) {
         say!("The snapshot was saved by Consul. This unsupported data was skipped: {left_out}");
     }
+    if let Some(id) = unknown_id {
+        complain!("Warning: the snapshot has no node with this server's ID {id}. It may come from another datacenter.");
+    }
     say!("Prepare every other server with the same file, and then start the servers.");
     Ok(())
+}
+
+/// Returns the node ID in a data directory, if the snapshot's catalog lacks that ID.
+fn unknown_node_id(directory: &Path, store: &Store) -> Option<Uuid> {
+    let text = lictor_runtime::read_file(&directory.join("node-id"), 1 << 10).ok()?;
+    let id = Uuid::try_parse_ascii(text.trim_ascii()).ok()?;
+    store.nodes().all(|node| Uuid::try_parse(&node.id) != Ok(id)).then_some(id)
 }
 
 fn checksum(mut file: &File) -> std::io::Result<u64> {

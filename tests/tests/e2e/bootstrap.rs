@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use lictor_tests::agent::Signal;
+use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, cluster_stat, joining, server_of};
 use lictor_tests::{Agent, binary, until};
 
@@ -43,15 +43,19 @@ fn lost_cluster_is_rebuilt_for_its_client_agents() {
     let agent = Agent::start(&joining(client("c1", root), &lost));
     wait_until_ready(&agent);
     save(&agent, root, "saved");
+    agent.put("/v1/agent/service/register", br#"{"Name": "late"}"#);
+    let is_listed = || agent.get("/v1/catalog/services").text().contains("late").then_some(());
+    until("the service is in the catalog", is_listed);
     let id = cluster_stat(&agent, "datacenter_id");
     assert!(bootstrap(root, "lost", &["saved"]).unwrap_err().contains("in use by another agent"));
     lost.end(Signal::KILL);
     assert!(bootstrap(root, "lost", &["saved"]).unwrap_err().contains("already belongs to a Lictor cluster"));
 
-    bootstrap(root, "new", &["-datacenter-id", &id, "-min-index=5000", "saved"]).unwrap();
+    bootstrap(root, "new", &["-datacenter-id", &id, "-bump-index=5000", "saved"]).unwrap();
     let server = Agent::start(&joining(server_of(1, "new", root), &agent));
     assert!(assert_owner(&server, "saved") > 5000);
     assert_owner(&agent, "saved");
+    until("the agent has registered its service again", is_listed);
     until("the file is deleted", || (!root.join("new/agent/bootstrap").exists()).then_some(()));
     server.put("/v1/kv/owner", b"later");
     server.end(Signal::KILL);
@@ -83,6 +87,30 @@ fn servers_never_mix_different_snapshots() {
 }
 
 #[test]
+fn snapshot_is_refused_if_consul_has_run_since() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    save(&Agent::dev(), root, "saved");
+    for folder in ["s1/serf", "s1/raft"] {
+        std::fs::create_dir_all(root.join(folder)).unwrap();
+    }
+    let run_consul = |clock| std::fs::write(root.join("s1/serf/local.snapshot"), format!("clock: {clock}\n")).unwrap();
+    run_consul(1);
+    let log = std::fs::File::create(root.join("s1/raft/raft.db")).unwrap();
+    log.lock().unwrap();
+    assert!(bootstrap(root, "s1", &["saved"]).unwrap_err().contains("in use by another agent"));
+    log.unlock().unwrap();
+    bootstrap(root, "s1", &["saved"]).unwrap();
+    run_consul(2);
+    let mut refused = Process::agent(&server_of(1, "s1", root));
+    assert!(!refused.wait().success());
+    until("the cause is shown", || refused.output().contains("may lack acknowledged writes").then_some(()));
+
+    bootstrap(root, "s1", &["saved"]).unwrap();
+    assert_owner(&Agent::start(&server_of(1, "s1", root)), "saved");
+}
+
+#[test]
 fn bad_input_prepares_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
@@ -90,6 +118,6 @@ fn bad_input_prepares_nothing() {
     let bytes = std::fs::read(root.join("saved")).unwrap();
     std::fs::write(root.join("cut"), &bytes[..bytes.len() / 2]).unwrap();
     assert!(bootstrap(root, "s1", &["cut"]).unwrap_err().starts_with("Error verifying snapshot"));
-    assert!(bootstrap(root, "s1", &["-min-index", &u64::MAX.to_string(), "saved"]).unwrap_err().contains("2^62"));
+    assert!(bootstrap(root, "s1", &["-bump-index", &u64::MAX.to_string(), "saved"]).unwrap_err().contains("2^62"));
     assert!(!root.join("s1/agent").exists());
 }

@@ -26,6 +26,8 @@ pub(super) enum Action {
     MemberReaped(Member),
     /// Reports that these remote servers (in other datacenters) are gone.
     RemoteServersLost(Vec<PeerId>),
+    /// Reports that this client agent has moved to a rebuilt or recovered log, whose catalog may be older.
+    LogReplaced,
     /// Delivers a user event. The event's Lamport time has already been written to disk.
     Deliver(TimedEvent),
     /// Bootstraps raft with these members, all of which have promised to take part.

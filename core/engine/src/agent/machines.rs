@@ -31,6 +31,7 @@ impl Agent {
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
                 Action::MemberReaped(member) => self.leadership.note_member(&self.cx, &member, true),
                 Action::RemoteServersLost(gone) => self.reroute(|attempt| gone.contains(&attempt.to)),
+                Action::LogReplaced => self.services.registrations.handle_restore(self.cx.now),
                 Action::Deliver(event) => self.deliver_event(event),
                 Action::Bootstrap(configuration, log) => self.begin_founding(configuration, log),
                 Action::TransferLeadership if self.raft.is_transferring() => {}

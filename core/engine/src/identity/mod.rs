@@ -127,6 +127,12 @@ pub enum Event {
          directory, and restart this server"
     )]
     SnapshotUnused,
+    /// The named node is in the catalog, but its agent is not in the gossip pool.
+    #[error(
+        "the agent of node {0:?} has not joined this cluster. Start that agent, or the node is removed in a minute with \
+         its services and sessions"
+    )]
+    AgentMissing(String),
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).

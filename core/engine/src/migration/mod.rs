@@ -9,6 +9,7 @@
 //! | `agent/importing` | An import has begun. After a crash, the next start discards `agent/` and repeats the import. |
 //! | `agent/imported` | The import is complete. The last step renames `agent/importing` to this name. |
 //! | `lictor-import` | The hash of Consul's gossip log. If the log differs, Consul has run since the import. |
+//! | `lictor-bootstrap` | The same hash at the time of `lictor snapshot bootstrap`, until the snapshot has been used. |
 
 mod import;
 mod records;
@@ -43,6 +44,8 @@ const RAFT: [&str; 3] = ["raft/raft.db", "raft/wal", "raft/snapshots"];
 
 const IMPORTING: &str = "agent/importing";
 const LAST_RUN: &str = "lictor-import";
+/// The file that records Consul's last run before `lictor snapshot bootstrap`.
+pub const BOOTSTRAP_RUN: &str = "lictor-bootstrap";
 const GUIDE: &str = "docs/guide/moving.md";
 
 /// The reason why an agent must not start on Consul's data directory.
@@ -83,6 +86,12 @@ pub enum Refusal {
          import them again, remove {LAST_RUN}. To start without them, empty the data directory. See {GUIDE}"
     )]
     AlreadyImported,
+    /// Consul has used the directory since it was prepared with a snapshot.
+    #[error(
+        "Consul has run on this directory since `lictor snapshot bootstrap`, so that snapshot may lack acknowledged \
+         writes. Remove agent/bootstrap, and repeat the migration with a new snapshot. See {GUIDE}"
+    )]
+    OutdatedSnapshot,
 }
 
 impl Refusal {
@@ -170,6 +179,13 @@ impl Takeover {
         let bootstraps = config.server && (config.bootstrap.is_some() || config.gossip.bootstrap_expect > 0);
         let abandoned = listing.consul_raft().filter(|_| bootstraps);
         let mut takeover = Self { abandoned, ..Self::default() };
+        if listing.has(BOOTSTRAP_RUN) {
+            if !listing.has(bootstrap::FILE) {
+                takeover.ops.push(FileOp::Remove { file: BOOTSTRAP_RUN.to_owned() });
+            } else if listing.has(LAN_LOG) && read(files, BOOTSTRAP_RUN)? != last_run(files, &listing)? {
+                return Err(Refusal::OutdatedSnapshot);
+            }
+        }
         let was_imported = listing.has(LAST_RUN) && !listing.has(IMPORTING);
         let consul_has_run =
             was_imported && listing.has(LAN_LOG) && read(files, LAST_RUN)? != last_run(files, &listing)?;
@@ -184,7 +200,7 @@ impl Takeover {
         } else if consul_has_run {
             return Err(Refusal::ConsulRanAgain);
         } else if listing.has(IMPORTED) && !listing.has(LAST_RUN) {
-            takeover.record_run(last_run(files, &listing)?);
+            takeover.record_run(LAST_RUN, last_run(files, &listing)?);
         }
         Ok(takeover)
     }
@@ -213,20 +229,33 @@ impl Takeover {
         let leftovers = listing.state_files().filter(|name| *name != IMPORTING);
         self.ops.extend(leftovers.map(|file| FileOp::Remove { file: file.clone() }));
         import::Importer { files, listing, config, takeover: self }.run()?;
-        self.record_run(last_run(files, listing)?);
+        self.record_run(LAST_RUN, last_run(files, listing)?);
         self.ops.push(FileOp::Rename { file: IMPORTING.to_owned(), to: IMPORTED.to_owned() });
         Ok(())
     }
 
-    fn record_run(&mut self, hash: Vec<u8>) {
-        let draft = format!("{LAST_RUN}{UNFINISHED}");
+    fn record_run(&mut self, file: &str, hash: Vec<u8>) {
+        let draft = format!("{file}{UNFINISHED}");
         self.write(&draft, hash);
-        self.ops.push(FileOp::Rename { file: draft, to: LAST_RUN.to_owned() });
+        self.ops.push(FileOp::Rename { file: draft, to: file.to_owned() });
     }
 
     fn write(&mut self, file: &str, bytes: Vec<u8>) {
         self.ops.push(FileOp::Write { file: file.to_owned(), offset: 0, bytes: bytes.into() });
     }
+}
+
+/// Returns the operations that follow those of [`bootstrap::prepare`]. They let an agent detect that Consul has run again.
+///
+/// # Errors
+/// Fails if the directory or Consul's gossip log cannot be read.
+pub fn record_bootstrap<F: Files<Error: Display>>(files: &mut F) -> Result<Vec<FileOp>, Refusal> {
+    let listing = Listing::of(files).map_err(|error| Refusal::Listing(error.to_string()))?;
+    let mut takeover = Takeover::default();
+    if listing.has(LAN_LOG) {
+        takeover.record_run(BOOTSTRAP_RUN, last_run(files, &listing)?);
+    }
+    Ok(takeover.ops)
 }
 
 /// Removes Consul's files from the names that the driver lists for recovery, if the directory has been imported.

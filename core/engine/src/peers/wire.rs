@@ -58,7 +58,7 @@ const PACKET: u8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The magic bytes are missing.
-    #[error("the data is not a Lictor protocol frame")]
+    #[error("the data is not a Lictor protocol frame; the sender may be a Consul agent")]
     Magic,
     /// The message uses a protocol version that this agent does not support.
     #[error(

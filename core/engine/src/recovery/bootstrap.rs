@@ -49,11 +49,11 @@ pub enum Refusal<E> {
     /// The server has a log, or has promised to found a cluster.
     #[error(
         "the server already belongs to a Lictor cluster. To replace that cluster's data, use `lictor snapshot \
-         restore`. To start over, move the subdirectories raft and agent away on every server"
+         restore`. To start over, move agent/, raft/wal-*, raft/snapshot-* and any lictor-import away on every server"
     )]
     HasCluster,
     /// The snapshot's index or [`Options::min_index`] leaves no room for later writes.
-    #[error("the snapshot's index and the minimum index must be below 2^62")]
+    #[error("the snapshot's index, including any increase, must be below 2^62")]
     IndexTooLarge,
 }
 

@@ -257,11 +257,14 @@ impl Reader {
         let ttl = session::Ttl { nanos: nanos.ok_or_else(|| wrong("session", &session.id))?, text: session.ttl };
         let of_services: Vec<_> = session.service_checks.into_iter().map(|check| check.id).collect();
         let lists = session::CheckLists { node: session.node_checks.clone(), service: of_services.clone() };
+        // Consul repeats the default check in `NodeChecks`.
+        let mut seen = std::collections::BTreeSet::new();
+        let checks = session.checks.into_iter().chain(session.node_checks).chain(of_services);
         self.contents.sessions.push(session::Session {
             id,
             name: session.name,
             node: session.node,
-            checks: session.checks.into_iter().chain(session.node_checks).chain(of_services).collect(),
+            checks: checks.filter(|check| seen.insert(check.clone())).collect(),
             lock_delay: Duration::from_nanos(session.lock_delay).min(MAX_LOCK_DELAY),
             behavior,
             check_lists: Some(lists).filter(|lists| !lists.service.is_empty()),

@@ -48,6 +48,7 @@ use crate::config::Config;
 use crate::error::CommitFailure;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId, Term};
+use crate::identity;
 use crate::io::{Notice, ServerEvent};
 use crate::peers::pool_view::PoolView;
 use crate::peers::server_info::ServerInfo;
@@ -242,6 +243,7 @@ impl Leadership {
             match correction {
                 Correction::Command(command) => proposals.push(Proposal::Command(command)),
                 Correction::Change(member, change) => proposals.push(Proposal::Change { member, change }),
+                Correction::Missing(name) => cx.warn(identity::Event::AgentMissing(name)),
                 Correction::SecondBootstrap(name) => cx.notify(Notice::Servers(ServerEvent::SecondBootstrap { name })),
                 Correction::TooOld { name, knows } => {
                     cx.notify(Notice::Servers(ServerEvent::TooOld { name, knows, needed }));

@@ -39,6 +39,9 @@ const SOON: Duration = Duration::from_secs(5);
 /// How long to postpone a full reconciliation of all members while the store is still applying earlier proposals.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// The maximum number of missing agents that one pass reports.
+const MAX_REPORTED_MISSING: usize = 32;
+
 /// The maximum number of commands in one pass.
 const MAX_COMMANDS_PER_PASS: usize = 128;
 
@@ -51,6 +54,8 @@ pub(super) enum Correction {
     Change(String, Change),
     /// Report once that the named server cannot be added, because both it and another server are in bootstrap mode.
     SecondBootstrap(String),
+    /// Report that the agent of the named node is not in the pool, before the node is deregistered.
+    Missing(String),
     /// Report, once, that a server cannot be added because it does not support the active protocol version.
     TooOld {
         /// The server's name.
@@ -163,14 +168,20 @@ impl Reconcile {
         }
         // This also makes a new leader's first pass a full one.
         let restored = self.restored_at.replace(store.restored_at()) != Some(store.restored_at());
+        let mut corrections = Vec::new();
         if self.next_full <= now || restored {
             self.next_full = now + FULL_PASS_INTERVAL;
             self.begin_full_pass(now, cx);
+            let overdue = self
+                .missing
+                .iter()
+                .filter(|(_, since)| (FULL_PASS_INTERVAL..MISSING_FOR).contains(&now.since(**since)));
+            corrections.extend(overdue.take(MAX_REPORTED_MISSING).map(|(name, _)| Correction::Missing(name.clone())));
         }
         if self.due.is_empty() {
             return Vec::new();
         }
-        let (mut corrections, mut changes) = (Vec::new(), false);
+        let mut changes = false;
         for name in std::mem::take(&mut self.due) {
             let command = self.command(now, &name, cx);
             if command.is_none() {

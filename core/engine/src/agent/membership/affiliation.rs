@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::Membership;
 use super::join::JoinContext;
 use super::rivals::Rivals;
+use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::stored::Stored;
@@ -116,6 +117,9 @@ impl Membership {
         }
         if before.log.is_some() && before.log != cluster.log {
             self.router.forget_leader();
+            if !cx.config.server {
+                cx.act(Action::LogReplaced);
+            }
         }
         if self.affiliation.tags != tags {
             self.affiliation.tags = tags;

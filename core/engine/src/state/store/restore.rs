@@ -153,7 +153,13 @@ impl Store {
 
     /// Returns whether a row with this create index comes from the snapshot that the cluster started from.
     pub(crate) fn is_from_bootstrap(&self, create_index: Index) -> bool {
-        create_index < self.restored_at && self.restored_at == Index(self.shift).next()
+        create_index < self.restored_at && self.began_with_snapshot()
+    }
+
+    /// Returns whether the cluster started from a snapshot, and has restored no other since.
+    #[must_use]
+    pub fn began_with_snapshot(&self) -> bool {
+        self.restored_at.0.checked_sub(1) == Some(self.shift)
     }
 
     /// Returns the restore in progress as `(ID, number of chunks, log index of the last step)`. The index is a raw log
