@@ -103,7 +103,9 @@ fn build(plan: &Plan, mut settings: Settings) -> Built {
 
 /// Generates the other cluster's store. It has no settings or ACL records, which could lock the clients out.
 fn draw_store(rng: &mut Rng) -> Store {
-    let Contents { index, nodes, services, checks, sessions, mut entries, .. } = contents::draw(rng);
+    let Contents { index, nodes, mut services, checks, sessions, mut entries, .. } = contents::draw(rng);
+    // The generated addresses are arbitrary text, which DNS cannot serve.
+    services.iter_mut().for_each(|service| service.address.clear());
     entries.push(Entry {
         key: Bytes::from_static(SAVED_KEY),
         value: Bytes::new(),

@@ -43,7 +43,7 @@ fn lost_cluster_is_rebuilt_for_its_client_agents() {
     let agent = Agent::start(&joining(client("c1", root), &lost));
     wait_until_ready(&agent);
     save(&agent, root, "saved");
-    agent.put("/v1/agent/service/register", br#"{"Name": "late"}"#);
+    assert_eq!(agent.ask("PUT", "/v1/agent/service/register", br#"{"Name": "late"}"#).status, 200);
     let is_listed = || agent.get("/v1/catalog/services").text().contains("late").then_some(());
     until("the service is in the catalog", is_listed);
     let id = cluster_stat(&agent, "datacenter_id");
