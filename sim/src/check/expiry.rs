@@ -48,7 +48,7 @@ struct Countdown {
 impl Expiry {
     fn check_change(&mut self, now: Instant, step: &Step, key: &Bytes) -> CheckOutcome {
         let command = if let Some(Command::Expiry(command)) = &step.command { Some(&**command) } else { None };
-        match (step.state.time_left(key), command) {
+        match (step.state.time_left(key).filter(|_| step.state.keys.contains_key(key)), command) {
             (None, _) => {
                 if let (Some(Countdown { length, earliest, .. }), Some(expiry::Command::Advance { .. })) =
                     (self.pending.remove(key), command)
