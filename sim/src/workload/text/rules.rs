@@ -192,7 +192,7 @@ impl Rules {
     fn access(&self, kind: &str, object: &str) -> String {
         let rules = self.effective_rules().into_iter().filter_map(|rule| {
             let meaning = acl::Rule::new(rule.kind, rule.name.unwrap_or_default(), Access::parse(rule.access)?);
-            Some(meaning.for_prefix(self.is_for_prefix(rule)))
+            Some(meaning.for_prefix(rule.name.is_none() || self.is_for_prefix(rule)))
         });
         Rights::new(rules.collect(), Access::Deny).level(kind, object).to_string()
     }
