@@ -49,6 +49,8 @@ pub(super) struct Judge {
     live: Names,
     /// The members that have remote execution disabled.
     disabled: Names,
+    /// The members that advertise remote execution.
+    enabled: Names,
     /// The nodes that should run the job, according to the coordinator's report.
     expected: Names,
     /// The nodes on which the rollout has started the job.
@@ -76,6 +78,7 @@ impl Judge {
             lookup_failed: false,
             matching: Names::new(),
             disabled: Names::new(),
+            enabled: Names::new(),
             expected: Names::new(),
             fired: Names::new(),
             silent_since: BTreeMap::new(),
@@ -161,8 +164,9 @@ impl Judge {
             (_, Ok(Response::Members(members))) => {
                 for member in members.iter().filter(|member| member.status == MemberStatus::Alive) {
                     self.add_live_node(&member.name);
-                    if member.tags.get(EXEC_TAG).is_some_and(|tag| tag != "1") {
-                        self.disabled.insert(member.name.clone());
+                    if let Some(tag) = member.tags.get(EXEC_TAG) {
+                        let names = if tag == "1" { &mut self.enabled } else { &mut self.disabled };
+                        names.insert(member.name.clone());
                     }
                 }
             }
@@ -319,8 +323,9 @@ impl Judge {
             ..summary.clone()
         };
         require!(*summary == expected, "rollouts/summary", [], "the summary is {summary:?}, expected {expected:?}");
-        // The catalog of a remote datacenter does not show which nodes have remote execution enabled.
-        let has_answers = expected.silent.is_empty() || self.is_remote && !self.spec.is_rolling();
+        // A plain job skips silent nodes whose setting is unknown, such as remote agents and agents without a token.
+        let may_skip = !self.spec.is_rolling();
+        let has_answers = expected.silent.iter().all(|node| may_skip && !self.enabled.contains(node));
         // A rollout stays stopped even if the node that timed out reports success later.
         let is_success = has_answers && expected.failed == 0 && expected.unfinished.is_empty() && !self.is_stopped;
         require!(
