@@ -393,6 +393,13 @@ impl Jobs {
     /// Checks a job that was reported as successful. Each target for which `must_answer` returns `true` must have
     /// reported exit code 0.
     pub(crate) fn succeeded(&self, job: u64, must_answer: impl Fn(&str) -> bool) -> CheckOutcome {
+        let has_answer = self.received.keys().any(|run| run.job == job);
+        require!(
+            has_answer || self.expected.get(&job).is_none_or(Vec::is_empty),
+            "exec/success-is-real",
+            [],
+            "the job was reported as successful, although none of its targets answered"
+        );
         for node in self.expected.get(&job).into_iter().flatten().filter(|node| must_answer(node)) {
             let code = self.received.get(&Run { job, node: node.clone() }).and_then(|received| received.code);
             require!(

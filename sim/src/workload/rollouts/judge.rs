@@ -324,7 +324,7 @@ impl Judge {
         };
         require!(*summary == expected, "rollouts/summary", [], "the summary is {summary:?}, expected {expected:?}");
         // A plain job skips silent nodes whose setting is unknown, such as remote agents and agents without a token.
-        let may_skip = !self.spec.is_rolling();
+        let may_skip = !self.spec.is_rolling() && !acknowledged.is_empty();
         let has_answers = expected.silent.iter().all(|node| may_skip && !self.enabled.contains(node));
         // A rollout stays stopped even if the node that timed out reports success later.
         let is_success = has_answers && expected.failed == 0 && expected.unfinished.is_empty() && !self.is_stopped;

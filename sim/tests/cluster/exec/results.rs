@@ -16,8 +16,18 @@ fn silent_node_fails_the_job_if_its_token_was_set_at_run_time() {
     cluster.run(SECOND * 2);
     let mut job = Job::new(shell(), as_root());
     assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
-    assert_eq!(job.statuses(), [("n7", NodeStatus::Silent)]);
-    assert_eq!(job.skipped(), [("n1", "disabled"), ("n8", "no answer"), ("n9", "no answer")]);
+    assert_eq!(job.statuses(), ["n7", "n8", "n9"].map(|node| (node, NodeStatus::Silent)));
+    let gossip = cluster.agent(7).gossip();
+    assert_eq!(gossip.member("n7").unwrap().tags["exec"], "1", "n7 must answer even if another node does");
+}
+
+#[test]
+fn job_fails_if_none_of_its_targets_answers() {
+    let mut cluster = cluster_with(1, |_, config| config.acl.agent_token = None);
+    let mut job = Job::new(shell(), as_root());
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    assert_eq!(job.statuses(), ["n7", "n8", "n9"].map(|node| (node, NodeStatus::Silent)));
+    assert_eq!(job.skipped(), [("n1", "disabled")]);
 }
 
 #[test]

@@ -121,6 +121,11 @@ impl Coordinator {
         for node in &summary.silent {
             match must_answer(node) {
                 true => summary.results.push(NodeResult::new(node, NodeStatus::Silent)),
+                // Skipping every target would report success for a command that ran nowhere.
+                false if summary.acknowledged == 0 => {
+                    let reason = SkipReason::NoAnswer.to_string();
+                    summary.results.push(NodeResult { reason, ..NodeResult::new(node, NodeStatus::Silent) });
+                }
                 false => summary.skipped.push(Skipped::new(node, SkipReason::NoAnswer)),
             }
         }

@@ -162,8 +162,9 @@ impl Summary {
 /// The outcome of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The job succeeded, which means both of the following:
+    /// The job succeeded, which means all of the following:
     ///
+    /// - If the job had targets, at least one node acknowledged it.
     /// - Every node that advertises remote execution acknowledged the job. In a rollout, all nodes must acknowledge it.
     /// - The command succeeded on every node that acknowledged the job.
     Success,
