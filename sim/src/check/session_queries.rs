@@ -12,6 +12,7 @@ use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// Maximum time between a change and the response to a blocking query when there are no faults.
 const BOUND: Duration = Duration::from_secs(23);
@@ -64,7 +65,8 @@ impl Checker for SessionQueries {
         }
         self.blocked.retain(|id, _| world.open_call(*id).is_some());
         let Some(applied) = world.agent(host).map(|agent| agent.store().index()) else { return Ok(()) };
-        let liveness = world.record.liveness_since.map(|since| since + world.settling_time());
+        let discovery = if world.has_client_agents() { world.time_to_see_all() } else { Duration::ZERO };
+        let liveness = world.record.liveness_since.map(|since| since + world.settling_time() + discovery);
         let model = &world.record.model;
         for call in self.blocked.values().filter(|call| call.host == host) {
             let (Some(of), Some((index, _))) = (subject(world, call), blocks(call)) else { continue };
@@ -73,7 +75,7 @@ impl Checker for SessionQueries {
             let since = |liveness| world.record.committed_at(change).max(call.invoked).max(liveness);
             let may_block = !is_stale(call) && liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
             require!(
-                may_block,
+                may_block || exempts("session/no-missed-wake-up", world.may_miss_primary_since(call.invoked)),
                 "session/no-missed-wake-up",
                 [Host(host), Applied(change)],
                 "missed wake-up: a blocking query for sessions with index {index} is still blocked on {}, although its \
@@ -88,6 +90,10 @@ impl Checker for SessionQueries {
         let (Some(of), Answer::Reply(Ok(Response::Sessions(read)))) = (subject(world, call), answer) else {
             return Ok(());
         };
+        // The down policy of a secondary datacenter can hide all sessions, and end a blocking query.
+        if exempts("session/no-spurious-wake-up", world.may_miss_primary_since(call.invoked)) {
+            return Ok(());
+        }
         let sessions = &world.record.model.sessions;
         let high = world.record.model.applied();
         let Some((index, wait)) = blocks(call) else { return Ok(()) };

@@ -130,7 +130,8 @@ enum Stage {
 }
 
 impl LockClients {
-    /// Creates the workload. Each client has a second connection, on which it renews its session.
+    /// Creates the workload. Each client has a second connection, on which it renews its session. The first client
+    /// watches sessions on a third.
     fn boxed(plan: &LockClientsPlan) -> Box<dyn Workload> {
         let client = |(number, plan): (usize, &LockClientPlan)| LockClient {
             plan: plan.clone(),
@@ -148,10 +149,10 @@ impl LockClients {
             switches_percent: 3,
         };
         let steps = plan.clients.iter().map(|it| habits(it, if it.retries_eagerly { EAGER_MS } else { it.step_ms }));
-        let renewals = plan.clients.iter().map(|it| habits(it, RENEWAL_MS));
+        let background = plan.clients.iter().chain(plan.clients.first()).map(|it| habits(it, RENEWAL_MS));
         let all = plan.clients.iter().enumerate().map(client).collect();
         let traffic = Self { plan: plan.clone(), all, resources: Resources::default(), counts: Locked::default() };
-        Clients::with_habits(traffic, steps.chain(renewals))
+        Clients::with_habits(traffic, steps.chain(background))
     }
 
     /// Picks a lock, or occasionally a key that the other workloads write.
@@ -280,6 +281,12 @@ impl Traffic for LockClients {
         let now = world.now();
         let request = if now < client.paused_until {
             None
+        } else if connection == 2 * self.all.len() {
+            let read = read_options(rng, client.listed);
+            Some(match pick_session(world, rng).filter(|_| rng.one_in(3)) {
+                Some(id) => Sessions::Info { id, read }.into(),
+                None => Sessions::List { read }.into(),
+            })
         } else if connection != n {
             let due = client.session.filter(|lease| (lease.renews_at..lease.until).contains(&now));
             due.map(|lease| Sessions::Renew { id: lease.id.to_string() }.into())
@@ -476,6 +483,13 @@ fn lock_request(world: &mut World, rng: &mut Rng, verb: Verb, key: Bytes, sessio
     }
     let mode = if verb == Verb::Lock { PutMode::Acquire(session) } else { PutMode::Release(session) };
     Kv::Put { key, value, flags, mode }.into()
+}
+
+/// Picks the ID of a lock client's session, or occasionally of any session.
+fn pick_session(world: &World, rng: &mut Rng) -> Option<String> {
+    let is_any = rng.one_in(4);
+    let sessions: Vec<_> = world.record.model.sessions.alive().filter(|it| is_any || it.name == SESSION_NAME).collect();
+    (!sessions.is_empty()).then(|| rng.pick(&sessions).id.to_string())
 }
 
 /// Draws the options of a read, which blocks unless `index` is 0.
