@@ -4,7 +4,7 @@
 //! must soon reach the catalog. This checker measures the time taken, because periodic full syncs eventually deliver
 //! both kinds of update even if the fast path is broken.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Service;
@@ -19,7 +19,7 @@ use super::catalog::{checks_agree, written_nodes};
 use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::fault::Severity;
-use crate::kernel::{OpenCall, World};
+use crate::kernel::{Answer, OpenCall, World};
 use crate::plan::Plan;
 use crate::require;
 use crate::tally::exempts;
@@ -101,10 +101,7 @@ impl Propagation {
         }
         let Some(leader) = world.leader().and_then(|leader| world.agent(leader)).filter(|_| world.is_calm_since(now))
         else {
-            self.excuse(
-                all,
-                if now < Instant::ZERO + STARTUP && world.plan.is_flawless() { now } else { now + AFTER_FAILURE },
-            );
+            self.excuse(all, if world.plan.is_flawless() { now } else { now + AFTER_FAILURE });
             return Ok(());
         };
         for (host, agent) in world.agents() {
@@ -113,7 +110,10 @@ impl Propagation {
             let earlier = self.differences.remove(&host);
             let Err(why) = in_catalog(leader.store(), &world.hosts[host].config.name, agent) else { continue };
             let mut since = earlier.filter(|(known, _)| *known == why).map_or(now, |(_, since)| since);
-            if exempts("gossip/catalog-in-time", since + REGISTRATION <= now && since <= self.excused_until[host]) {
+            if exempts(
+                "gossip/catalog-in-time",
+                since + REGISTRATION <= now && (since <= self.excused_until[host] || has_twins(agent)),
+            ) {
                 since = now;
             }
             require!(
@@ -205,6 +205,11 @@ impl Checker for Propagation {
         Ok(())
     }
 
+    /// Covers the writes that were delayed, or routed through another datacenter.
+    fn handle_answer(&mut self, world: &mut World, id: CallId, open: &OpenCall, _: &Answer) -> CheckOutcome {
+        self.handle_call(world, id, open)
+    }
+
     fn handle_outputs(&mut self, world: &mut World, _: usize) -> CheckOutcome {
         if world.now() < self.next_sample || world.plan.pool.as_ref().is_none_or(|pool| pool.sync_ms == 0) {
             return Ok(());
@@ -216,6 +221,14 @@ impl Checker for Propagation {
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
         self.check_pool(world)
     }
+}
+
+/// Returns whether an agent has IDs that differ only in case. The catalog has a single row for such IDs.
+fn has_twins(agent: &Agent) -> bool {
+    let services = agent.local().services().map(|service| (true, service.id.to_lowercase()));
+    let checks = agent.local().checks().map(|check| (false, check.id.to_lowercase()));
+    let mut seen = BTreeSet::new();
+    !services.chain(checks).all(|id| seen.insert(id))
 }
 
 /// Returns the name, port and tags of each service. Tags are omitted if the catalog is allowed to override them,
