@@ -292,8 +292,13 @@ impl Judge<'_> {
                 }
                 Err(_) => (service.address.trim_end_matches('.').to_owned(), Vec::new()),
             };
-            let is_invalid = |label: &str| label.is_empty() || label.len() > 63 || label.starts_with('-');
-            if target.contains(' ') || target.split('.').any(is_invalid) {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            let is_label = |label: &str| {
+                (1..=63).contains(&label.len())
+                    && !label.starts_with('-')
+                    && label.strip_prefix('*').unwrap_or(label).bytes().all(is_allowed)
+            };
+            if target.len() > 253 || !target.split('.').all(is_label) {
                 continue;
             }
             let warns = checks.iter().any(|check| check.status == "warning");
