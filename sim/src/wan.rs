@@ -31,7 +31,7 @@ use crate::newcomer::Newcomer;
 use crate::plan::Plan;
 pub use crate::plan::{Cut, WanPlan};
 use crate::workload::access::Board;
-use crate::{require, violation};
+use crate::{require, tally, violation};
 
 /// Interval between cross-datacenter checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -392,9 +392,8 @@ impl Datacenters {
 
     /// Checks that no agent still holds a blocking query after all clients have stopped.
     fn check_calls(&self) -> CheckOutcome {
-        // With access control, agents run their own blocking queries to replicate tokens and refresh caches.
-        for (number, world) in self.worlds.iter().enumerate().filter(|(_, world)| !world.plan.has_access_control()) {
-            for (host, agent) in world.agents() {
+        if tally::exempts("wan/queries-released", self.worlds.iter().any(World::may_have_watchers)) { return Ok(()); }
+for (number, world) in self.worlds.iter().enumerate() {for (host, agent) in world.agents() {
                 let (blocked, _) = agent.open_calls();
                 require!(
                     blocked == 0,

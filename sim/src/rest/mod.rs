@@ -1,24 +1,22 @@
 //! Sends the calls of workloads through the HTTP translation of [`lictor_api`].
 //!
-//! A [`Client`] encodes a workload's call as an HTTP request. The translation turns the request back into a call, which
+//! An [`Exchange`] encodes a workload's call as an HTTP request. The translation turns the request back into a call, which
 //! the agent serves. Checkers see the original call, so they detect a parser that changes the call's meaning. The
-//! client then compares the HTTP response with the agent's reply. The encoder and the expected responses share no code
+//! exchange then compares the HTTP response with the agent's reply. The encoder and the expected responses share no code
 //! with `lictor_api`.
 
 mod request;
 mod response;
 
-use std::collections::BTreeMap;
+
 
 use bytes::Bytes;
 use lictor_api::{Api, Options, Peer, Question, Translation};
 use lictor_core::api::{Call, Reply};
 use lictor_core::config::Config;
-use lictor_core::id::CallId;
 use lictor_core::rng::Rng;
 
-use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Answer, Ask, CheckOutcome, OpenCall, World};
+use crate::kernel::CheckOutcome;
 use crate::{require, violation};
 pub(crate) use request::Draft;
 
@@ -97,59 +95,3 @@ impl Exchange {
     }
 }
 
-/// The HTTP layer that a workload's simulated clients share. Only some of the clients send their calls through HTTP,
-/// depending on the seed.
-#[derive(Debug, Default)]
-pub(crate) struct Client {
-    /// A random number generator for each client that uses HTTP. It chooses among the equivalent ways to encode a
-    /// request.
-    styles: Vec<Option<Rng>>,
-    open: BTreeMap<CallId, Exchange>,
-    /// The number of responses that were checked.
-    pub(crate) responses: u64,
-}
-
-impl Client {
-    /// Creates the HTTP client, and selects about half of the workload's `clients` to use it. The selection uses a
-    /// separate random stream, so it does not affect which requests the clients send.
-    pub(crate) fn new(world: &World, clients: usize) -> Self {
-        let style = |client| {
-            let mut rng = world.rng("http", client);
-            rng.percent(50).then_some(rng)
-        };
-        Self { styles: (0..clients).map(style).collect(), ..Self::default() }
-    }
-
-    /// Sends a call like [`World::ask`]. If `client` was chosen to use HTTP, the call goes through the HTTP
-    /// translation. Requests that the encoder does not support are always sent directly.
-    pub(crate) fn ask(
-        &mut self,
-        world: &mut World,
-        host: usize,
-        client: usize,
-        ask: Ask,
-    ) -> Result<Option<CallId>, String> {
-        let (ask, config) = (ask.by(client), &world.hosts[host].config);
-        let intent = ask.call_at(config);
-        let Some(draft) =
-            self.styles[client].as_mut().and_then(|rng| request::encode(rng, &intent, &config.datacenter))
-        else {
-            return Ok(world.ask(host, ask));
-        };
-        let exchange = Exchange::new(config, draft)?;
-        exchange.check_options(&intent, &config.datacenter)?;
-        world.log_line(&format!("client {client} sends `{}`", exchange.line));
-        let id = world.ask(host, ask.served_as(exchange.call()));
-        self.open.extend(id.map(|id| (id, exchange)));
-        Ok(id)
-    }
-
-    /// Checks the HTTP response to a completed call, if the call went through HTTP.
-    pub(crate) fn check(&mut self, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
-        if let (Some(exchange), Answer::Reply(reply)) = (self.open.remove(&id), answer) {
-            exchange.respond(&call.call, reply)?;
-            self.responses += 1;
-        }
-        Ok(())
-    }
-}
