@@ -77,6 +77,7 @@ impl Registrations {
             return Err(Error::BadDefinition(text));
         }
         let id = id_of(service);
+        self.check_capacity_for_checks(usize::from(enable && self.registry.check(&id).is_none()))?;
         if enable && self.registry.check(&id).is_some_and(|check| check.source != StatusSource::Maintenance) {
             // An ordinary check is using the ID, so remove it. The maintenance state file overwrites that check's file.
             self.remove_check(&id);
@@ -94,7 +95,6 @@ impl Registrations {
                 Ok(self.remove_check(&id))
             }
             (true, None) => {
-                self.check_capacity_for_checks(1)?;
                 self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: true });
                 self.put_maintenance(now, service, reason, token);
                 let (service, reason, token) = (service.to_owned(), reason.to_owned(), token.to_owned());

@@ -26,6 +26,7 @@ pub(crate) fn edge_cases(rng: &mut Rng) -> CheckOutcome {
     slow_disk(rng, config.clone())?;
     queued_runs(rng, config.clone())?;
     alias_chain(rng, config.clone())?;
+    maintenance_over_the_limit(rng, config.clone())?;
     shared_watches(rng, config)?;
     logged_output(rng)
 }
@@ -172,5 +173,16 @@ fn logged_output(rng: &mut Rng) -> CheckOutcome {
     let message = RegistrationEvent::Changed { check, status, output }.to_string();
     let is_quoted = message.ends_with(&format!(": {}", shortened(&text, 512)));
     require!(is_quoted, "local/log", "an output of {} bytes is logged as {message:?}", text.len());
+    Ok(())
+}
+
+/// Checks that maintenance mode replaces an ordinary check with its ID, even if the agent started with too many checks.
+fn maintenance_over_the_limit(rng: &mut Rng, mut config: Config) -> CheckOutcome {
+    config.local.checks = 1;
+    let checks = ["a", "_node_maintenance"].map(|id| CheckDefinition { ttl: SECOND, ..named(id) });
+    let mut local = start(rng, config, checks.into());
+    same!("local/reply", local.set_node_maintenance(START, true, ("", "")).err(), None, "the error");
+    let kinds: BTreeMap<_, _> = local.checks().map(|check| (&*check.id, &*check.kind)).collect();
+    same!("local/checks", kinds, BTreeMap::from([("_node_maintenance", "maintenance"), ("a", "ttl")]), "the checks");
     Ok(())
 }
