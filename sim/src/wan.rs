@@ -392,8 +392,11 @@ impl Datacenters {
 
     /// Checks that no agent still holds a blocking query after all clients have stopped.
     fn check_calls(&self) -> CheckOutcome {
-        if tally::exempts("wan/queries-released", self.worlds.iter().any(World::may_have_watchers)) { return Ok(()); }
-for (number, world) in self.worlds.iter().enumerate() {for (host, agent) in world.agents() {
+        if tally::exempts("wan/queries-released", self.worlds.iter().any(World::may_have_watchers)) {
+            return Ok(());
+        }
+        for (number, world) in self.worlds.iter().enumerate() {
+            for (host, agent) in world.agents() {
                 let (blocked, _) = agent.open_calls();
                 require!(
                     blocked == 0,

@@ -221,8 +221,8 @@ impl Answer {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     next: u64,
-/// Whether a call may have left an agent with a blocking query of its own, for its cache or an alias check.
-may_be_watched: bool,
+    /// Whether a call may have left an agent with a blocking query of its own, for its cache or an alias check.
+    may_be_watched: bool,
     open: BTreeMap<CallId, OpenCall>,
     /// Calls that have ended but whose senders have not been notified yet.
     ended: VecDeque<(CallId, OpenCall, Answer)>,
@@ -283,7 +283,7 @@ impl World {
         }
         self.stats.calls += u64::from(matches!(caller, Caller::Workload(_)));
         self.calls.may_be_watched |= matches!(call.request, Request::Cached(_) | Request::Agent(_));
-self.calls.next += 1;
+        self.calls.next += 1;
         let (id, floor) = (CallId(self.calls.next), self.record.reads.highest());
         self.note(Mark::Call, id.0);
         self.trace.bytes(&wire::encode(&call.request));
@@ -506,10 +506,12 @@ self.calls.next += 1;
     }
 
     /// Returns whether a client or an agent may still need a blocking query. With access control, agents run such queries
-/// to replicate tokens.
-pub(crate) fn may_have_watchers(&self) -> bool { self.calls.may_be_watched || !self.calls.open.is_empty() || self.plan.has_access_control() }
+    /// to replicate tokens.
+    pub(crate) fn may_have_watchers(&self) -> bool {
+        self.calls.may_be_watched || !self.calls.open.is_empty() || self.plan.has_access_control()
+    }
 
-/// Returns the open call with this ID, if there is one.
+    /// Returns the open call with this ID, if there is one.
     #[must_use]
     pub fn open_call(&self, id: CallId) -> Option<&OpenCall> {
         self.calls.open.get(&id)

@@ -8,8 +8,6 @@
 mod request;
 mod response;
 
-
-
 use bytes::Bytes;
 use lictor_api::{Api, Options, Peer, Question, Translation};
 use lictor_core::api::{Call, Reply};
@@ -94,4 +92,3 @@ impl Exchange {
         Ok(())
     }
 }
-
