@@ -22,7 +22,7 @@
 mod outside;
 mod witness;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use lictor_core::api::kv::{PutMode, Request};
@@ -366,19 +366,23 @@ impl<'a> Search<'a> {
             .expect("an operation's start event should precede its end event");
         let bit = 1_u128 << slot;
         let mut seen: BTreeSet<Configuration> = self.configurations.iter().copied().collect();
-        let mut open: Vec<Configuration> = std::mem::take(&mut self.configurations);
+        // A breadth-first search tends to reach each state with the fewest unknown writes first.
+        let mut open = VecDeque::from(std::mem::take(&mut self.configurations));
         let mut over = Vec::new();
         if self.steps[step].is_vague {
             over.extend(open.iter().filter(|configuration| configuration.linearized & bit == 0));
         }
-        while let Some(configuration) = open.pop() {
+        while let Some(configuration) = open.pop_front() {
             if configuration.linearized & bit != 0 {
                 over.push(Configuration { linearized: configuration.linearized & !bit, ..configuration });
                 continue;
             }
             self.next_configurations(configuration, |next| {
-                if seen.insert(next) {
-                    open.push(next);
+                // A state that differs only in having used fewer unknown writes allows everything that `next` allows.
+                let cheapest = Configuration { deletes_used: 0, replacements_used: 0, ..next };
+                if seen.range(cheapest..=next).all(|other| other.replacements_used > next.replacements_used) {
+                    seen.insert(next);
+                    open.push_back(next);
                 }
             });
             if seen.len() > self.limit {
