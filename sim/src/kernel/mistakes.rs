@@ -57,9 +57,13 @@ impl World {
     }
 
     /// Returns whether the cluster has recovered from all earlier mistakes, and can survive the loss of a server.
+    /// The defenses need a cluster identity, which exists only after all agents have been upgraded to protocol 11.
     pub(crate) fn can_survive_mistake(&self) -> bool {
-        let is_settled =
-            |host: usize| self.hosts[host].left_for_good || self.is_ready(host) && !self.has_outdated_entries(host);
+        let has_identity = |host: usize| self.agent(host).is_some_and(|agent| agent.view().identity().log_id.is_some());
+        let is_settled = |host: usize| {
+            self.hosts[host].left_for_good
+                || self.is_ready(host) && has_identity(host) && !self.has_outdated_entries(host)
+        };
         !self.mistakes.is_busy && self.has_spare_server() && (0..self.hosts.len()).all(is_settled)
     }
 

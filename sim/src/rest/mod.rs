@@ -10,7 +10,7 @@ mod response;
 
 use bytes::Bytes;
 use lictor_api::{Api, Options, Peer, Question, Translation};
-use lictor_core::api::{Call, Reply};
+use lictor_core::api::{Call, Reply, Request};
 use lictor_core::config::Config;
 use lictor_core::rng::Rng;
 
@@ -56,7 +56,7 @@ impl Exchange {
     pub(crate) fn of(rng: &mut Rng, config: &Config, intent: &Call) -> Result<Option<Self>, String> {
         let Some(draft) = request::encode(rng, intent, &config.datacenter) else { return Ok(None) };
         let exchange = Self::new(config, draft)?;
-        exchange.check_options(intent, &config.datacenter)?;
+        exchange.check_options(intent, config)?;
         Ok(Some(exchange))
     }
 
@@ -76,12 +76,20 @@ impl Exchange {
     /// Checks that a call keeps its datacenter, token and read options when it is encoded as HTTP and parsed again.
     /// Other checkers would rarely notice a lost option. For example, if `?stale` were lost, the resulting linearizable
     /// read would still be valid.
-    fn check_options(&self, intent: &Call, datacenter: &str) -> CheckOutcome {
+    fn check_options(&self, intent: &Call, config: &Config) -> CheckOutcome {
         let options = |call: &Call| {
             let token = call.token.clone().filter(|token| !token.is_empty());
-            (call.datacenter.as_deref().unwrap_or(datacenter).to_owned(), token, call.request.read_options().cloned())
+            (
+                call.datacenter.as_deref().unwrap_or(&config.datacenter).to_owned(),
+                token,
+                call.request.read_options().cloned(),
+            )
         };
-        let (intended, parsed) = (options(intent), options(&self.question.call));
+        let (mut intended, parsed) = (options(intent), options(&self.question.call));
+        // The legacy ACL endpoints ignore `?dc`.
+        if let (Request::Acl(_), Some(primary)) = (&intent.request, &config.acl.datacenter) {
+            intended.0.clone_from(primary);
+        }
         require!(
             intended == parsed,
             "http/options-kept",

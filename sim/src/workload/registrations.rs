@@ -179,7 +179,7 @@ impl Traffic for RegistrationClients {
             Request::Agent(agent::Request::RegisterService(service)) => note_port(service.id, Some(service.port)),
             Request::Agent(agent::Request::DeregisterService { id }) => note_port(id, None),
             Request::Agent(agent::Request::NodeMaintenance { enable, .. }) => {
-                note(&mut self.maintained[call.host], enable, is_done)
+                note(&mut self.maintained[call.host], enable, is_done);
             }
             Request::Event(_) => self.calls.events_fired += u64::from(is_done),
             _ => {}
@@ -232,7 +232,7 @@ impl Workload for RegistrationClients {
         match (&call.call.request, answer) {
             (_, Answer::Reply(Ok(Response::Events(listed)))) => return self.receive_events(world, &call, &listed),
             (Request::Event(event::Request::List { .. }), _) => {
-                world.set_timer(Duration::from_secs(1), call.host as u64)
+                world.set_timer(Duration::from_secs(1), call.host as u64);
             }
             (Request::Txn(_), answer) => {
                 let is_done = matches!(answer, Answer::Reply(Ok(Response::Txn(outcome))) if outcome.faults.is_empty());

@@ -215,7 +215,7 @@ impl Traffic for Upgrade {
             Answer::Reply(Ok(_))
                 if Protocol::needed_by(&call.call.request) > self.from || call.attribution.is_some() =>
             {
-                self.steps.done += 1
+                self.steps.done += 1;
             }
             Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
             _ => {}
@@ -258,7 +258,8 @@ impl Workload for Upgrade {
 
     /// Provisions some wiped servers with the previous build, as if from an old image.
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
-        let is_new_server = change == HostChange::Wiped && world.hosts[host].config.server;
+        // The previous build has no defense against the operator's mistakes.
+        let is_new_server = change == HostChange::Wiped && world.hosts[host].config.server && !world.mistakes.has_begun;
         let in_force = world.record.model.needed_at(world.record.raft.commit());
         if is_new_server && world.phase() == Phase::Faults && in_force > self.from && !self.rng.one_in(4) {
             world.hosts[host].config.protocol = self.from;

@@ -180,7 +180,7 @@ pub(super) fn long_reads(rng: &mut Rng) -> CheckOutcome {
     let (keys, size) = *rng.pick(&[(LONG - 1, 0), (LONG, 0), (4, 1 << 18), (4, (1 << 18) - 1), (300, 1), (9, 1)]);
     let threshold = *rng.pick(&[None, Some(keys), Some(keys), Some(keys + 1)]);
     let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
-        (config.limits.offload_rows, config.limits.txn_ops) = (threshold, LONG)
+        (config.limits.offload_rows, config.limits.txn_ops) = (threshold, LONG);
     })?;
     cluster.must(0, transaction((0..keys).map(|number| op(Verb::Set, &format!("p/{number}"), size))))?;
     let read = ReadOptions::default;

@@ -389,13 +389,13 @@ impl Cluster {
                     self.messages.push((host_at(to), envelope.body));
                 }
                 Output::MessageAbroad { to, envelope, .. } if self.has_wan_link(host, to) => {
-                    self.send_message(host, host_at(to), envelope)
+                    self.send_message(host, host_at(to), envelope);
                 }
                 Output::Datagram { to, bytes } => self.send_packet(host, false, Transmit::Datagram { to, bytes }),
                 Output::Stream { to, bytes } => self.send_packet(host, false, Transmit::Stream { to, bytes }),
                 Output::Wan(transmit) => self.send_packet(host, true, transmit),
                 Output::Authenticate(encryption) if host == US => {
-                    self.connection_keys = encryption.keyring.keys().to_vec()
+                    self.connection_keys = encryption.keyring.keys().to_vec();
                 }
                 Output::Discover { command: text } | Output::Resolve { name: text } => self.lookups.push(text),
                 Output::Fetch(fetch) => self.fetches.push(fetch),

@@ -206,7 +206,7 @@ impl Test {
                     require!(self.reports_full != was_full, "follower/full-disk", "{notice:?} is repeated");
                 }
                 Output::Notice(Notice::Snapshot(SnapshotEvent::Refused { .. })) => {
-                    exercised!("storage/follower: snapshots refused")
+                    exercised!("storage/follower: snapshots refused");
                 }
                 Output::Notice(Notice::Snapshot(SnapshotEvent::NoRoom)) => self.paused_until = self.now + PAUSE,
                 Output::Message { envelope: Envelope { body: Body::Raft(message), .. }, .. } => {

@@ -224,7 +224,15 @@ impl Checker for Filters {
             }
             let may_wait = matches!(request, Request::Cached(_)) || world.hosts[host].config.acl.is_on();
             let is_late = blocked.overdue.is_some_and(|(_, overdue)| !may_wait || overdue >= WAKE_WITHIN);
-            if exempts("filter/no-missed-wake-up", is_late && Window::of(world, call).may_hide()) {
+            // Before protocol 9, a service's tags are not part of its checks, so a change of the tags wakes no query.
+            let has_only_new_tags = || {
+                Window::of(world, call).state_at(blocked.index).protocol < Protocol::V9
+                    && state.read(request.unwrapped()).is_some_and(|found| found.changed <= blocked.index)
+            };
+            if exempts(
+                "filter/no-missed-wake-up",
+                is_late && (Window::of(world, call).may_hide() || has_only_new_tags()),
+            ) {
                 released.push(*id);
                 continue;
             }

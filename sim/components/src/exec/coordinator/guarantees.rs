@@ -108,10 +108,10 @@ impl Observer {
         self.sent.push(purpose.clone());
         match purpose {
             Purpose::CreateSession => {
-                require!(!options.dry_run && !case.has_old_announcer(), RULE, "the job must not start")
+                require!(!options.dry_run && !case.has_old_announcer(), RULE, "the job must not start");
             }
             Purpose::Services(_) if case.is_remote() && !options.dry_run && !case.names_targets() => {
-                require!(case.nodes.len() <= MAX_REMOTE_LOOKUPS, RULE, "too many remote lookups")
+                require!(case.nodes.len() <= MAX_REMOTE_LOOKUPS, RULE, "too many remote lookups");
             }
             Purpose::Renew => self.renewed_at = Some(now),
             Purpose::Collect => self.collected_at = Some(now),
@@ -162,7 +162,7 @@ impl Observer {
         const RULE: &str = "coordinator/events";
         match event {
             CoordinatorEvent::Skipped(it) => {
-                same!(RULE, Some(it.reason), case.skip_reason(&case.nodes[&it.node]), "{it:?}")
+                same!(RULE, Some(it.reason), case.skip_reason(&case.nodes[&it.node]), "{it:?}");
             }
             CoordinatorEvent::Expected { nodes, certain } => {
                 require!(!certain || !case.hides_members && !case.is_remote(), RULE, "the targets are not certain");
