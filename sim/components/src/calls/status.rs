@@ -92,7 +92,7 @@ pub(super) fn statistics(rng: &mut Rng) -> CheckOutcome {
 }
 
 fn check_members(cluster: &mut Cluster, host: usize, servers: usize) -> CheckOutcome {
-    let addresses = Response::Peers((0..servers).map(|at| address(at)).collect());
+    let addresses = Response::Peers((0..servers).map(address).collect());
     same!("status/peers", cluster.must(host, status::Request::Peers)?, addresses, "the peers on host {host}");
     let count = cluster.agents[host].view().servers().voter_count();
     same!("status/peers", count, if host < servers { servers } else { 0 }, "the servers in the view of host {host}");

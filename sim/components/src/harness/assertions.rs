@@ -15,7 +15,7 @@ macro_rules! violation {
 /// Returns a `violation!` from the enclosing function unless the condition holds.
 macro_rules! require {
     ($holds:expr, $($violation:tt)+) => {
-        if !$holds {
+        if std::ops::Not::not($holds) {
             return Err(violation!($($violation)+));
         }
     };

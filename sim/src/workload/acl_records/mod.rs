@@ -175,7 +175,7 @@ impl Traffic for Administrators {
                     "acl/reply-matches-model",
                     [],
                     "{request:?} returned {reply:?}, expected {expected:?}"
-                )
+                );
             }
             _ => {}
         }
