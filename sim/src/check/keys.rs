@@ -90,8 +90,9 @@ impl Checker for Keys {
         // An agent without the cluster's state forwards or holds the query, so its own store does not wake it.
         let has_state = world.agent(call.host).is_some_and(|agent| agent.raft().has_state());
         // A server of a secondary datacenter may have to resolve the token before it answers.
+        // `Wakes` checks its queries with an allowance for that.
         if let Some(op) = call.op.filter(|_| is_blocking && has_state)
-            && !tally::exempts("watch/no-missed-wake-up", world.plan.is_secondary())
+            && !world.plan.is_secondary()
         {
             self.blocked[call.host].push((id, op));
         }

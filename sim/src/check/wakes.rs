@@ -7,12 +7,52 @@ use std::sync::Arc;
 use lictor_core::api::catalog::Node;
 use lictor_core::api::{Consistency, Read, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
-use lictor_core::store::{Store, StoreQuery};
+use lictor_core::time::{Duration, Instant};
+use lictor_model::State;
 
+use super::window::{Window, sees_everything};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
+
+/// The maximum delay before a blocking query wakes after its result changes. Only cached queries and queries that need
+/// token resolution are allowed this delay. Server pauses do not count toward it.
+const WAKE_WITHIN: Duration = Duration::from_secs(3);
+
+/// The cap on the time between two steps of a host, when that time is counted toward `WAKE_WITHIN`. A longer gap may
+/// mean that the host was paused.
+const LONGEST_GAP: Duration = Duration::from_millis(200);
+
+/// The time of a server's last step, and how long the server has run since a blocked query's result changed.
+#[derive(Debug, Default)]
+pub(super) struct Overdue(Option<(Instant, Duration)>);
+
+impl Overdue {
+    /// Records whether the result now differs from the one that the client has.
+    pub(super) fn set(&mut self, now: Instant, has_changed: bool) {
+        self.0 = self.0.or(Some((now, Duration::ZERO))).filter(|_| has_changed);
+    }
+
+    /// Counts a step of the server, and returns whether the query should have woken by now.
+    pub(super) fn is_late(&mut self, now: Instant, may_wait: bool) -> bool {
+        let Some((last, overdue)) = &mut self.0 else { return false };
+        *overdue += now.since(*last).min(LONGEST_GAP);
+        *last = now;
+        !may_wait || *overdue >= WAKE_WITHIN
+    }
+}
+
+/// Returns the state of the server that received `call`, if that server can serve the call without another server.
+pub(super) fn own_state<'a>(world: &'a World, call: &OpenCall) -> Option<&'a State> {
+    let host = &world.hosts[call.host];
+    let agent =
+        host.agent.as_ref().filter(|it| host.config.server && host.leaving.is_none() && it.raft().has_state())?;
+    let state: &State = world.record.model.at(agent.store().index());
+    let has_token = call.call.token.as_ref().is_some_and(|secret| state.acl.token(secret).is_some());
+    (has_token || !host.config.acl.is_on()).then_some(state)
+}
 
 /// A checker for stale blocking queries on servers.
 #[derive(Debug, Default)]
@@ -23,17 +63,16 @@ pub(crate) struct Wakes {
 /// A query that is currently blocked.
 #[derive(Debug)]
 struct Blocked {
-    host: usize,
-    request: Request,
     /// The result that the query would have returned when it began to block.
     shown: Reply,
-    /// The index up to which the result is known to be unchanged.
-    up_to: Index,
+    /// The server's applied index at the last comparison.
+    compared: Index,
+    overdue: Overdue,
 }
 
-/// Evaluates a request on the store. Returns the index of the result's last change, together with the result.
-fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
-    let mut answer = StoreQuery::of(request).and_then(|query| store.read(query))?;
+/// Evaluates a request on the model. Returns the index of the result's last change, together with the result.
+fn shown(state: &State, request: &Request) -> Option<(Index, Reply)> {
+    let mut answer = state.read(request)?;
     // A node's modify index changes when its checks change, but such a change wakes only the queries that read those
     // checks.
     let forget = |node: &mut Arc<Node>| Arc::make_mut(node).modify_index = Index(0);
@@ -41,9 +80,6 @@ fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
         Ok(Response::Nodes(Read { value: found, .. })) => found.iter_mut().for_each(forget),
         Ok(Response::NodeServices(Read { value: Some(found), .. })) => forget(&mut found.node),
         Ok(Response::Instances(Read { value: found, .. })) => {
-            found.iter_mut().for_each(|instance| forget(&mut instance.node));
-        }
-        Ok(Response::HealthOf(Read { value: found, .. })) => {
             found.iter_mut().for_each(|instance| forget(&mut instance.node));
         }
         // This index advances with every log entry.
@@ -56,26 +92,19 @@ fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
 impl Checker for Wakes {
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         let request = &call.call.request;
-        // The filter checker covers `Refined` reads, whose results do not depend on the store alone.
-        let Some(read) = request.read_options().filter(|_| !matches!(request, Request::Refined(_))) else {
+        let Some(read) = request.read_options() else { return Ok(()) };
+        let blocks = read.index > Index(0) && read.consistency == Consistency::Stale;
+        // The filter checker covers these.
+        let is_list = matches!(request, Request::Refined(_) | Request::Health(_));
+        if !blocks || is_list || call.remote.is_some() || !sees_everything(world, call) {
+            return Ok(());
+        }
+        // A lagging server's result may be older than the one that the client already has.
+        let Some(state) = own_state(world, call).filter(|state| state.visible_index() >= read.index) else {
             return Ok(());
         };
-        let blocks = read.index > Index(0) && read.consistency == Consistency::Stale;
-        let config = &world.hosts[call.host].config;
-        // A client agent forwards the query, and access control may hide a change.
-        if !blocks || !config.server || config.acl.is_on() || call.remote.is_some() || call.is_hostile {
-            return Ok(());
-        }
-        // A server without the cluster's state holds the query.
-        let agent = world.agent(call.host).filter(|agent| agent.raft().has_state());
-        let Some(store) = agent.map(lictor_core::agent::Agent::store) else { return Ok(()) };
-        // A lagging server's result may be older than the one that the client already has.
-        if store.visible_index() < read.index {
-            return Ok(());
-        }
-        if let Some((_, shown)) = shown(store, request).filter(|(changed, _)| *changed <= read.index) {
-            let (host, up_to) = (call.host, store.index());
-            self.blocked.insert(id, Blocked { host, request: request.clone(), shown, up_to });
+        if let Some((_, shown)) = shown(state, request).filter(|(changed, _)| *changed <= read.index) {
+            self.blocked.insert(id, Blocked { shown, compared: state.applied, overdue: Overdue::default() });
         }
         Ok(())
     }
@@ -84,22 +113,33 @@ impl Checker for Wakes {
         if self.blocked.is_empty() || world.has_queued_reads(host) {
             return Ok(());
         }
+        let mut released = Vec::new();
         self.blocked.retain(|id, _| world.open_call(*id).is_some());
-        let Some(store) = world.agent(host).map(lictor_core::agent::Agent::store) else { return Ok(()) };
-        for blocked in self.blocked.values_mut().filter(|blocked| blocked.host == host) {
-            if std::mem::replace(&mut blocked.up_to, store.index()) == store.index() {
+        for (id, blocked) in &mut self.blocked {
+            let Some(call) = world.open_call(*id).filter(|call| call.host == host) else { continue };
+            let Some(state) = own_state(world, call) else {
+                released.push(*id);
+                continue;
+            };
+            let request = &call.call.request;
+            if std::mem::replace(&mut blocked.compared, state.applied) != state.applied {
+                blocked.overdue.set(world.now(), shown(state, request).is_some_and(|(_, now)| now != blocked.shown));
+            }
+            let is_late = blocked.overdue.is_late(world.now(), world.hosts[host].config.acl.is_on());
+            if exempts("watch/no-missed-wake-up", is_late && Window::of(world, call).may_hide()) {
+                released.push(*id);
                 continue;
             }
-            let Some((changed, body)) = shown(store, &blocked.request) else { continue };
             require!(
-                body == blocked.shown,
+                !is_late,
                 "watch/no-missed-wake-up",
-                [Host(host), Applied(changed)],
-                "missed wake-up: {:?} is still blocked on {host}, although its result there changed at index {changed}",
-                blocked.request,
-                host = name(host)
+                [Host(host), Applied(state.applied)],
+                "missed wake-up: {request:?} is still blocked on {}, although its result has changed by index {}",
+                name(host),
+                state.visible_index()
             );
         }
+        self.blocked.retain(|id, _| !released.contains(id));
         Ok(())
     }
 }

@@ -16,9 +16,10 @@ use std::collections::BTreeMap;
 use lictor_core::api::{ReadMeta, Request, Response};
 use lictor_core::id::{CallId, Index};
 use lictor_core::protocol::Protocol;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
 use lictor_model::State;
 
+use super::wakes::{Overdue, own_state};
 use super::window::{Window, sees_everything, unwrapped};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
@@ -27,14 +28,6 @@ use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
 use rows::{Row, normalized, result, rows_of};
-
-/// The maximum delay before a blocking query wakes after its result changes. Only cached queries and queries that need
-/// token resolution are allowed this delay. Server pauses do not count toward it.
-const WAKE_WITHIN: Duration = Duration::from_secs(3);
-
-/// The cap on the time between two steps of a host, when that time is counted toward `WAKE_WITHIN`. A longer gap may
-/// mean that the host was paused.
-const LONGEST_GAP: Duration = Duration::from_millis(200);
 
 /// The checker, with the queries that are blocked on a server's own store.
 #[derive(Debug, Default)]
@@ -53,8 +46,7 @@ struct Blocked {
     was_current: Option<bool>,
     /// The server's applied index at the last comparison.
     compared: Index,
-    /// The time of the server's last step, and how long the server has run since the query's result changed.
-    overdue: Option<(Instant, Duration)>,
+    overdue: Overdue,
 }
 
 /// Returns whether `response` is the result of `request` in `state`.
@@ -69,16 +61,6 @@ fn is_judged(world: &World, call: &OpenCall) -> bool {
 
 fn max_stale(request: &Request) -> Option<Duration> {
     if let Request::Refined(refined) = request { refined.max_stale() } else { None }
-}
-
-/// Returns the state of the server that received `call`, if that server can serve the call without another server.
-fn own_state<'a>(world: &'a World, call: &OpenCall) -> Option<&'a State> {
-    let host = &world.hosts[call.host];
-    let agent =
-        host.agent.as_ref().filter(|it| host.config.server && host.leaving.is_none() && it.raft().has_state())?;
-    let state: &State = world.record.model.at(agent.store().index());
-    let has_token = call.call.token.as_ref().is_some_and(|secret| state.acl.token(secret).is_some());
-    (has_token || !host.config.acl.is_on()).then_some(state)
 }
 
 /// Returns whether the data that `call` reads on its server is unchanged since `index`. The call's filter is ignored.
@@ -180,7 +162,8 @@ impl Checker for Filters {
             let was_current = (!is_current(world, call, index)).then_some(false);
             let known = result(&window.state_at(index), request).map(normalized);
             self.blocked.retain(|id, _| world.open_call(*id).is_some());
-            self.blocked.insert(id, Blocked { index, known, was_current, compared: Index(0), overdue: None });
+            self.blocked
+                .insert(id, Blocked { index, known, was_current, compared: Index(0), overdue: Overdue::default() });
         }
         Ok(())
     }
@@ -216,14 +199,10 @@ impl Checker for Filters {
             if std::mem::replace(&mut blocked.compared, state.applied) != state.applied {
                 let has_changed = state.visible_index() > blocked.index
                     && result(state, request).map(normalized).is_some_and(|rows| Some(rows) != blocked.known);
-                blocked.overdue = blocked.overdue.or(Some((now, Duration::ZERO))).filter(|_| has_changed);
-            }
-            if let Some((last, overdue)) = &mut blocked.overdue {
-                *overdue += now.since(*last).min(LONGEST_GAP);
-                *last = now;
+                blocked.overdue.set(now, has_changed);
             }
             let may_wait = matches!(request, Request::Cached(_)) || world.hosts[host].config.acl.is_on();
-            let is_late = blocked.overdue.is_some_and(|(_, overdue)| !may_wait || overdue >= WAKE_WITHIN);
+            let is_late = blocked.overdue.is_late(now, may_wait);
             // Before protocol 9, a service's tags are not part of its checks, so a change of the tags wakes no query.
             let has_only_new_tags = || {
                 Window::of(world, call).state_at(blocked.index).protocol < Protocol::V9
