@@ -3,6 +3,7 @@
 
 use lictor_core::api::history::{self, Scope};
 use lictor_core::api::{Error, Reply, Request, Response};
+use lictor_core::config::DownPolicy;
 use lictor_core::id::{CallId, Index};
 use lictor_core::store::Command;
 use lictor_core::time::Duration;
@@ -44,8 +45,9 @@ fn check_permission(world: &World, call: &OpenCall, request: &history::Request, 
     };
     // The down policy decides about a token that no server could resolve.
     let may_be_unresolved = world.may_miss_primary_since(call.invoked) || !world.is_calm_since(call.invoked);
+    let allows = world.hosts[call.host].config.acl.when_down == DownPolicy::Allow;
     require!(
-        is_denied == is_forbidden || exempts("history/authorized", is_denied && may_be_unresolved),
+        is_denied == is_forbidden || exempts("history/authorized", (is_denied || allows) && may_be_unresolved),
         "history/authorized",
         [],
         "a restricted token wrongly got the reply {reply:?}"

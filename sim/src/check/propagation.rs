@@ -99,6 +99,9 @@ impl Propagation {
         if let Some(restore) = world.record.model.restores().last() {
             self.excuse(all.clone(), world.record.committed_at(*restore) + AFTER_RESTORE);
         }
+        if world.may_miss_primary_since(now) {
+            self.excuse(all.clone(), now + AFTER_FAILURE);
+        }
         let Some(leader) = world.leader().and_then(|leader| world.agent(leader)).filter(|_| world.is_calm_since(now))
         else {
             self.excuse(all, if world.plan.is_flawless() { now } else { now + AFTER_FAILURE });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lictor_core::api::session::Request as Sessions;
-use lictor_core::api::{Consistency, Request, Response};
+use lictor_core::api::{Request, Response};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::Duration;
 
@@ -44,10 +44,6 @@ fn blocks(call: &OpenCall) -> Option<(Index, Duration)> {
     Some((read.index, read.wait?))
 }
 
-fn is_stale(call: &OpenCall) -> bool {
-    call.call.request.read_options().is_some_and(|read| read.consistency == Consistency::Stale)
-}
-
 impl Checker for SessionQueries {
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         if subject(world, call).is_some() && blocks(call).is_some() {
@@ -56,24 +52,22 @@ impl Checker for SessionQueries {
         Ok(())
     }
 
-    /// Checks that no blocking session query on `host` has missed a wake-up. A stale query must wake as soon as the
-    /// server applies a relevant change. Once the faults have ended, other queries must wake soon after the change is
-    /// committed, even if this server has not applied it.
+    /// Checks that no blocking session query on `host` has missed a wake-up. Once the faults have ended, a query must
+    /// wake soon after a change is committed. [`super::wakes`] applies a stricter bound to stale queries.
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         if self.blocked.is_empty() || world.has_queued_reads(host) {
             return Ok(());
         }
         self.blocked.retain(|id, _| world.open_call(*id).is_some());
-        let Some(applied) = world.agent(host).map(|agent| agent.store().index()) else { return Ok(()) };
+
         let discovery = if world.has_client_agents() { world.time_to_see_all() } else { Duration::ZERO };
         let liveness = world.record.liveness_since.map(|since| since + world.settling_time() + discovery);
         let model = &world.record.model;
         for call in self.blocked.values().filter(|call| call.host == host) {
             let (Some(of), Some((index, _))) = (subject(world, call), blocks(call)) else { continue };
-            let up_to = if is_stale(call) { applied } else { model.applied() };
-            let Some(change) = model.sessions.must_wake(of, model.log_index(index), up_to) else { continue };
+            let Some(change) = model.sessions.must_wake(of, model.log_index(index), model.applied()) else { continue };
             let since = |liveness| world.record.committed_at(change).max(call.invoked).max(liveness);
-            let may_block = !is_stale(call) && liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
+            let may_block = liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
             require!(
                 may_block || exempts("session/no-missed-wake-up", world.may_miss_primary_since(call.invoked)),
                 "session/no-missed-wake-up",

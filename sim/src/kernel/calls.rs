@@ -283,6 +283,8 @@ impl World {
         }
         self.stats.calls += u64::from(matches!(caller, Caller::Workload(_)));
         self.calls.may_be_watched |= matches!(call.request, Request::Cached(_) | Request::Agent(_));
+        self.hosts[host].is_stepping_down |=
+            !is_hostile && matches!(call.request, Request::Agent(lictor_core::api::agent::Request::StepDown));
         self.calls.next += 1;
         let (id, floor) = (CallId(self.calls.next), self.record.reads.highest());
         self.note(Mark::Call, id.0);

@@ -88,6 +88,8 @@ pub(crate) struct Host {
     /// The plan for an agent that was asked to leave: how long it stays down, and whether and how it rejoins. `None` if
     /// the agent is not leaving.
     pub(crate) leaving: Option<(Duration, Return)>,
+    /// Whether the agent has been told to prepare for a shutdown without leaving.
+    pub(crate) is_stepping_down: bool,
     /// Whether the agent has left the pool and must be stopped.
     pub(crate) has_left: bool,
     /// Whether the host has left permanently.
@@ -202,6 +204,11 @@ impl Plan {
 }
 
 impl Host {
+    /// Returns whether the agent is shutting down gracefully, which ends its jobs.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.leaving.is_some() || self.is_stepping_down
+    }
+
     pub(crate) fn new(plan: &Plan, number: usize, configure: &dyn Fn(usize, &mut Config)) -> Self {
         let host = plan.hosts[number].clone();
         let initial_members = (0..plan.servers()).filter(|n| !plan.hosts[*n].joins);
@@ -237,6 +244,7 @@ impl Host {
             received_snapshots: BTreeSet::new(),
             warnings: Vec::new(),
             leaving: None,
+            is_stepping_down: false,
             has_left: false,
             left_for_good: false,
             decommissioned: 0,
@@ -381,7 +389,7 @@ impl Host {
         self.waiting.clear();
         self.is_scheduled = false;
         self.armed = Instant::NEVER;
-        (self.leaving, self.has_left) = (None, false);
+        (self.leaving, self.has_left, self.is_stepping_down) = (None, false, false);
         self.paused_until = Instant::ZERO;
         self.stalled_until = Instant::ZERO;
     }

@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use lictor_core::api::catalog::{self, Check, Node, Service};
-use lictor_core::api::kv::Entry;
+use lictor_core::api::kv::{self, Entry};
 use lictor_core::api::session::Session;
 use lictor_core::api::txn::{OpResult, Outcome, Record};
 use lictor_core::api::{Error, ReadMeta, Reply, Request, Response, health, prepared};
@@ -64,10 +64,16 @@ pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &Http
         check_header(found, "x-consul-knownleader", Some(&known_leader.to_string()))?;
         check_header(found, "x-consul-lastcontact", Some(&last_contact.as_millis().to_string()))?;
     }
+    let lists_root = match request {
+        Request::Kv(kv::Request::Keys { prefix, .. }) => prefix.is_empty(),
+        Request::Kv(kv::Request::Page { page, .. }) => page.prefix.is_empty() && page.separator.is_some(),
+        _ => false,
+    };
+    let no_keys = if lists_root { (200, Body::Json(json!([]))) } else { (404, Body::Bytes(Bytes::new())) };
     let (expected, body) = match response {
         Response::KvEntries(read) if read.value.is_empty() => (404, Body::Bytes(Bytes::new())),
-        Response::KvKeys(read) if read.value.is_empty() => (404, Body::Bytes(Bytes::new())),
-        Response::KvPage(read) if read.value.is_empty() => (404, Body::Bytes(Bytes::new())),
+        Response::KvKeys(read) if read.value.is_empty() => no_keys,
+        Response::KvPage(read) if read.value.is_empty() => no_keys,
         Response::KvEntries(read) if is_raw => (200, Body::Bytes(read.value[0].value.clone())),
         Response::Txn(outcome) if !outcome.faults.is_empty() => (409, Body::Json(transaction(outcome))),
         Response::Done(_) if matches!(request, Request::Prepared(_)) => (200, Body::Bytes(Bytes::new())),

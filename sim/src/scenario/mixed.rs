@@ -6,7 +6,7 @@ use super::preset::{BASE, Preset};
 use crate::kernel::rng::RngExt as _;
 
 /// The scenario's name.
-pub(super) const NAME: &str = "mixed";
+pub(crate) const NAME: &str = "mixed";
 
 /// The workloads of the scenario, each with the percentage of plans that draw it. The first three affect all others.
 const WORKLOADS: &[(&str, u64)] = &[

@@ -173,6 +173,13 @@ struct Connection {
     state: State,
 }
 
+/// Returns how much longer a client pauses late in the liveness phase of `mixed`. That phase lasts as long as the slowest
+/// feature needs to recover, and at their full rate the other features would spend most of a run's time on it.
+fn slowdown(world: &World) -> Duration {
+    let healed = world.record.liveness_since.filter(|_| world.plan.scenario.name == crate::scenario::MIXED);
+    healed.map_or(Duration::ZERO, |at| world.now().since(at).saturating_sub(Duration::from_secs(3)) / 25)
+}
+
 /// A workload of clients that each send one call at a time, until the liveness phase ends. When a server changes its
 /// role or installs a snapshot, the clients often send it a burst of calls.
 #[derive(Debug)]
@@ -202,7 +209,7 @@ impl Clients {
     fn pause(&mut self, world: &mut World, client: usize) {
         let connection = &mut self.connections[client];
         let range = if connection.burst > 0 { (0, 200) } else { connection.habits.pause_us };
-        let until = world.now() + self.client.rng(world).micros(range);
+        let until = world.now() + self.client.rng(world).micros(range) + slowdown(world);
         connection.state = State::Pausing(until);
         world.set_timer_at(until, FIRST_TIMER + client as u64);
     }

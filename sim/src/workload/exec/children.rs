@@ -95,7 +95,7 @@ impl Executors {
                 if let Some(deadline) = self.deadlines.get_mut(&(host, *id))
                     && deadline.handle_signal(world.hosts[host].clock.local(world.now()), *signal)
                 {
-                    self.jobs.expired(deadline.run.clone(), world.hosts[host].leaving.is_some());
+                    self.jobs.expired(deadline.run.clone(), world.hosts[host].is_stopping());
                 }
                 self.with_child(world, host, *id, |child| {
                     child.is_ending |= *signal == Signal::Kill || !child.ignores_terminate;

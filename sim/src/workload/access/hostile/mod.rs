@@ -24,6 +24,7 @@ use super::{AccessPlan, DownPolicy};
 use crate::check::access::{Ledger, is_about_agent, is_refusal};
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 use crate::workload::Workload;
 use crate::workload::client::{Step, Traffic, Turn};
 use targets::Targets;
@@ -181,6 +182,12 @@ impl Traffic for Hostile {
         self.counts.refused += u64::from(is_refusal(&reply));
         self.counts.allowed += u64::from(reply.is_ok() && !is_refusal(&reply));
         match self.comparisons.remove(&call.client) {
+            // The down policy of the secondary datacenter on the call's route may have decided the reply.
+            Some(_)
+                if exempts(
+                    "access/hidden-equals-absent",
+                    call.remote.is_some() && matches!(reply, Err(api::Error::PermissionDenied)),
+                ) => {}
             Some(Comparison::Hidden(absent)) => {
                 self.comparisons.insert(call.client, Comparison::Absent(Box::new(reply)));
                 return Ok(self.step(world, call.client, call.host, &call.call.token.unwrap_or_default(), *absent));

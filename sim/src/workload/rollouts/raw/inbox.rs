@@ -181,7 +181,7 @@ impl Drill {
     /// Returns whether the test can continue: the agent is still serving, and the inbox cannot have reached its idle
     /// timeout.
     fn is_undisturbed(&self, world: &World) -> bool {
-        world.hosts[self.host].leaving.is_none() && local_time(world, self.host) < self.began + IDLE / 2
+        !world.hosts[self.host].is_stopping() && local_time(world, self.host) < self.began + IDLE / 2
     }
 
     /// Verifies the outcome of the previous test step, and starts the next step. Does nothing until the agent has

@@ -352,7 +352,7 @@ impl Job {
             }
             Action::Signal { signal: Signal::Terminate, .. } => {
                 let has_expired = order.timeout.is_some_and(|timeout| command.started_at + timeout <= now);
-                let has_reason = has_expired || self.is_lost || world.hosts[host].leaving.is_some();
+                let has_reason = has_expired || self.is_lost || world.hosts[host].is_stopping();
                 command.terminated_at.replace(now).is_none() && has_reason
             }
             _ => {
@@ -452,7 +452,7 @@ impl Job {
         let must_pass = self.host == HEALTHY_HOST && is_undisturbed(world, self.created_at) && !host.config.acl.is_on();
         let gate = self.order.health_timeout.filter(|_| *end == Ended::Exited { code: Some(0) });
         let is_late = |limit| *ended_at + limit <= local_time(world, self.host) && !must_pass;
-        self.has_timed_out() || gate.is_some_and(|limit| host.leaving.is_some() || is_late(limit))
+        self.has_timed_out() || gate.is_some_and(|limit| host.is_stopping() || is_late(limit))
     }
 
     /// Checks the agent after a step. The agent must have performed all due actions, and must have scheduled a wake-up

@@ -58,7 +58,7 @@ impl Job {
             (Some(reason), _) => (255, "CouldNotStart", reason.as_str()),
             (None, Some(reason)) if self.has_timed_out() => (124, "TimedOut", reason.as_str()),
             (None, Some(reason)) => (125, "Unhealthy", reason.as_str()),
-            (None, None) if is_terminated && world.hosts[self.host].leaving.is_none() => return None,
+            (None, None) if is_terminated && !world.hosts[self.host].is_stopping() => return None,
             (None, None) => match end?.1 {
                 Ended::Exited { code: Some(0) } if order.health_timeout.is_some() && self.host != HEALTHY_HOST => {
                     return None;
