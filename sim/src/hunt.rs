@@ -58,7 +58,7 @@ impl AccessArgs {
 /// Options that select a plan.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// Seed from which to generate the plan
+    /// Seed from which to generate the plan. Required unless you pass `--plan`
     #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
     seed: Option<u64>,
     /// Plan file in JSON, written by hand (see docs/reference/plans.md) or by `lictor-sim plan`

@@ -49,7 +49,7 @@ pub struct Stats {
     pub entries_cut_off: u64,
     /// Committed entries.
     pub committed: u64,
-    /// Number of injected faults, by name.
+    /// Number of faults that became due, by name. `damage.skipped` counts those that did not fire.
     pub faults: BTreeMap<&'static str, u64>,
     /// Messages sent.
     pub messages: u64,
@@ -325,7 +325,11 @@ impl fmt::Display for Stats {
         )?;
         writeln!(f, "log         {} committed entries, {} truncated", self.committed, self.entries_cut_off)?;
         let faults: Vec<String> = self.faults.iter().map(|(name, count)| format!("{name} {count}")).collect();
-        writeln!(f, "faults      {}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;
+        let skipped = match self.damage.skipped {
+            0 => String::new(),
+            count => format!(" ({count} of these skipped)"),
+        };
+        writeln!(f, "faults      {}{skipped}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;
         writeln!(
             f,
             "network     {} messages, {} lost, {} duplicated, {} damaged, {} dropped by agents",

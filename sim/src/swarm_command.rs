@@ -31,7 +31,7 @@ pub(crate) struct SwarmArgs {
     seeds: Option<Range<u64>>,
     /// Start no new seed after this much real time, such as 30s or 10m. The scenarios of `--scenario all` share the
     /// time, and each runs at least one seed [default without `--seeds`: 30s]
-    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_time_limit)]
     time_limit: Option<Duration>,
     /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
     #[arg(long, value_name = "I/N", default_value = "1/1")]
@@ -76,6 +76,10 @@ pub(crate) struct SwarmArgs {
     /// After the verdict, print counters of what the runs exercised, and how often each rule was checked
     #[arg(long, short)]
     verbose: bool,
+}
+
+fn parse_time_limit(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 10m")
 }
 
 /// The scenarios selected by `--scenario`: either one or all.
@@ -205,7 +209,7 @@ fn totals(seeds: &Range<u64>, shard: Shard, stats: &Stats) -> String {
         "{} ({seeds:?}{step}), {} of simulated time, {}, {}",
         count(stats.runs, "seed"),
         humantime::format_duration(Duration::from_secs(stats.simulated.as_secs())),
-        count(stats.faults.values().sum(), "fault"),
+        count(stats.faults.values().sum::<u64>().saturating_sub(stats.damage.skipped), "fault"),
         count(stats.calls, "API operation"),
     )
 }

@@ -3,13 +3,14 @@
 //! A rule that is usually exempted proves little, however many seeds pass. The counts are thread-local, because every
 //! run has its own thread and many checks cannot reach the `World`.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// The number of buckets in `COUNTS`.
 const BUCKETS: usize = 256;
 
 thread_local! {
+    static EXEMPTIONS: Cell<u64> = const { Cell::new(0) };
     /// A hash table with a trivial hash function. Raft's rules are checked after every step, so lookups must be cheap.
     static COUNTS: RefCell<[Vec<(String, RuleCount)>; BUCKETS]> = const { RefCell::new([const { Vec::new() }; BUCKETS]) };
 }
@@ -18,7 +19,7 @@ thread_local! {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RuleCount {
-    /// The number of times that the rule was checked.
+    /// The number of times that the rule was checked without an exemption.
     pub checked: u64,
     /// The number of times that a fault or a restore excused a call from the rule.
     pub exempted: u64,
@@ -33,8 +34,15 @@ pub(crate) fn checked(rule: &str) {
 pub(crate) fn exempts(rule: &str, is_exempt: bool) -> bool {
     if is_exempt {
         update(rule, |count| count.exempted += 1);
+        EXEMPTIONS.set(exemptions() + 1);
     }
     is_exempt
+}
+
+/// Returns the number of exemptions on this thread so far.
+#[must_use]
+pub fn exemptions() -> u64 {
+    EXEMPTIONS.get()
 }
 
 fn update(rule: &str, change: impl FnOnce(&mut RuleCount)) {
@@ -78,12 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checks_and_exemptions_are_counted_by_rule() {
-        Rule(&"a/x").count();
-        checked("b/x");
-        assert!(exempts("b/x", true) && !exempts("b/x", false));
+    fn checks_and_exemptions_are_counted_by_rule() -> Result<(), String> {
+        checked("a/x");
+        crate::require!(exempts("b/x", true), "b/x", [], "not exempt");
+        crate::require!(!exempts("b/x", false), "b/x", [], "exempt");
         let counts: Vec<_> = take().into_values().map(|count| (count.checked, count.exempted)).collect();
         assert_eq!(counts, [(1, 0), (1, 1)]);
         assert!(take().is_empty());
+        Ok(())
     }
 }

@@ -232,8 +232,13 @@ macro_rules! require {
     ($holds:expr, $rule:tt, $($violation:tt)+) => {{
         #[allow(unused_imports)]
         use $crate::tally::Uncounted as _;
-        $crate::tally::Rule(&$rule).count();
-        if !$holds {
+        let exemptions = $crate::tally::exemptions();
+        let is_broken = !$holds;
+        // A condition that holds because of an exemption does not count as a check.
+        if $crate::tally::exemptions() == exemptions {
+            $crate::tally::Rule(&$rule).count();
+        }
+        if is_broken {
             return Err($crate::violation!($rule, $($violation)+));
         }
     }};

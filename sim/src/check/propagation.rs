@@ -110,6 +110,11 @@ impl Propagation {
         for (host, agent) in world.agents() {
             // The servers refuse an agent whose token is missing, or whose service needs a newer protocol.
             self.excuse(agent.local().sync_failure().map(|_| host), now + AFTER_FAILURE);
+            // A server that has moved waits until gossip accepts its new address.
+            self.excuse(
+                world.leader().filter(|leader| !world.belongs_to_cluster(host, *leader)).map(|_| host),
+                now + AFTER_FAILURE,
+            );
             let earlier = self.differences.remove(&host);
             let Err(why) = in_catalog(leader.store(), &world.hosts[host].config.name, agent) else { continue };
             let mut since = earlier.filter(|(known, _)| *known == why).map_or(now, |(_, since)| since);

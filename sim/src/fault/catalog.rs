@@ -105,7 +105,7 @@ are added or removed. These faults require a workload that makes such changes po
 - The `operator` workload adds and removes servers through the API.
 - The `registrar` workload registers services. It also turns on gossip, the protocol by which agents discover
   each other, so the cluster adds and removes servers by itself. The agents that gossip with each other form
-  a gossip pool, and are called its members.
+  a gossip pool, and are called its members. The scenario `mixed` has such a pool even without this workload.
 
 Some faults include manual steps, such as replacing a disk. A simulated person, "the operator", performs them.
 "#;

@@ -103,7 +103,9 @@ impl World {
     fn may_damage(&mut self, host: usize) -> bool {
         let target = &self.hosts[host];
         let may = !target.refuses && !target.is_setting_log_aside && self.can_do_without(host);
-        self.stats.damage.skipped += u64::from(!may);
+        if !may {
+            self.skip_fault("the cluster cannot spare its target now");
+        }
         may
     }
 
@@ -309,7 +311,7 @@ impl World {
     /// `peers.json`.
     pub fn renumber(&mut self, down: Duration) -> CheckOutcome {
         let Some(mut members) = self.undisputed_members() else {
-            self.stats.damage.skipped += 1;
+            self.skip_fault("the servers disagree on the raft configuration");
             return Ok(());
         };
         for host in 0..self.hosts.len() {
@@ -352,7 +354,7 @@ impl World {
     pub fn leave(&mut self, host: usize, down: Duration, then: Return) {
         let leaver = &self.hosts[host];
         if leaver.agent.is_none() || leaver.leaving.is_some() || !self.can_do_without(host) {
-            self.stats.damage.skipped += 1;
+            self.skip_fault("its target is down or leaving, or the cluster cannot spare it now");
             return;
         }
         log_fault!(self, [host], 0, "{} is asked to leave", self.title(host));

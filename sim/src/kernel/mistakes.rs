@@ -70,7 +70,7 @@ impl World {
     /// Stops a server and empties its disk. The server keeps its name and its `bootstrap_expect`, and with `fixed_id`
     /// also its node ID.
     pub(crate) fn empty_server(&mut self, host: usize, fixed_id: bool) -> CheckOutcome {
-        let id = if fixed_id { "its node ID is fixed" } else { "it gets a new node ID" };
+        let id = if fixed_id { "it keeps its node ID" } else { "it gets a new node ID" };
         log_fault!(self, [host], 0, "the data directory of {} is emptied, and {id}", self.title(host));
         let applied = self.servers().filter_map(|(_, host)| Some(host.agent.as_ref()?.store().index()));
         self.mistakes.floor = applied.min().map(|index| (self.now, index));

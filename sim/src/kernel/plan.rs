@@ -338,8 +338,10 @@ impl Plan {
         let seconds = self.fault_ms.div_ceil(1_000);
         let faults = count("fault", |plan| plan.faults.len() + plan.guest_count("faults"));
         let faults = faults.map(|faults| format!("{faults} in {seconds} s"));
+        let cuts = count("WAN cut", |plan| plan.wan.as_ref().map_or(0, |wan| wan.cuts.len()));
         let parts = [
-            faults.or_else(|| Some("no faults".to_owned())),
+            faults.or_else(|| cuts.is_none().then(|| "no faults".to_owned())),
+            cuts,
             count("server", Self::servers),
             count("client agent", |plan| plan.hosts.len() - plan.servers()),
             count("client", |plan| plan.clients.len()),

@@ -147,6 +147,12 @@ impl World {
         fault.begin(self)
     }
 
+    /// Records that a planned fault does not fire.
+    pub(crate) fn skip_fault(&mut self, why: &str) {
+        self.stats.damage.skipped += 1;
+        log_event!(self, Kind::Action, "a fault is skipped: {why}");
+    }
+
     /// Cuts power to all machines simultaneously. Each machine restarts after a random delay of at most `down`.
     pub fn lose_all_power(&mut self, down: Duration) -> CheckOutcome {
         log_fault!(self, [], 0, "all hosts lose power and restart within {}", span(down));

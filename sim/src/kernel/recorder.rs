@@ -455,7 +455,9 @@ mod tests {
     fn stale_read_cites_the_missed_write_as_evidence() {
         let file =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/plans/slow-clock.json")).unwrap();
-        let plan: Plan = serde_json::from_str(&file).unwrap();
+        // A longer lease and impatient writers leave time for a write that the old leader misses.
+        let mut plan: Plan = serde_json::from_str(&file.replace("-700000", "-800000")).unwrap();
+        plan.clients.iter_mut().for_each(|client| client.timeout_ms = (50, 100));
         let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
         let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
         // Remove the lease checker, which would end the run before any client sees a stale read.

@@ -208,7 +208,9 @@ fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
     match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || known.contains(&key.as_str())))
     {
         Some((key, _)) => {
-            let all = || format!("expected a workload name or one of {}", fields().collect::<Vec<_>>().join(", "));
+            let (fields, workloads) = known.split_at(fields().count());
+            let all =
+                || format!("expected one of {}, or one of the workloads {}", fields.join(", "), workloads.join(", "));
             Err(format!("unknown key `{}`: {}", node::short(key), node::nearest(key, &known).unwrap_or_else(all)))
         }
         None => Ok(()),
@@ -282,7 +284,7 @@ fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
         let supported: Vec<String> = supported.iter().map(ToString::to_string).collect();
         return Err(format!(
             "datacenters: the scenario `{}` requires a datacenter count of {}, not {}. For 2 to 4 datacenters, you can \
-             use the scenario `wan`",
+             use the scenario `wan` and add workloads to it, as in \"lockers\": {{}}",
             outline.scenario,
             supported.join(" or "),
             outline.datacenters

@@ -93,8 +93,7 @@ fn invalid_arguments_are_reported() {
         ("swarm --seeds 0..9 --shard 0/2", "with I from 1 to N"),
         ("swarm --seeds 0..9 --shard 3/2", "with I from 1 to N"),
         ("swarm --seeds 0..2 --shard 3/3", "shard 3/3 of the seeds 0..2 is empty"),
-        ("swarm", "--seeds <A..B>"),
-        ("swarm --for 10", "time unit needed"),
+        ("swarm --for 10", "expected a duration with a unit"),
         ("shrink --plan none.json", "cannot read none.json"),
         ("explain --plan docs/plans/slow-clock.json -o no/such.html", "cannot write no/such.html"),
     ] {

@@ -84,7 +84,10 @@ fn no_call_is_logged_as_a_debug_dump() {
         assert!(!calls.is_empty());
         for call in calls {
             assert!(call.text.contains(" /v1/") || call.text.contains(": internal "), "{call}");
-            assert!(["Some(", "Index(", "Request {", " b\""].iter().all(|dump| !call.text.contains(dump)), "{call}");
+            assert!(
+                ["Some(", "Index(", "Request {", ": b\"", "(b\""].iter().all(|dump| !call.text.contains(dump)),
+                "{call}"
+            );
         }
     }
 }

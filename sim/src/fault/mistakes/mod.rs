@@ -61,7 +61,13 @@ fn when_healthy<M: Send + 'static>(
         world.mistakes.has_begun = true;
         return make(mistake, world);
     }
-    later(world, INTERVAL, "the operator checks the cluster", move |world| when_healthy(world, mistake, make));
+    world.schedule(INTERVAL, "the operator checks the cluster", move |world| {
+        if world.phase() == Phase::Faults {
+            return when_healthy(world, mistake, make);
+        }
+        world.skip_fault("the fault phase ended before the cluster could survive the operator's mistake");
+        Ok(())
+    });
     Ok(())
 }
 
