@@ -23,7 +23,6 @@ use crate::plan::{
 use crate::workload::{Cluster, access, bootstrap, kinds, login, pools, recipes, resolvers, upgrade, wan_keys};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
-pub(crate) use mixed::NAME as MIXED;
 use preset::{ClientAgents, Preset};
 pub use table::{SCENARIOS, all};
 

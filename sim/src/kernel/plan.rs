@@ -66,6 +66,9 @@ pub struct Plan {
 /// The suffix of a scenario name that enables access control in all of the scenario's plans.
 pub(crate) const WITH_ACCESS_CONTROL: &str = "+acl";
 
+/// The name of the scenario whose seeds choose the features.
+pub(crate) const MIXED: &str = "mixed";
+
 /// The key of the access control settings in [`Plan::workloads`].
 pub(crate) const ACCESS_KEY: &str = "access";
 

@@ -6,7 +6,7 @@ use super::preset::{BASE, Preset};
 use crate::kernel::rng::RngExt as _;
 
 /// The scenario's name.
-pub(crate) const NAME: &str = "mixed";
+pub(super) const NAME: &str = crate::plan::MIXED;
 
 /// The workloads of the scenario, each with the percentage of plans that draw it. The first three affect all others.
 const WORKLOADS: &[(&str, u64)] = &[

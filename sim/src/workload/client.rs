@@ -18,6 +18,7 @@ use super::{CheckRunEvent, HostChange, Workload};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
+use crate::plan::MIXED;
 use crate::rest;
 use crate::stats::Counts;
 
@@ -176,7 +177,7 @@ struct Connection {
 /// Returns how much longer a client pauses late in the liveness phase of `mixed`. That phase lasts as long as the slowest
 /// feature needs to recover, and at their full rate the other features would spend most of a run's time on it.
 fn slowdown(world: &World) -> Duration {
-    let healed = world.record.liveness_since.filter(|_| world.plan.scenario.name == crate::scenario::MIXED);
+    let healed = world.record.liveness_since.filter(|_| world.plan.scenario.name == MIXED);
     healed.map_or(Duration::ZERO, |at| world.now().since(at).saturating_sub(Duration::from_secs(3)) / 25)
 }
 

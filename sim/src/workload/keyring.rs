@@ -90,8 +90,6 @@ counts! {
         listed: "listed",
         /// Commands that failed.
         failed: "failed",
-        /// Commands with an invalid key.
-        invalid: "invalid keys",
         /// Commands with an unknown outcome.
         unknown: "unknown",
         /// Agents that crashed during a command.
@@ -114,6 +112,8 @@ pub(super) struct Operators {
     /// The number of the key that the operators are rotating to.
     target: u64,
     commands: Commands,
+    /// The number of commands with an invalid key.
+    invalid: u64,
 }
 
 /// Returns the key with the given number. Key 0 is the initial key.
@@ -128,7 +128,15 @@ fn datacenter_count(world: &World) -> usize {
 
 impl Operators {
     pub(super) fn boxed(name: &'static str, plan: KeyringPlan, takes_turns: bool) -> Box<dyn Workload> {
-        Box::new(Self { name, plan, takes_turns, client: Client::new(name), target: 1, commands: Commands::default() })
+        Box::new(Self {
+            name,
+            plan,
+            takes_turns,
+            client: Client::new(name),
+            target: 1,
+            commands: Commands::default(),
+            invalid: 0,
+        })
     }
 
     /// Returns an operator's next command, which may not be valid for the current keyrings.
@@ -295,7 +303,7 @@ impl Workload for Operators {
         self.client.receive(id, &call, &answer)?;
         let api::Request::Keyring(request) = &call.call.request else { return Ok(()) };
         *match answer {
-            _ if is_invalid(request) => &mut self.commands.invalid,
+            _ if is_invalid(request) => &mut self.invalid,
             Answer::Reply(Ok(Response::Keyrings(rings))) if rings.iter().all(|ring| ring.error().is_none()) => {
                 match request {
                     Request::List => &mut self.commands.listed,
@@ -354,6 +362,6 @@ impl Workload for Operators {
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![(self.name, self.commands.named())]
+        vec![(self.name, [self.commands.named(), vec![("invalid keys", self.invalid)]].concat())]
     }
 }
