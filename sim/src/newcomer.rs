@@ -36,6 +36,7 @@ impl Newcomer {
         let (id, address) = (PeerId::numbered(u64::MAX - 1), SocketAddr::new(wan.address.ip(), 8300));
         let mut config = Config { id, name: NAME.to_owned(), address, wan: Some(wan), ..like.clone() };
         config.bootstrap = Some(Configuration::new([(id, address)]));
+        config.datacenter_id = None;
         config.gossip.address.set_ip(address.ip());
         config.gossip.retry_join.clear();
         config.gossip.bootstrap_expect = 0;

@@ -68,10 +68,16 @@ fn check_read(world: &mut World, call: &OpenCall, request: &history::Request, re
     let mut states = states.take_while(|state| index.is_none_or(|index| index == state.index().max(Index(1))));
     let found = states.find(|state| expected(state).as_ref() == Some(&content)).map(|state| state.applied);
     drop(states);
-    // The down policy may leave a token without permissions.
-    let is_hidden = content == Content::Prefixes(Vec::new()) && world.may_miss_primary_since(call.invoked);
+    // The down policy replaces a token's permissions with none, or with access to all keys but not to accessors.
+    let is_unrestricted =
+        |state: &State| state.history_reader(&|_| true).reply(request, false).as_ref() == Some(&content);
+    let follows_down_policy = || match world.hosts[call.host].config.acl.when_down {
+        DownPolicy::Allow => model.states(call.low(), high).any(|state| is_unrestricted(state)),
+        _ => content == Content::Prefixes(Vec::new()),
+    };
     require!(
-        found.is_some() || exempts("history/matches-model", is_hidden),
+        found.is_some()
+            || exempts("history/matches-model", world.may_miss_primary_since(call.invoked) && follows_down_policy()),
         "history/matches-model",
         [],
         "a history read matches no state that existed during the call\n    found: {content:?}\n    expected at index \

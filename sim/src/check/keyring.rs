@@ -342,7 +342,10 @@ impl Checker for Keyrings {
             }
             other => matches!(other, Notice::Left),
         };
-        if has_departed {
+        // A second cluster with the same datacenter ID adds members whose keyrings are unknown.
+        let has_stranger =
+            matches!(notice, Notice::Pool(PoolEvent::Joined { .. })) && world.border.neighbor().is_some();
+        if has_departed || has_stranger {
             world.record.shared.lock::<Ledger>().handle_departure(world.now());
         }
         Ok(())

@@ -45,11 +45,13 @@ impl Locks {
             started < latest_start && self.is_stable_since(world, latest_start)
         };
         let model = &world.record.model;
+        // A restore restarts the timers of the lock delays in its snapshot.
+        let restored = model.restores().last().map_or(Instant::ZERO, |index| world.record.committed_at(*index));
         let may_retry = world.plan.limits.as_ref().is_some_and(|limits| limits.large_change.is_some());
         for (key, delay) in model.delays_at(model.applied()) {
             let began = world.record.committed_at(delay.since);
             require!(
-                !is_overdue(began, delay.length + DELAY_RETRIES * u32::from(may_retry)),
+                !is_overdue(began.max(restored), delay.length + DELAY_RETRIES * u32::from(may_retry)),
                 "lock/delays-end",
                 [Subject::key(key)],
                 "the lock delay of {key:?} began at {began} and lasts {:?}, but has not ended",

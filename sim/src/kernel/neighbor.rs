@@ -73,6 +73,7 @@ impl World {
         plan.pool.iter_mut().for_each(|pool| pool.expects = servers > 1);
         let mut neighbor = Self::new(&plan, None, Vec::new(), Vec::new());
         neighbor.mistakes.has_begun = true;
+        neighbor.had_old_build = self.had_old_build;
         for host in 0..plan.hosts.len() {
             let number = FIRST + self.border.hosts_used;
             self.border.hosts_used += 1;

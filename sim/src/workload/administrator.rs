@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
+use crate::check::health_checks::spec::Spec;
 use crate::check::snapshot::saved_equals_model;
 use crate::check::window::Window;
 use crate::event_log::name;
@@ -73,6 +74,11 @@ impl Administrator {
     fn draw(rng: &mut Rng, world: &mut World, host: usize) -> Request {
         let read = ReadOptions::default();
         let may_restart = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
+        // A reload restarts the timers of some checks, at a moment that their checker cannot observe.
+        let files = &world.hosts[host].config.local.definitions;
+        let checks = files.services.iter().flat_map(|service| &service.checks).chain(&files.checks);
+        let is_idempotent =
+            checks.filter_map(|check| Spec::number_in(&check.notes)).all(|it| Spec::of(it).is_idempotent());
         match rng.below(17) {
             0 | 1 => {
                 let (name, ttl) = (CHECK.to_owned(), Duration::from_secs(3_600));
@@ -80,7 +86,7 @@ impl Administrator {
                     .into()
             }
             2 | 3 => agent::Request::DeregisterCheck { id: CHECK.to_owned() }.into(),
-            4 | 5 => {
+            4 | 5 if is_idempotent => {
                 let service = |number| ServiceDefinition {
                     id: format!("{SERVICE}-{number}"),
                     name: SERVICE.to_owned(),
@@ -132,7 +138,9 @@ impl Administrator {
             (Response::AgentInfo(info), Some(agent::Request::Reconfigure(reloaded))) => {
                 info.config.node_meta == reloaded.node_meta
             }
-            (Response::Leader(leader), _) => leader.iter().all(is_server),
+            (Response::Leader(leader), _) => {
+                leader.iter().all(is_server) || exempts("admin/reads-own-writes", world.mistakes.made.exchanges > 0)
+            }
             (Response::Datacenters(names), _) => names.first() == Some(own),
             (Response::Snapshot(read), _) => {
                 let mut decoder = Decoder::new();

@@ -235,6 +235,9 @@ fn is_ready(world: &mut World) -> bool {
     let here = world.datacenter_number();
     let members = world.hosts.iter().filter(|host| !host.left_for_good);
     let names: Vec<String> = members.map(|host| host.config.name.clone()).collect();
+    // An agent that was down while a member left waits for that member until an operator removes it.
+    let departed: Vec<String> =
+        world.hosts.iter().filter(|host| host.left_for_good).map(|host| host.config.name.clone()).collect();
     world.hosts.iter_mut().filter(|host| !host.left_for_good).all(|host| {
         let Some(agent) = host.agent.as_ref().filter(|it| is_complete(it.gossip(), names.len())) else { return false };
         let file = host.disk.contents("agent/members").unwrap_or_default();
@@ -242,6 +245,7 @@ fn is_ready(world: &mut World) -> bool {
         let wan_file = host.disk.contents("agent/wan").and_then(|bytes| state_file::open::<WanFile>(&bytes).ok());
         let saved = wan_file.iter().filter(|file| !file.left).flat_map(|file| &file.servers);
         names.iter().all(|name| *name == host.config.name || is_saved(name))
+            && departed.iter().all(|name| !is_saved(name) || agent.gossip().member(name).is_some())
             && agent.wan().is_none_or(|wan| {
                 is_complete(wan, all_servers)
                     && agent.datacenter_ids().count() + 1 == directory.len()

@@ -44,7 +44,7 @@ pub(crate) fn is_valid_reason(world: &World, host: usize, session: SessionId, wh
         Loss::Denied(error) => {
             matches!(error, Error::UnknownToken | Error::PermissionDenied) && may_be_denied(world, host)
         }
-        Loss::Leaving => world.hosts[host].leaving.is_some(),
+        Loss::Leaving => world.hosts[host].is_stopping(),
     }
 }
 

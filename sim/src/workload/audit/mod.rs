@@ -4,7 +4,7 @@
 mod disk;
 mod requests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
@@ -13,13 +13,16 @@ use lictor_api::{Api, Options, Peer, Question, Translation};
 use lictor_core::api::{Reply, Response};
 use lictor_core::id::CallId;
 
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
+use lictor_model::State;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::client::{Client, Step};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::CheckOutcome;
+use crate::check::window::Window;
+use crate::event_log::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
@@ -38,7 +41,7 @@ pub(super) const KIND: Kind = Kind {
             client: Client::new("audit"),
             agents: Vec::new(),
             open: BTreeMap::new(),
-            accessors: BTreeSet::new(),
+
             counts: Recorded::default(),
         }))
     },
@@ -103,8 +106,7 @@ struct Audit {
     client: Client,
     agents: Vec<Audited>,
     open: BTreeMap<CallId, Exchange>,
-    /// The accessors that servers have stored or returned for the management token, as JSON strings.
-    accessors: BTreeSet<String>,
+
     counts: Recorded,
 }
 
@@ -134,15 +136,6 @@ impl Exchange {
 impl Audit {
     fn new_agent(&self) -> Audited {
         Audited { accessors: Accessors::default(), log: Log::new(self.settings.backlog_bytes), hangs_for: 0 }
-    }
-
-    /// Records the accessor that the management token has in each running server's store.
-    fn note_stored_accessors(&mut self, world: &World) {
-        let tokens = world
-            .hosts
-            .iter()
-            .filter_map(|host| host.agent.as_ref()?.store().token(host.config.acl.master_token.as_deref()?));
-        self.accessors.extend(tokens.map(|token| json!(token.accessor()).to_string()));
     }
 
     fn start_request(&mut self, world: &mut World) -> CheckOutcome {
@@ -207,7 +200,7 @@ impl Audit {
         let is_identified = match (record["auth"].as_str(), &record["accessor"]) {
             (Some("disabled"), Value::Null) => !config.acl.is_on(),
             (Some("unknown-token" | "unresolved"), Value::Null) => config.acl.is_on(),
-            (Some("token"), accessor) => !exchange.has_unknown_token && self.accessors.contains(&accessor.to_string()),
+            (Some("token"), accessor) => !exchange.has_unknown_token && is_management_accessor(world, host, accessor),
             _ => false,
         };
         require!(is_identified, "audit/accessor", [Host(host)], "the audit record {record} names the wrong token");
@@ -216,6 +209,17 @@ impl Audit {
         self.counts.lost += u64::from(!fits);
         Ok(())
     }
+}
+
+/// Returns whether the management token has ever had this accessor in the primary datacenter.
+fn is_management_accessor(world: &World, host: usize, accessor: &Value) -> bool {
+    let (acl, local) = (&world.hosts[host].config.acl, Window::local(world, Instant::ZERO));
+    let has_it = |state: &State| {
+        let token = acl.master_token.as_ref().and_then(|secret| state.acl.token(secret));
+        token.is_some_and(|token| json!(token.accessor()) == *accessor)
+    };
+    has_it(world.record.model.latest())
+        || Window { datacenter: &datacenter_name(0), ..local }.states().iter().any(|state| has_it(state))
 }
 
 impl Workload for Audit {
@@ -243,7 +247,7 @@ impl Workload for Audit {
             return Ok(());
         }
         world.set_timer(POLL, 0);
-        self.note_stored_accessors(world);
+
         for agent in &mut self.agents {
             agent.log.check_health(world.now())?;
             agent.hangs_for = if self.client.rng(world).one_in(100) { 30 } else { agent.hangs_for.saturating_sub(1) };
@@ -261,7 +265,6 @@ impl Workload for Audit {
             let attribution = open.attribution.unwrap_or_default();
             if let Some(accessor) = attribution.accessor {
                 exchange.expected["accessor"] = json!(accessor);
-                self.note_stored_accessors(world);
             }
             exchange.entry.note_attribution(attribution);
             exchange.finish(reply);
@@ -270,7 +273,6 @@ impl Workload for Audit {
                 && let Some(token) = read.value.first()
             {
                 exchange.expected["accessor"] = json!(token.accessor());
-                self.accessors.insert(exchange.expected["accessor"].to_string());
             }
             exchange.entry.handle_lookup(&mut self.agents[exchange.host].accessors, world.now(), reply.as_ref());
         }

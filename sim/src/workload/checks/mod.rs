@@ -18,7 +18,7 @@ use lictor_core::id::CheckRunId;
 use lictor_core::io::{CheckResult, Input, Notice};
 use lictor_core::registrations::RegistrationEvent;
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, Clients, Step, Traffic, Turn};
@@ -32,6 +32,7 @@ use crate::kernel::workload::CheckRunEvent;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::stats::{Counts, counts};
+use crate::tally::exempts;
 use requests::{Drawn, Requests};
 
 pub(super) const KIND: Kind = Kind {
@@ -126,6 +127,7 @@ struct Host {
     possible: BTreeMap<String, BTreeSet<Option<u64>>>,
     /// The services that the agent has deregistered automatically.
     reaped: BTreeSet<String>,
+    reaped_at: Instant,
 }
 
 /// The pending result of a check run. It has not been delivered to the agent yet.
@@ -194,7 +196,10 @@ impl Checks {
             "{} rejected a valid request with {reply:?}",
             name(host)
         );
-        check_limit(world, host, &drawn, reply)?;
+        // The number of checks at the time of the request is unknown if the same step reaped a service.
+        if !exempts("checks/limit", self.hosts[host].reaped_at == world.now()) {
+            check_limit(world, host, &drawn, reply)?;
+        }
         self.calls.refused += u64::from(drawn.is_invalid);
         if reply.is_ok() {
             self.calls.done += 1;
@@ -308,10 +313,11 @@ impl Workload for Checks {
         Ok(())
     }
 
-    fn handle_notice(&mut self, _: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+    fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         if let Notice::Local(RegistrationEvent::Reaped { service, .. }) = notice {
             self.calls.reaped += 1;
             self.hosts[host].reaped.insert(service.clone());
+            self.hosts[host].reaped_at = world.now();
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ use super::tenant::LOCAL_TIMEOUT;
 use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name};
 use super::{AccessPlan, DownPolicy};
 use crate::check::access::{Ledger, is_about_agent, is_refusal};
+use crate::check::window::Window;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::tally::exempts;
@@ -182,11 +183,12 @@ impl Traffic for Hostile {
         self.counts.refused += u64::from(is_refusal(&reply));
         self.counts.allowed += u64::from(reply.is_ok() && !is_refusal(&reply));
         match self.comparisons.remove(&call.client) {
-            // The down policy of the secondary datacenter on the call's route may have decided the reply.
+            // A denial names no rule if a secondary's down policy decided it, or if it passed through an old agent.
             Some(_)
                 if exempts(
                     "access/hidden-equals-absent",
-                    call.remote.is_some() && matches!(reply, Err(api::Error::PermissionDenied)),
+                    matches!(reply, Err(api::Error::PermissionDenied))
+                        && (call.remote.is_some() || Window::of(world, &call).may_lack_fields()),
                 ) => {}
             Some(Comparison::Hidden(absent)) => {
                 self.comparisons.insert(call.client, Comparison::Absent(Box::new(reply)));
