@@ -4,7 +4,7 @@
 mod disk;
 mod requests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
@@ -41,6 +41,7 @@ pub(super) const KIND: Kind = Kind {
             client: Client::new("audit"),
             agents: Vec::new(),
             open: BTreeMap::new(),
+            returned: BTreeSet::new(),
 
             counts: Recorded::default(),
         }))
@@ -102,6 +103,8 @@ enum Stage {
 
 #[derive(Debug)]
 struct Audit {
+    /// The accessors that lookups have returned, as JSON strings. A reply in an old protocol has a derived accessor.
+    returned: BTreeSet<String>,
     settings: Settings,
     client: Client,
     agents: Vec<Audited>,
@@ -200,7 +203,10 @@ impl Audit {
         let is_identified = match (record["auth"].as_str(), &record["accessor"]) {
             (Some("disabled"), Value::Null) => !config.acl.is_on(),
             (Some("unknown-token" | "unresolved"), Value::Null) => config.acl.is_on(),
-            (Some("token"), accessor) => !exchange.has_unknown_token && is_management_accessor(world, host, accessor),
+            (Some("token"), accessor) => {
+                !exchange.has_unknown_token
+                    && (self.returned.contains(&accessor.to_string()) || is_management_accessor(world, host, accessor))
+            }
             _ => false,
         };
         require!(is_identified, "audit/accessor", [Host(host)], "the audit record {record} names the wrong token");
@@ -273,6 +279,7 @@ impl Workload for Audit {
                 && let Some(token) = read.value.first()
             {
                 exchange.expected["accessor"] = json!(token.accessor());
+                self.returned.insert(exchange.expected["accessor"].to_string());
             }
             exchange.entry.handle_lookup(&mut self.agents[exchange.host].accessors, world.now(), reply.as_ref());
         }
