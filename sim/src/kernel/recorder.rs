@@ -457,6 +457,8 @@ mod tests {
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/plans/slow-clock.json")).unwrap();
         // A longer lease and impatient writers leave time for a write that the old leader misses.
         let mut plan: Plan = serde_json::from_str(&file.replace("-700000", "-800000")).unwrap();
+        // With this seed, the reader is connected to the old leader during the partition.
+        plan.seed = 8;
         plan.clients.iter_mut().for_each(|client| client.timeout_ms = (50, 100));
         let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
         let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
