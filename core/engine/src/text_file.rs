@@ -1,17 +1,20 @@
 //! Decodes hand-edited text files, such as configuration files, ACL rules, tokens and plans.
 
 /// Decodes a file and strips its byte-order mark. The mark is also used to detect UTF-16, which PowerShell writes.
+/// A carriage return that ends a line by itself becomes a line feed.
 ///
 /// # Errors
 ///
 /// Fails with a message for the user unless the bytes are UTF-8, or UTF-16 with a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
+    let text = match bytes {
         [0xEF, 0xBB, 0xBF, text @ ..] => utf8(text),
         [0xFF, 0xFE, text @ ..] => utf16(text, u16::from_le_bytes),
         [0xFE, 0xFF, text @ ..] => utf16(text, u16::from_be_bytes),
         text => utf8(text),
-    }
+    }?;
+    let is_bare = |at: usize, c: char| c == '\r' && !text[at..].starts_with("\r\n");
+    Ok(text.char_indices().map(|(at, c)| if is_bare(at, c) { '\n' } else { c }).collect())
 }
 
 /// Returns the token in a file, with surrounding whitespace removed. The token is empty if the file contains only
@@ -84,5 +87,10 @@ mod tests {
         let error = decode(b"{\n  \"name\": \"M\xFCller\"}").unwrap_err();
         assert_eq!(error, "invalid UTF-8 at line 2 column 13: save the file as UTF-8");
         assert!(decode(b"\xFF\xFE{").unwrap_err().contains("UTF-16"));
+    }
+
+    #[test]
+    fn bare_carriage_return_ends_a_line() {
+        assert_eq!(decode(b"# a\rb = 1\r\nc = 2\r\r").unwrap(), "# a\nb = 1\r\nc = 2\n\n");
     }
 }

@@ -81,6 +81,18 @@ pub fn read_config(text: &str) -> Result<Tree, Malformed> {
         .or_else(|error| Parser::new(text, Language::Whole).with_interpolation().parse().map_err(|_| error))
 }
 
+/// Checks that no comment hides the lines after it. Only a line feed ends a comment, and that rule cannot change for
+/// stored texts.
+///
+/// # Errors
+/// Fails if a line comment continues after a carriage return.
+pub fn check_line_ends(text: &str) -> Result<(), Malformed> {
+    let mut tokens = tokens::Tokens::new(text);
+    while let Ok(Some(_)) = tokens.next() {}
+    let what = "a carriage return does not end a comment, so the next line would be ignored: use LF or CRLF line ends";
+    tokens.hidden_line.map_or(Ok(()), |at| Err(Malformed::at(text, at, what)))
+}
+
 /// Parses the HCL of a policy. As with [`read`], the accepted syntax must never change.
 pub(crate) fn read_policy(text: &str) -> Result<Tree, Malformed> {
     Parser::new(text, Language::Whole).parse()

@@ -51,11 +51,13 @@ pub(super) struct Tokens<'a> {
     chars: Peekable<CharIndices<'a>>,
     /// Whether strings may contain `${}` interpolations. If so, a quote between the braces does not end the string.
     pub(super) has_interpolation: bool,
+    /// The offset of the first carriage return that has more text after it in the same line comment.
+    pub(super) hidden_line: Option<usize>,
 }
 
 impl<'a> Tokens<'a> {
     pub(super) fn new(text: &'a str) -> Self {
-        Self { text, chars: text.char_indices().peekable(), has_interpolation: false }
+        Self { text, chars: text.char_indices().peekable(), has_interpolation: false, hidden_line: None }
     }
 
     /// Returns the next token and its offset, or `None` at the end of the text.
@@ -89,7 +91,10 @@ impl<'a> Tokens<'a> {
     }
 
     fn skip_line(&mut self) {
+        let start = self.end();
         while self.chars.next_if(|(_, c)| *c != '\n').is_some() {}
+        let comment = self.text[start..self.end()].trim_end();
+        self.hidden_line = self.hidden_line.or_else(|| Some(start + comment.find('\r')?));
     }
 
     fn skip_comment(&mut self, at: usize) -> Result<(), Malformed> {
