@@ -76,6 +76,8 @@ pub enum Outgoing {
     RemotePacket(SocketAddr, String, Box<Packet>),
     /// Reports the attribution of an [`Incoming::AuditedCall`]. The next output is the call's reply.
     Attribution(CallId, Attribution),
+    /// Warns the operator that a prefix has lost its history, because the write at this index changed too many keys.
+    HistoryDiscarded(crate::api::kv::Key, crate::id::Index),
     /// Warns the operator. No action is required.
     Identity(crate::identity::Event),
 }

@@ -23,6 +23,7 @@
 //! - Version 11 adds [packets](crate::io::Packet), which carry the [identity](crate::identity) of the sender's cluster,
 //!   and the [attribution](crate::api::audit::Attribution) of audited calls. The leader also shares the fetched keys of
 //!   auth methods through the log.
+//!   Key history ages on the expiry clock, and a reply reports if a deletion has discarded history.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see

@@ -60,6 +60,7 @@ mod respond;
 pub mod response;
 pub mod restrictions;
 pub mod routes;
+pub mod timestamp;
 mod translate;
 pub mod types;
 mod unsupported_fields;

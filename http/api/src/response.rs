@@ -31,6 +31,9 @@ pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason")
 /// Consul and older agents silently ignore some parameters.
 pub const APPLIED: HeaderName = HeaderName::from_static("x-lictor-applied");
 
+/// A response header with a warning for the user about a write that has succeeded.
+const WARNING: HeaderName = HeaderName::from_static("x-lictor-warning");
+
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
@@ -197,6 +200,12 @@ pub(crate) fn failed_read(error: &Error) -> HttpResponse {
 /// Adds the [`APPLIED`] header for `parameter` to a response.
 pub(crate) fn confirm(mut response: HttpResponse, parameter: &'static str) -> HttpResponse {
     response.headers_mut().insert(APPLIED, HeaderValue::from_static(parameter));
+    response
+}
+
+/// Adds a [`WARNING`] header to a response. `text` must be printable ASCII.
+pub(crate) fn warn(mut response: HttpResponse, text: &str) -> HttpResponse {
+    response.headers_mut().extend(HeaderValue::try_from(text).ok().map(|text| (WARNING, text)));
     response
 }
 

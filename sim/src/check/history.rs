@@ -5,8 +5,10 @@ use lictor_core::api::history::{self, Scope};
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::config::DownPolicy;
 use lictor_core::id::{CallId, Index};
+use lictor_core::protocol::Protocol;
 use lictor_core::store::Command;
-use lictor_core::time::Duration;
+use lictor_core::store::history::Command::{Age, Enable};
+use lictor_core::time::{Duration, Instant};
 use lictor_model::history::Content;
 use lictor_model::{State, Step};
 
@@ -111,8 +113,57 @@ fn check_stamps(world: &World) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that a fault-free cluster has discarded the versions that exceed the age limit.
+/// Checks that the age limit discards no change before that much real time has passed, whatever the wall clocks show.
+fn check_not_early(world: &World) -> CheckOutcome {
+    let model = &world.record.model;
+    for pair in model.steps(Index(0), model.applied()).windows(2) {
+        let [before, after] = [&pair[0].state, &pair[1].state];
+        if after.is_incomplete || !matches!(&pair[1].command, Some(Command::History(it)) if matches!(**it, Age { .. }))
+        {
+            continue;
+        }
+        let pruned = after.history.prefixes().filter(|it| before.history.retention(it) != after.history.retention(it));
+        // The changes in a restored image may come from another log.
+        for (max_age, newest) in
+            pruned.filter_map(|it| after.history.retention(it)).filter(|it| it.1 > after.restored_at)
+        {
+            let written = Index(after.applied.0 - (after.index().0 - newest.0));
+            let age = world.record.committed_at(after.applied).since(world.record.committed_at(written));
+            require!(
+                age >= max_age,
+                "history/never-early",
+                [Entry(written), Entry(after.applied)],
+                "the change at index {newest} was discarded after only {age:?} of its {max_age:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no change has been retained for much longer than its age limit while the cluster was free of faults.
 fn check_pruned(world: &World) -> CheckOutcome {
+    let (model, now) = (&world.record.model, world.now());
+    for (max_age, oldest) in model.latest().history.oldest_changes().filter(|_| !model.latest().is_incomplete) {
+        let start = model.steps(Index(0), model.applied()).iter().rfind(|step| match &step.command {
+            Some(Command::History(command)) if matches!(**command, Enable { .. }) => true,
+            Some(Command::Upgrade { .. }) => true,
+            _ => step.effect.is_restore || step.state.index() <= oldest,
+        });
+        let age = now.since(start.map_or(Instant::ZERO, |step| world.record.committed_at(step.state.applied)));
+        // The limit allows for the drift margin, a slow clock and the interval between two readings.
+        let limit = max_age * 115 / 100 + TIME_TO_PRUNE;
+        require!(
+            age <= limit || exempts("history/pruned", !world.is_calm_since(now - limit)),
+            "history/pruned",
+            [],
+            "the change at index {oldest} has an age limit of {max_age:?}, but is still retained after {age:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a fault-free cluster with protocol 10 has discarded the versions that exceed the age limit.
+fn check_pruned_by_wall_clock(world: &World) -> CheckOutcome {
     let model = &world.record.model;
     let (Some(leader), Some(expiry)) = (world.leader(), model.latest().history.next_expiry()) else { return Ok(()) };
     let now = world.now();
@@ -149,6 +200,11 @@ impl Checker for KeyHistory {
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
         check_stamps(world)?;
-        check_pruned(world)
+        check_not_early(world)?;
+        if world.record.model.latest().protocol < Protocol::V11 {
+            check_pruned_by_wall_clock(world)
+        } else {
+            check_pruned(world)
+        }
     }
 }

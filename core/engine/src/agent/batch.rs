@@ -7,6 +7,7 @@ use super::calls::{Caller, resend};
 use super::journal::Journal;
 use super::raft_view::RaftView;
 use crate::agent::services::events;
+use crate::api::history::Answer;
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
@@ -115,9 +116,13 @@ impl Agent {
         while let Some(entry) = self.raft.poll_committed() {
             self.storage.snapshots.note_applied(entry.size());
             let reply = self.apply(&entry);
+            let has_discarded = self.warn_of_discarded_history();
             for (term, ticket) in self.calls.proposed_at(entry.index) {
                 if term == entry.term {
-                    let reply = self.redact(ticket, reply.clone());
+                    let mut reply = self.redact(ticket, reply.clone());
+                    if has_discarded {
+                        reply = reply.map(|response| self.report_discarded_history(ticket, response));
+                    }
                     self.calls.reply(ticket, reply);
                 } else {
                     // Another leader's entry replaced the proposal, so the write never took effect and can be retried.
@@ -228,7 +233,9 @@ impl Agent {
                 Caller::Client(id) if self.cx.config.acl.refuses_openly => self.cx.output(Output::Reply { id, reply }),
                 // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
                 Caller::Client(id) => self.cx.output(Output::Reply { id, reply: reply.map_err(Error::without_cause) }),
-                Caller::Internal(id) => self.calls.internal.handle_reply(id, reply),
+                Caller::Internal(id) => {
+                    self.calls.internal.handle_reply(id, Answer::write_response(&reply).map_or(reply, Ok))
+                }
                 Caller::Peer { peer, address, origin, id, knows, .. } => {
                     let outcome = ForwardOutcome::Reply(resend::fit(reply, knows));
                     let position = self.cx.output_position();

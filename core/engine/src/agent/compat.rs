@@ -34,7 +34,7 @@ impl Agent {
                 Outgoing::Packet(..) | Outgoing::RemotePacket(..) => {
                     panic!("an agent from `Agent::start` must be polled with `Agent::poll`")
                 }
-                Outgoing::Identity(_) | Outgoing::Attribution(..) => {}
+                Outgoing::Identity(_) | Outgoing::Attribution(..) | Outgoing::HistoryDiscarded(..) => {}
             }
         }
     }

@@ -12,10 +12,11 @@ use serde::de::DeserializeOwned;
 use super::action::Action;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::api::audit::Attribution;
+use crate::api::kv::Key;
 use crate::config::Config;
 use crate::disk::file::{FileName, FileOp, Job};
 use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
-use crate::id::{CallId, PeerId};
+use crate::id::{CallId, Index, PeerId};
 use crate::identity;
 use crate::io::{Notice, Outgoing, Output, PoolEvent};
 use crate::peers::packet::{Audit, Header, Packet};
@@ -137,6 +138,11 @@ impl Context {
     /// Queues a warning for the operator.
     pub(super) fn warn(&mut self, event: identity::Event) {
         self.outputs.push_back(Outgoing::Identity(event));
+    }
+
+    /// Queues the warning that the write at `index` has discarded the history of `prefix`.
+    pub(super) fn warn_of_discarded_history(&mut self, prefix: Key, index: Index) {
+        self.outputs.push_back(Outgoing::HistoryDiscarded(prefix, index));
     }
 
     /// Queues the attribution of a client's call.

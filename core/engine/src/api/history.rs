@@ -334,13 +334,29 @@ pub enum Answer {
         /// The keys that were deleted, in byte order.
         deleted: Vec<Key>,
     },
+    /// The reply to a successful deletion or transaction that changed too many keys to record. The whole history of
+    /// the affected prefixes was discarded. See [`Answer::write_response`].
+    #[non_exhaustive]
+    Discarded {
+        /// The outcome, if the write was a transaction.
+        outcome: Option<super::txn::Outcome>,
+    },
 }
 
 impl Answer {
+    /// Returns the ordinary response that a [`Discarded`](Self::Discarded) replaces, or `None` for any other reply.
+    #[must_use]
+    pub fn write_response(reply: &super::Reply) -> Option<super::Response> {
+        let Ok(super::Response::History(read)) = reply else { return None };
+        let Self::Discarded { outcome } = &read.value else { return None };
+        Some(outcome.clone().map_or(super::Response::Done(true), super::Response::Txn))
+    }
+
     /// Returns whether the result is expensive to serialize (see [`Response::is_long`](super::Response::is_long)).
     pub(super) fn is_long(&self) -> bool {
         let (count, bytes): (usize, usize) = match self {
             Self::Prefixes(_) => return false,
+            Self::Discarded { outcome } => return outcome.is_some(),
             Self::Versions { versions, .. } => {
                 (versions.len(), versions.iter().map(|it| size_of_item(&it.key, [&it.entry])).sum())
             }

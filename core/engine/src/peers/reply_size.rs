@@ -1,6 +1,7 @@
 //! The size limit of a reply to another agent.
 
 use super::wire;
+use crate::api::history::Answer;
 use crate::api::{Error, Reply, Response};
 
 /// Checks that a reply fits into one message.
@@ -32,6 +33,7 @@ pub(crate) fn check(reply: &Reply) -> Result<(), Error> {
             | Response::Changes(_)
             | Response::Collected(_),
         ) => wire::size(reply),
+        Ok(Response::History(read)) if matches!(read.value, Answer::Discarded { .. }) => wire::size(reply),
         Ok(_) | Err(_) => 0,
     };
     if size + OVERHEAD > wire::MAX_BODY_BYTES { Err(Error::AnswerTooLarge { size }) } else { Ok(()) }

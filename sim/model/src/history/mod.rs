@@ -67,13 +67,22 @@ struct Retained {
     /// The keys after each change under the prefix. `None` starts a range of indexes that a restore skipped.
     past: OrdMap<Index, Option<Keys>>,
     events: OrdMap<Key, Arc<Events>>,
+    /// The readings of the expiry clock, each with the last index that precedes it.
+    readings: OrdMap<Duration, Index>,
     /// The total size of `events`.
     bytes: u64,
 }
 
 impl Retained {
     fn new(settings: Settings, since: Index, keys: &Keys) -> Self {
-        Self { settings, since, past: OrdMap::unit(Index(0), Some(keys.clone())), events: OrdMap::new(), bytes: 0 }
+        Self {
+            settings,
+            since,
+            past: OrdMap::unit(Index(0), Some(keys.clone())),
+            events: OrdMap::new(),
+            readings: OrdMap::new(),
+            bytes: 0,
+        }
     }
 
     fn take(&mut self, key: &Key) -> Events {
@@ -110,9 +119,15 @@ impl Retained {
 
     /// Returns the wall-clock time at which the oldest event exceeds the age limit, and the event's key.
     fn next_expiry(&self) -> Option<(Duration, Key)> {
+        let (key, event) = self.next_to_expire()?;
+        Some((event.stamp.time.unwrap_or_default() + self.settings.max_age, key))
+    }
+
+    /// Returns the oldest event that is subject to the age limit, and its key.
+    fn next_to_expire(&self) -> Option<(Key, &Event)> {
         let (key, events) =
             self.events.iter().filter(|(_, it)| it.can_expire()).min_by_key(|(_, it)| it.oldest().index)?;
-        Some((events.oldest().stamp.time.unwrap_or_default() + self.settings.max_age, key.clone()))
+        Some((key.clone(), events.oldest()))
     }
 }
 
@@ -134,6 +149,16 @@ impl History {
     /// Returns the wall-clock time at which the next version exceeds its age limit.
     pub fn next_expiry(&self) -> Option<Duration> {
         self.0.values().filter_map(Retained::next_expiry).map(|(time, _)| time).min()
+    }
+
+    /// Returns the age limit of a prefix, and the index at which its history starts.
+    pub fn retention(&self, prefix: &Key) -> Option<(Duration, Index)> {
+        self.0.get(prefix).map(|retained| (retained.settings.max_age, retained.since))
+    }
+
+    /// Returns the age limit of each prefix that has versions to expire, and the index of its oldest change.
+    pub fn oldest_changes(&self) -> impl Iterator<Item = (Duration, Index)> {
+        self.0.values().filter_map(|retained| Some((retained.settings.max_age, retained.next_to_expire()?.1.index)))
     }
 
     fn update_each(&mut self, change: impl Fn(&Key, &mut Retained)) {
@@ -189,6 +214,23 @@ impl History {
         self.update_each(|_, retained| {
             while let Some((_, key)) = retained.next_expiry().filter(|(expiry, _)| *expiry <= time) {
                 retained.discard(&key, true);
+            }
+        });
+    }
+
+    /// Handles a reading of the expiry clock that was taken after the index `applied`. Ages have a resolution of 1/256
+    /// of their limit.
+    pub(crate) fn age(&mut self, clock: Duration, applied: Index) {
+        self.update_each(|_, retained| {
+            let max_age = retained.settings.max_age;
+            if retained.readings.get_max().is_none_or(|(last, _)| *last + max_age / 256 <= clock) {
+                retained.readings.insert(clock, applied);
+            }
+            while let Some(&(time, index)) = retained.readings.get_min().filter(|(time, _)| *time + max_age <= clock) {
+                retained.readings.remove(&time);
+                while let Some((key, _)) = retained.next_to_expire().filter(|(_, event)| event.index <= index) {
+                    retained.discard(&key, true);
+                }
             }
         });
     }

@@ -205,6 +205,13 @@ impl State {
             }
             history::Command::Disable { prefix } => return Ok(Response::Done(self.history.disable(prefix))),
             history::Command::Prune { time } => self.history.prune(*time),
+            history::Command::Age { stamp, .. } if stamp.restored_at != self.restored_at => {
+                return Ok(Response::Done(false));
+            }
+            history::Command::Age { stamp, applied, .. } => {
+                self.clock = self.clock.max(stamp.clock);
+                self.history.age(self.clock, *applied);
+            }
             history::Command::Purge { scope, cas, .. } if self.is_stale(scope.name(), *cas) => {
                 return Ok(Response::Done(false));
             }

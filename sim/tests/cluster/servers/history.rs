@@ -6,6 +6,7 @@ use lictor_core::api::snapshot::{self, conditional_id};
 use lictor_core::api::{Error, ReadOptions, Reply, Response, kv, session};
 use lictor_core::config::DownPolicy;
 use lictor_core::id::Index;
+use lictor_core::io::Input;
 use lictor_sim::Cluster;
 
 use super::guarded::{CLIENT, ROOT, guarded, set_token};
@@ -153,7 +154,23 @@ fn history_survives_a_restart_of_all_servers_and_the_next_leader_prunes_it() {
     assert!(read_at(&mut cluster, last).is_ok());
     let idle = cluster.last_index();
     cluster.run(SECOND * 10);
-    assert!(!cluster.log_after(idle).iter().any(|entry| entry.starts_with("prune-history")));
+    assert!(!cluster.log_after(idle).iter().any(|entry| entry.starts_with("age-history")));
+}
+
+#[test]
+fn jumps_of_the_wall_clock_neither_shorten_nor_extend_history() {
+    let mut cluster = cluster(6);
+    let mut settings = Settings::default();
+    settings.max_age = SECOND * 20;
+    assert_eq!(cluster.ask_as(CLIENT, ROOT, enable(settings)), DONE);
+    let first = write(&mut cluster, APP, "a/k", "1");
+    write(&mut cluster, APP, "a/k", "2");
+    let leader = cluster.run_until_leader();
+    for (time, is_retained) in [(1_500_000_000, true), (2_000_000_000, true), (1_000_000_000, false)] {
+        cluster.input(leader, Input::TimeOfDay(SECOND * time));
+        cluster.run(SECOND * 8);
+        assert_eq!(read_at(&mut cluster, first).is_ok(), is_retained, "at {time}");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 
+use crate::api::history::Answer;
 use crate::api::{Error, Reply};
 use crate::error::{Busy, CommitFailure};
 use crate::id::{PeerId, Term};
@@ -99,6 +100,11 @@ impl Silence {
 /// Adapts a reply to the caller's protocol version, which is given in `reads`. Replaces an oversized reply with an
 /// error. If an error is too new for the caller to decode, substitutes an older kind of error.
 pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
+    if reads < Protocol::V11
+        && let Some(response) = Answer::write_response(&reply)
+    {
+        return fit(Ok(response), reads);
+    }
     match &reply {
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),
         Err(Error::CannotCommit { cause, is_in_log }) if reads < Protocol::V10 => {
@@ -168,5 +174,12 @@ mod tests {
         );
         let fits = fit(answer(127), Protocol::default()).expect("it fits");
         assert!(wire::encode(&fits).len() < wire::MAX_BODY_BYTES);
+    }
+
+    #[test]
+    fn report_of_discarded_history_becomes_a_plain_success_for_older_agents() {
+        let reply = Ok(Answer::Discarded { outcome: None }.into_response(crate::api::ReadMeta::default()));
+        assert_eq!(fit(reply.clone(), Protocol::V11), reply);
+        assert_eq!(fit(reply, Protocol::V10), Ok(crate::api::Response::Done(true)));
     }
 }

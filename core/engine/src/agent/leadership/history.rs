@@ -2,13 +2,22 @@
 //! prunes old versions.
 
 use super::Leadership;
+use super::key_expiry::KeyExpiry;
 use crate::config::Config;
 use crate::id::Index;
+use crate::protocol::Protocol;
 use crate::state::store::{Command, Store, history};
 use crate::time::{Duration, Instant};
 
 /// The minimum interval between two prune commands.
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// The number of readings of the expiry clock per period of the shortest age limit. A version outlives its limit by
+/// about two intervals at most.
+const READINGS_PER_AGE_LIMIT: u32 = 64;
+
+/// The maximum interval between two readings. A restart of all servers loses the time since the last reading.
+const LONGEST_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The maximum time that the task sleeps before it reads the wall-clock time again.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
@@ -21,30 +30,68 @@ pub(super) struct HistoryTask {
     is_stamping: bool,
     /// The log index of the most recent entry that enables history. Only entries from this term count.
     enabled_at: Index,
-    /// The due time of the next prune command, as a monotonic instant and as wall-clock time.
-    due: Option<(Instant, Duration)>,
-    not_before: Instant,
+    /// Whether key history had nothing that could expire after the last batch.
+    is_idle: bool,
+    /// The start of the current interval. It is `None` for a new leader, which does not wait, so that frequent
+    /// elections cannot stop the ageing.
+    interval_start: Option<Instant>,
+    /// The due time of the next command, and the clock that the command uses.
+    due: Option<(Instant, Clock)>,
+}
+
+/// The clock that measures the age of versions.
+#[derive(Clone, Copy, Debug)]
+enum Clock {
+    Expiry,
+    /// The wall clock with its reading at the due time. Protocol 10 has no alternative.
+    Wall(Duration),
 }
 
 impl HistoryTask {
     /// Reads the store after a batch, to decide whether writes need timestamps and when history must next be pruned.
-    pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
+    /// `is_caught_up` is true once the leader has applied the entries of earlier terms.
+    pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store, is_caught_up: bool) {
         self.is_stamping = store.has_history() || store.index() < self.enabled_at;
-        self.due = store.next_history_expiry().and_then(|expiry| {
+        // An entry that is not applied yet may activate protocol 11.
+        if is_caught_up {
+            let ageing = store.history_ageing();
+            self.due = ageing.and_then(|ageing| self.schedule(now, config, store, ageing));
+            self.is_idle = ageing.is_none();
+        }
+    }
+
+    fn schedule(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        store: &Store,
+        ageing: history::Ageing,
+    ) -> Option<(Instant, Clock)> {
+        if self.is_idle {
+            self.interval_start = Some(now);
+        }
+        let after = |interval| self.interval_start.map_or(now, |start| start + interval);
+        if store.protocol() < Protocol::V11 {
             let time = config.time_of_day(now)?;
-            let due = (now + expiry.saturating_sub(time).min(LONGEST_SLEEP)).max(self.not_before);
-            Some((due, time + due.since(now)))
-        });
+            let due = (now + ageing.wall_deadline.saturating_sub(time).min(LONGEST_SLEEP)).max(after(PAUSE));
+            return Some((due, Clock::Wall(time + due.since(now))));
+        }
+        let has_backlog = ageing.deadline <= store.expiry_clock().time;
+        let interval = (ageing.max_age / READINGS_PER_AGE_LIMIT).clamp(PAUSE, LONGEST_INTERVAL);
+        Some((after(if has_backlog { PAUSE } else { interval }).max(now), Clock::Expiry))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.due.map(|(due, _)| due)
     }
 
-    pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
-        let (_, time) = self.due.take_if(|(due, _)| *due <= now)?;
-        self.not_before = now + PAUSE;
-        Some(history::Command::Prune { time }.into())
+    pub(super) fn poll_command(&mut self, now: Instant, store: &Store, expiry: &mut KeyExpiry) -> Option<Command> {
+        let (_, clock) = self.due.take_if(|(due, _)| *due <= now)?;
+        self.interval_start = Some(now);
+        Some(Command::from(match clock {
+            Clock::Expiry => history::Command::Age { stamp: expiry.stamp(now)?, applied: store.visible_index() },
+            Clock::Wall(time) => history::Command::Prune { time },
+        }))
     }
 }
 

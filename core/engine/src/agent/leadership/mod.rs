@@ -204,7 +204,10 @@ impl Leadership {
     pub(super) fn poll_command(&mut self, now: Instant, is_leader: bool, store: &Store) -> Option<Command> {
         let ended_delays = if is_leader { self.lock_delays.poll_command(now, store) } else { None };
         let expired_keys = || if is_leader { self.key_expiry.poll_command(now) } else { None };
-        ended_delays.or_else(expired_keys).or_else(|| self.tasks.as_mut()?.poll_command(now))
+        ended_delays.or_else(expired_keys).or_else(|| {
+            let tasks = self.tasks.as_mut()?;
+            tasks.poll_command(now).or_else(|| tasks.history.poll_command(now, store, &mut self.key_expiry))
+        })
     }
 
     /// Returns the membership change that autopilot wants to make, if any. Also reports servers whose build is too old.
@@ -451,7 +454,7 @@ impl LeaderTasks {
             self.token_copies.observe(now, &cx.config, store);
         }
         self.token_expiry.observe(now, &cx.config, store);
-        self.history.observe(now, &cx.config, store);
+        self.history.observe(now, &cx.config, store, caught_up);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
         // The node, the built-in tokens and the upgrade cannot be written if the disk is full. In that case, serve
@@ -493,6 +496,5 @@ impl LeaderTasks {
             .or_else(|| self.upgrade.poll_command(now))
             .or_else(|| self.token_copies.poll_command(now))
             .or_else(|| self.token_expiry.poll_command(now))
-            .or_else(|| self.history.poll_command(now))
     }
 }

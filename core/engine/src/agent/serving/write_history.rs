@@ -3,8 +3,10 @@
 use std::ops::ControlFlow;
 
 use crate::agent::Agent;
-use crate::api::Reply;
-use crate::api::history::{Request, Scope};
+use crate::api::history::{Answer, Request, Scope};
+use crate::api::{self, ReadMeta, Reply, Response};
+use crate::id::Ticket;
+use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::{Command, history};
@@ -58,5 +60,27 @@ impl Agent {
     pub(in crate::agent) fn stamp(&self, command: Command, caller: Option<&Authority>) -> Command {
         let accessor = caller.and_then(Authority::holder).map(|holder| holder.accessor);
         command.stamped(self.cx.config.time_of_day(self.cx.now), accessor)
+    }
+
+    /// Warns the operator if the last command changed so many keys that history was discarded. Returns whether it did.
+    pub(in crate::agent) fn warn_of_discarded_history(&mut self) -> bool {
+        let Some(prefixes) = self.store.take_discarded_history() else { return false };
+        for prefix in prefixes {
+            self.cx.warn_of_discarded_history(prefix, self.store.visible_index());
+        }
+        true
+    }
+
+    /// Converts the response to a write of keys into one that also reports the loss of history.
+    #[cold]
+    pub(in crate::agent) fn report_discarded_history(&self, ticket: Ticket, response: Response) -> Response {
+        let open = self.calls.get(ticket).filter(|_| self.cx.config.protocol >= Protocol::V11);
+        let outcome = match (open.map(|open| &open.call.request), response) {
+            (Some(api::Request::Kv(_) | api::Request::History(_)), Response::Done(true)) => None,
+            (Some(_), Response::Txn(outcome)) => Some(outcome),
+            (_, response) => return response,
+        };
+        Answer::Discarded { outcome }
+            .into_response(ReadMeta { index: self.store.visible_index(), ..ReadMeta::default() })
     }
 }

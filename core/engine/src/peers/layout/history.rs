@@ -29,7 +29,8 @@ enums! {
         1 Versions { prefix, since, versions, next },
         2 Entries { entries, next },
         3 Diff { from, to, differences, next },
-        4 Rollback { is_applied, written, deleted },
+        4 Rollback { is_applied, written, deleted };
+        V11: 5 Discarded { outcome }
     }
     history::Problem { 0 Invalid, 1 NotEnabled, 2 NotCovered, 3 TooLarge }
 }

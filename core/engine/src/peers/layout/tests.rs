@@ -13,6 +13,7 @@ const FRAMES_7: &str = include_str!("../../../samples/frames-7.txt");
 const FRAMES_8: &str = include_str!("../../../samples/frames-8.txt");
 const FRAMES_9: &str = include_str!("../../../samples/frames-9.txt");
 const FRAMES_10: &str = include_str!("../../../samples/frames-10.txt");
+const FRAMES_11: &str = include_str!("../../../samples/frames-11.txt");
 const COMMANDS_11: &str = include_str!("../../../samples/commands-11.txt");
 const COMMANDS_10: &str = include_str!("../../../samples/commands-10.txt");
 const COMMANDS_9: &str = include_str!("../../../samples/commands-9.txt");
@@ -47,9 +48,13 @@ fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl 
 
 #[test]
 fn frames_match_the_samples_of_each_version() {
-    for (version, samples) in
-        [(Protocol::V7, FRAMES_7), (Protocol::V8, FRAMES_8), (Protocol::V9, FRAMES_9), (Protocol::V10, FRAMES_10)]
-    {
+    for (version, samples) in [
+        (Protocol::V7, FRAMES_7),
+        (Protocol::V8, FRAMES_8),
+        (Protocol::V9, FRAMES_9),
+        (Protocol::V10, FRAMES_10),
+        (Protocol::V11, FRAMES_11),
+    ] {
         let frames = known_in::<Envelope>(version).filter_map(|(name, envelope)| {
             let frame = encode_frame(&Envelope { reads: Protocol::NEWEST, ..envelope.clone() });
             let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().expect("a header");

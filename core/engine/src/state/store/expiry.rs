@@ -80,7 +80,7 @@ pub(super) struct Expiry {
 pub(crate) struct Clock {
     /// The highest clock reading in the log.
     pub(crate) time: Duration,
-    /// The index of the last [`Command`], or 0 if there was none.
+    /// The index of the last command that could advance the clock, or 0 if there was none.
     pub(crate) changed: Index,
 }
 
@@ -166,7 +166,7 @@ impl Store {
         }
     }
 
-    fn advance_expiry_clock(&mut self, index: Index, stamp: Option<Stamp>) {
+    pub(super) fn advance_expiry_clock(&mut self, index: Index, stamp: Option<Stamp>) {
         let clock = &mut self.kv.expiries.clock;
         clock.changed = index;
         if let Some(stamp) = stamp.filter(|stamp| stamp.restored_at == self.restored_at) {

@@ -1,7 +1,7 @@
 //! Decodes tokens, policies and roles from request bodies. Unknown fields are rejected, because the client may have
 //! meant them to restrict access.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use lictor_core::api::Error;
@@ -78,7 +78,8 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
     let expires = match &*fields.text("ExpirationTime") {
         "" | super::NEVER => None,
         text => Some(
-            time(text).ok_or_else(|| bad(format!("Token decoding failed: {text:?} is not an RFC 3339 timestamp")))?,
+            crate::timestamp::parse(text)
+                .ok_or_else(|| bad(format!("Token decoding failed: {text:?} is not an RFC 3339 timestamp")))?,
         ),
     };
     let accessor = id(&fields.text("AccessorID"), "Invalid Token: AccessorID")?;
@@ -144,35 +145,9 @@ fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
     Ok(Grants { policies: links("Policies")?, roles: links("Roles")?, services, nodes })
 }
 
-/// Parses an RFC 3339 timestamp with any zone offset. `humantime` supports only UTC.
-pub(super) fn time(text: &str) -> Option<Duration> {
-    let utc = |text: &str| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok();
-    if text.ends_with('Z') {
-        return utc(text);
-    }
-    let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
-    let (sign, offset) = zone.split_at_checked(1)?;
-    let (local, offset) = (utc(&format!("{local}Z"))?, utc(&format!("1970-01-01T{offset}:00Z"))?);
-    match sign {
-        "+" => local.checked_sub(offset),
-        "-" => local.checked_add(offset),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn timestamps_parse_in_any_time_zone() {
-        for text in ["1970-01-02T00:00:00.5Z", "1970-01-02T05:30:00.500+05:30", "1970-01-01T16:00:00.5-08:00"] {
-            assert_eq!(time(text), Some(Duration::from_millis(86_400_500)), "{text}");
-        }
-        for text in ["tomorrow", "1970-01-02T00:00:00", "1970-01-02T00:00:00+0530", "ääääx"] {
-            assert_eq!(time(text), None, "{text}");
-        }
-    }
 
     #[test]
     fn unsupported_restrictions_are_rejected() {

@@ -61,7 +61,7 @@ fn token(token: &Token, is_detailed: bool) -> Value {
     json["AccessorID"] = if is_written { json!(written) } else { json!(token.accessor()) };
     json["CreateTime"] = time(details.created).into();
     if let Some(expires) = details.expires {
-        let is_written = super::body::time(written_time) == Some(expires);
+        let is_written = crate::timestamp::parse(written_time) == Some(expires);
         json["ExpirationTime"] = if is_written { written_time.clone() } else { time(expires) }.into();
     }
     if is_detailed {

@@ -3,13 +3,13 @@
 use http::StatusCode;
 use lictor_core::acl::{self, BadRules, Syntax};
 use lictor_core::api::acl::{Change, Link, Permission, Policy, Query, Records, Request, Role, TokenSpec};
-use lictor_core::api::{Read, Response};
+use lictor_core::api::{Read, Reply, Response};
 use uuid::Uuid;
 
 use super::body::{self, bad, decoded};
 use super::{call, datacenter, json};
 use crate::form::{Form, Parsed, Parsing, ServerTask, Shape, Unparsed, text};
-use crate::response::{self, Refusal};
+use crate::response::{self, HttpResponse, Refusal, Target};
 
 pub(super) const ONE: Shape = Shape::Own(json::one);
 
@@ -68,6 +68,17 @@ pub(crate) fn set_policy(form: Form<'_>) -> Parsing {
         acl::Policy::check_words_as(&policy.rules.text, policy.rules.syntax).map_err(bad)?;
         Ok(Change::SetPolicy(Policy { id: written_id(form, policy.id, "Policy")?, ..policy }))
     })
+}
+
+/// Returns the response to the write of a policy, with a warning if some of its rules have no effect.
+fn written_policy(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let response = json::one(reply, target)?;
+    if let Ok(Response::AclRecords(Read { value: Records::Policies(policies), .. })) = reply
+        && let Some(warning) = policies.first().and_then(|it| acl::Policy::warning(&it.rules.text, it.rules.syntax))
+    {
+        return Some(response::warn(response, &warning));
+    }
+    Some(response)
 }
 
 pub(crate) fn delete_policy(form: Form<'_>) -> Parsing {
@@ -148,6 +159,9 @@ fn change(form: Form<'_>, parse: impl FnOnce() -> Result<Change, Unparsed>) -> P
         | Change::UpdateToken(_)
         | Change::CloneToken { .. }
         | Change::DeleteToken(_)) => form.call(Request::Change(Box::new(change)), ONE),
+        change @ Change::SetPolicy(_) => {
+            call(datacenter(form)?, Request::Change(Box::new(change)), Shape::Own(written_policy))
+        }
         change => call(datacenter(form)?, Request::Change(Box::new(change)), ONE),
     }
 }

@@ -52,10 +52,19 @@ pub enum Command {
         /// The modify index that the key must have, if the scope is a single key.
         cas: Option<Index>,
     },
-    /// Discards changes that have exceeded the age limit of their prefix.
+    /// Discards changes that have exceeded the age limit of their prefix by the wall clock. From protocol 11 on,
+    /// leaders propose [`Age`](Self::Age) instead.
     Prune {
         /// The leader's wall-clock time.
         time: Duration,
+    },
+    /// Advances the expiry clock, and discards changes that have exceeded the age limit of their prefix by that clock.
+    #[non_exhaustive]
+    Age {
+        /// The leader's reading of the expiry clock.
+        stamp: store::expiry::Stamp,
+        /// The index, as clients see it, that the leader had applied at the time of the reading.
+        applied: Index,
     },
 }
 
@@ -145,6 +154,7 @@ impl fmt::Display for Command {
             Self::Rollback { scope, to, .. } => write!(f, "rollback {scope} to={to}"),
             Self::Purge { scope, delete, .. } => write!(f, "purge-history {scope} delete={delete}"),
             Self::Prune { time } => write!(f, "prune-history time={time:?}"),
+            Self::Age { stamp, applied } => write!(f, "age-history clock={:?} applied={applied}", stamp.clock),
         }
     }
 }
@@ -175,6 +185,7 @@ enums! {
         1 Disable { prefix },
         2 Rollback { scope, to, cas, judged_at },
         3 Purge { scope, delete, cas },
-        4 Prune { time },
+        4 Prune { time };
+        V11: 5 Age { stamp, applied }
     }
 }

@@ -10,6 +10,7 @@
 //! | the changes of one key | `key_log.rs` |
 //! | the queue that holds those changes | `queue.rs` |
 //! | the logs of one prefix, and their bounds | `tracked.rs` |
+//! | the age limit | `age.rs` |
 //! | the list of prefixes, and the deferred recording of changes | `prefixes.rs` |
 //! | the tree of logs, and its summaries | `log_tree.rs` |
 //! | the keys of the trees that hold the logs | `tree_key.rs` |
@@ -18,6 +19,7 @@
 //! | the order of a list of versions | `listing.rs` |
 //! | rollback | `rollback.rs` |
 
+mod age;
 mod command;
 mod key_log;
 mod listing;
@@ -34,6 +36,8 @@ mod tests;
 mod tracked;
 mod tree_key;
 
+pub(crate) use age::Ageing;
+pub(super) use age::Mark;
 pub use command::{Command, Stamp, Stamped};
 pub(super) use key_log::{Change, Event, KeyLog};
 pub(crate) use prefixes::Checkpoint;
@@ -42,14 +46,14 @@ pub(super) use tracked::{Gap, Tracked};
 use prefixes::Prefixes;
 use tracked::overlap;
 
-use super::{Applied, Store, kv};
+use super::{Applied, Store, expiry, kv};
 use crate::api::history::{MAX_PREFIXES, Problem, Scope, Settings};
 use crate::api::kv::Key;
 use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::time::Duration;
 
-/// The maximum number of changes that one [`Command::Prune`] discards.
+/// The maximum number of changes that one [`Command::Age`] or [`Command::Prune`] discards.
 const MAX_PRUNED_PER_COMMAND: usize = 20_000;
 
 /// The prefixes with history, in byte order. No prefix starts with another.
@@ -181,10 +185,15 @@ impl Store {
         self.history.0.take_checkpoint()
     }
 
-    /// Returns a lower bound on the wall-clock time at which the next change expires from the key history. A change
-    /// expires when it exceeds the age limit of its prefix. The bound is exact right after a [`Command::Prune`].
-    pub(crate) fn next_history_expiry(&self) -> Option<Duration> {
-        self.history.0.next_expiry()
+    /// Returns when changes may exceed their age limit, or `None` if key history has nothing that can expire.
+    pub(crate) fn history_ageing(&self) -> Option<Ageing> {
+        self.history.0.ageing()
+    }
+
+    /// Takes the prefixes that lost their history because the last command changed too many keys, if there are any.
+    pub(crate) fn take_discarded_history(&mut self) -> Option<Vec<Key>> {
+        let prefixes = &mut self.history.0.overflowed;
+        (!prefixes.is_empty()).then(|| std::mem::take(prefixes))
     }
 
     /// Applies a key history command.
@@ -196,12 +205,27 @@ impl Store {
             Command::Purge { scope, delete, cas } => return self.purge(event, &scope, delete, cas),
             Command::Enable { prefix, settings } => self.history.enable(event.index, prefix, settings).map(|()| true),
             Command::Disable { prefix } => Ok(self.history.disable(&prefix)),
+            Command::Age { stamp, applied } => Ok(self.age_history(event.index, stamp, applied)),
             Command::Prune { time } => {
                 self.history.prune(time, &self.kv);
                 Ok(true)
             }
         };
         Applied { response: response.map(Response::Done), touched: Vec::new() }
+    }
+
+    /// Applies a [`Command::Age`] at `index`. Returns `false` if a restore has made the clock reading meaningless.
+    fn age_history(&mut self, index: Index, stamp: expiry::Stamp, applied: Index) -> bool {
+        if stamp.restored_at != self.restored_at {
+            return false;
+        }
+        self.advance_expiry_clock(index, Some(stamp));
+        let now = Mark { index: applied.min(index), clock: self.expiry_clock().time };
+        let mut budget = MAX_PRUNED_PER_COMMAND;
+        for tracked in self.history.0.get_mut() {
+            tracked.age(now, &self.kv, &mut budget);
+        }
+        true
     }
 
     /// Discards the earlier versions of the keys in a scope. If `delete` is set, deletes the keys first.
@@ -218,6 +242,8 @@ impl Store {
                 Scope::Prefix(prefix) => kv::Command::DeleteTree { prefix },
             };
             applied = self.recording(event, |store| store.execute(event.index, command.into()));
+            // The caller has asked to discard the history within the scope.
+            self.history.0.overflowed.retain(|prefix| !scope.contains(prefix));
         }
         for tracked in self.history.0.get_mut() {
             tracked.purge(event, scope);

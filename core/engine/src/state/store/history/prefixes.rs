@@ -12,6 +12,7 @@ use std::fmt;
 use std::panic::UnwindSafe;
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use super::age::Ageing;
 use super::key_log::Change;
 use super::tracked::Tracked;
 use super::tree_key::TreeKey;
@@ -36,6 +37,9 @@ pub(super) struct Prefixes {
     /// The checkpoint and later changes from which `current` is built on demand. This field is set only if the last
     /// change came from [`record`](Self::record).
     deferred: Option<Deferred>,
+    /// The prefixes whose history was discarded because the last command changed too many keys. This report to the
+    /// agent is not part of the replicated state.
+    pub(super) overflowed: Vec<Key>,
 }
 
 /// A checkpoint and the changes after it.
@@ -43,8 +47,7 @@ pub(super) struct Prefixes {
 struct Deferred {
     /// Each prefix with its age limit.
     outline: Arc<[(Key, Duration)]>,
-    /// A lower bound for the wall-clock time at which the next change expires.
-    next_expiry: Option<Duration>,
+    ageing: Option<Ageing>,
     checkpoint: Checkpoint,
     /// Whether the checkpoint is new, meaning that [`Prefixes::take_checkpoint`] has not returned it yet.
     is_new: bool,
@@ -176,13 +179,13 @@ impl Prefixes {
         after.checked_sub(1).filter(|position| name.starts_with(self.name(*position)))
     }
 
-    /// Returns the earliest wall-clock time at which a change may expire. The time is exact after
+    /// Returns when changes may expire, or `None` if none can. The summary is exact after
     /// [`get_mut`](Self::get_mut). After [`record`](Self::record) it is only a lower bound, because the version or size
     /// limit may have discarded the oldest change already.
-    pub(super) fn next_expiry(&self) -> Option<Duration> {
+    pub(super) fn ageing(&self) -> Option<Ageing> {
         match &self.deferred {
-            Some(deferred) => deferred.next_expiry,
-            None => self.get().iter().filter_map(Tracked::next_expiry).min(),
+            Some(deferred) => deferred.ageing,
+            None => self.get().iter().filter_map(Ageing::of).reduce(Ageing::merge),
         }
     }
 
@@ -192,8 +195,10 @@ impl Prefixes {
             self.defer();
         }
         let deferred = self.deferred.as_mut().expect("a state that is not built is deferred");
-        let expiry = change.event.stamp.time.unwrap_or_default().saturating_add(deferred.outline[position].1);
-        deferred.next_expiry = Some(deferred.next_expiry.map_or(expiry, |next| next.min(expiry)));
+        let max_age = deferred.outline[position].1;
+        let wall_deadline = change.event.stamp.time.unwrap_or_default().saturating_add(max_age);
+        let ageing = Ageing { max_age, deadline: Duration::MAX, wall_deadline };
+        deferred.ageing = Some(deferred.ageing.map_or(ageing, |known| known.merge(ageing)));
         deferred.changes.push(position, key, change);
         if deferred.changes.count >= MAX_CHANGES || deferred.changes.bytes >= MAX_BYTES {
             // Build the previous checkpoint, so that unbuilt checkpoints cannot pile up. Normally a background task has
@@ -208,11 +213,11 @@ impl Prefixes {
     /// Switches to deferring changes. The current state becomes a checkpoint, and later changes are queued instead of
     /// being applied to it.
     fn defer(&mut self) {
-        let next_expiry = self.next_expiry();
+        let ageing = self.ageing();
         let built = self.current.take().expect("the state is built");
         let outline = built.iter().map(|tracked| (tracked.prefix.clone(), tracked.settings.max_age)).collect();
         let checkpoint = Checkpoint::new(move || built);
-        self.deferred = Some(Deferred { outline, next_expiry, checkpoint, is_new: false, changes: Changes::default() });
+        self.deferred = Some(Deferred { outline, ageing, checkpoint, is_new: false, changes: Changes::default() });
     }
 
     /// Returns a new checkpoint of key history for a background task to build. Returns `None` if there is no
@@ -225,7 +230,7 @@ impl Prefixes {
 
 impl From<Vec<Tracked>> for Prefixes {
     fn from(prefixes: Vec<Tracked>) -> Self {
-        Self { current: prefixes.into(), deferred: None }
+        Self { current: prefixes.into(), deferred: None, overflowed: Vec::new() }
     }
 }
 

@@ -51,10 +51,12 @@ impl Store {
     pub(super) fn recording(&mut self, event: Event, apply: impl FnOnce(&mut Self) -> Applied) -> Applied {
         let before = self.kv.clone();
         let applied = apply(self);
+        self.history.0.overflowed.clear();
         for position in 0..self.history.0.count() {
             let prefix = self.history.0.name(position).clone();
             let Some(changed) = changed_keys(&prefix, [&before, &self.kv], event.index, &applied.touched) else {
                 self.history.0.get_mut()[position].restart(event.index);
+                self.history.0.overflowed.push(prefix.clone());
                 continue;
             };
             for (key, row) in changed {

@@ -74,6 +74,17 @@ fn put(store: &mut Store, key: &'static str, value: &'static str) -> Index {
     store.visible_index()
 }
 
+fn wall_deadline(store: &Store) -> Option<Duration> {
+    store.history_ageing().map(|ageing| ageing.wall_deadline)
+}
+
+/// Applies a reading of the expiry clock, in seconds.
+fn age(store: &mut Store, seconds: u64) {
+    let stamp = expiry::Stamp { clock: Duration::from_secs(seconds), restored_at: store.restored_at() };
+    let applied = store.visible_index();
+    apply(store, Command::Age { stamp, applied }).unwrap();
+}
+
 fn key(name: &'static str) -> Scope {
     Scope::Key(name.into())
 }
@@ -173,7 +184,7 @@ fn contents_do_not_depend_on_when_changes_are_replayed() {
             apply(store, set(format!("a/{}", number % 50), number.to_string(), Mode::Set)).unwrap();
         }
         let exact = eager.history.prefixes()[0].next_expiry();
-        assert!(unread.next_history_expiry().is_some() && unread.next_history_expiry() <= exact);
+        assert!(wall_deadline(&unread).is_some() && wall_deadline(&unread) <= exact);
         if let Some(checkpoint) = helped.take_history_checkpoint() {
             checkpoint.build();
             checkpoints += 1;
@@ -186,7 +197,42 @@ fn contents_do_not_depend_on_when_changes_are_replayed() {
     }
     assert_eq!(checkpoints, 2);
     apply(&mut unread, Command::Prune { time: Duration::ZERO }).unwrap();
-    assert_eq!(unread.next_history_expiry(), eager.history.prefixes()[0].next_expiry());
+    assert_eq!(wall_deadline(&unread), eager.history.prefixes()[0].next_expiry());
+}
+
+#[test]
+fn age_starts_at_the_first_reading_and_continues_after_a_restore() {
+    let mut image = enabled(Settings { max_age: Duration::from_secs(100), ..Settings::default() });
+    put(&mut image, "a/k", "1");
+    put(&mut image, "a/k", "2");
+    apply(&mut image, AnyCommand::Upgrade { to: Protocol::V11 }).unwrap();
+    age(&mut image, 5000);
+    put(&mut image, "a/k", "3");
+    age(&mut image, 5050);
+    assert_eq!(reloaded(&image), image);
+
+    let mut store = image.clone();
+    age(&mut store, 9000);
+    restore(&mut store, &image);
+    let stamp = expiry::Stamp { clock: Duration::from_secs(9001), restored_at: Index(0) };
+    apply(&mut store, Command::Age { stamp, applied: image.visible_index() }).unwrap();
+    for (seconds, retained) in [(5099, 3), (5100, 2), (5149, 2), (5150, 1)] {
+        age(&mut store, seconds);
+        assert_eq!(versions(&store, &key("a/k")).len(), retained, "at {seconds} s");
+    }
+    assert_eq!(store.history_ageing(), None);
+}
+
+#[test]
+fn marks_are_bounded_and_a_backlog_stays_due() {
+    let mut store = enabled(Settings { max_age: Duration::from_secs(1024), ..Settings::default() });
+    for number in 0..=MAX_PRUNED_PER_COMMAND {
+        store.apply(store.index().next(), set(format!("a/{number}"), "", Mode::Set).into());
+    }
+    (0..=1024).for_each(|seconds| age(&mut store, seconds));
+    assert_eq!(store.history_ageing().unwrap().deadline, store.expiry_clock().time);
+    age(&mut store, 1024);
+    assert_eq!((store.history_ageing(), store.history.prefixes()[0].marks.len()), (None, 256));
 }
 
 #[test]
@@ -214,7 +260,7 @@ fn each_bound_discards_the_oldest_versions() {
     assert_eq!(oldest(&store), "2");
     enable(&mut store, "a/", Settings { max_bytes: 1024, ..Settings::default() }).unwrap();
     assert_eq!(oldest(&store), "3");
-    let time = store.next_history_expiry().unwrap();
+    let time = wall_deadline(&store).unwrap();
     assert_eq!(time, Duration::from_secs(indexes[3].0) + Settings::default().max_age);
     apply(&mut store, Command::Prune { time: time - Duration::from_nanos(1) }).unwrap();
     assert_eq!(oldest(&store), "3");
@@ -230,7 +276,7 @@ fn current_version_keeps_its_stamp_until_the_size_limit_evicts_it() {
     put(&mut store, "a/deleted", "");
     apply(&mut store, kv::Command::Delete { key: "a/deleted".into(), cas: None }).unwrap();
     apply(&mut store, Command::Prune { time: Settings::default().max_age * 2 }).unwrap();
-    assert_eq!(store.next_history_expiry(), None);
+    assert_eq!(wall_deadline(&store), None);
     let stamps = |store: &Store, scope: Scope| -> Vec<_> {
         versions(&reloaded(store), &scope).iter().map(|it| (it.index, it.time, it.accessor)).collect()
     };
@@ -305,6 +351,7 @@ fn changes_beyond_the_limits_are_refused_or_restart_the_history() {
         let full = store.visible_index();
         store.sweep(Sweeping { large_change: 100, rows: 0 });
         apply(&mut store, kv::Command::DeleteTree { prefix: "a/".into() }).unwrap();
+        assert_eq!(store.take_discarded_history(), (count > MAX_RECORDED_KEYS).then(|| vec!["a/".into()]));
         assert_eq!(roll_back(&mut store, prefix("a/"), full, None), Err(expected));
         assert_eq!(store.kv_len(), 0);
     }

@@ -1,9 +1,11 @@
 //! Stores the key history of one prefix, and enforces its retention limits.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use imbl::OrdSet;
 
+use super::age::Mark;
 use super::key_log::{Change, Event, KeyLog};
 use super::log_tree::LogTree;
 use super::tree_key::TreeKey;
@@ -58,6 +60,8 @@ pub(in crate::state::store) struct Tracked {
     pub(in crate::state::store) since: Index,
     /// The gaps left by restores, in order.
     pub(in crate::state::store) gaps: Vec<Gap>,
+    /// The marks that date the changes, oldest first.
+    pub(in crate::state::store) marks: Arc<[Mark]>,
     logs: LogTree,
     order: OrdSet<(EvictionRank, TreeKey)>,
     bytes: u64,
@@ -66,7 +70,16 @@ pub(in crate::state::store) struct Tracked {
 impl Tracked {
     /// Creates a history that starts at the index `since`.
     pub(in crate::state::store) fn new(prefix: Key, settings: Settings, since: Index) -> Self {
-        Self { prefix, settings, since, gaps: Vec::new(), logs: LogTree::default(), order: OrdSet::new(), bytes: 0 }
+        Self {
+            prefix,
+            settings,
+            since,
+            gaps: Vec::new(),
+            marks: Arc::default(),
+            logs: LogTree::default(),
+            order: OrdSet::new(),
+            bytes: 0,
+        }
     }
 
     /// Returns the summary of this prefix that clients see.
@@ -197,6 +210,11 @@ impl Tracked {
     /// Finds the oldest history event that is subject to the age limit, and returns its entry in `order`.
     fn next_to_expire(&self) -> Option<&(EvictionRank, TreeKey)> {
         self.order.get_next(&(EvictionRank { can_expire: true, index: Index(0) }, TreeKey::new(&[])))
+    }
+
+    /// Returns the index of the oldest event that is subject to the age limit.
+    pub(super) fn oldest_expirable(&self) -> Option<Index> {
+        self.next_to_expire().map(|(rank, _)| rank.index)
     }
 
     /// Returns the wall-clock time at which the oldest event exceeds the age limit. An event without a timestamp counts

@@ -21,7 +21,7 @@ use crate::protocol::Protocol;
 use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
-use crate::state::store::history::{Event, Gap, Stamp};
+use crate::state::store::history::{Event, Gap, Mark, Stamp};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
@@ -205,6 +205,7 @@ structs! {
     Event { index, stamp }
     Stamp { time, accessor }
     Gap { after, before }
+    Mark { index, clock }
 }
 
 /// Implements [`Field`] for a type that is encoded as another type. The caller supplies the conversions in both

@@ -234,6 +234,7 @@ impl Decoder {
             Kind::AuthMethod | Kind::BindingRule => (Kind::Auth..=next).contains(&last),
             Kind::HistoryPrefix => self.store.protocol >= Protocol::V10 && (Kind::Kv..=next).contains(&last),
             Kind::HistoryBase | Kind::HistoryChange => (Kind::HistoryPrefix..=next).contains(&last),
+            Kind::HistoryMarks => self.store.protocol >= Protocol::V11 && (Kind::HistoryPrefix..=next).contains(&last),
             Kind::ExpiryClock => self.store.protocol >= Protocol::V10 && (Kind::Kv..next).contains(&last),
             Kind::Expiry => (Kind::ExpiryClock..=next).contains(&last),
             Kind::End => false,
@@ -340,7 +341,10 @@ impl Decoder {
             Row::Auth { changed } => tokens.load_auth_totals(changed)?,
             Row::AuthMethod { method } => tokens.auth.load_method(method.into_owned())?,
             Row::BindingRule { rule } => tokens.auth.load_rule(rule.into_owned())?,
-            row @ (Row::HistoryPrefix { .. } | Row::HistoryBase { .. } | Row::HistoryChange { .. }) => {
+            row @ (Row::HistoryPrefix { .. }
+            | Row::HistoryBase { .. }
+            | Row::HistoryChange { .. }
+            | Row::HistoryMarks { .. }) => {
                 history::load(&mut self.store, row)?;
             }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {

@@ -70,6 +70,7 @@ enum Next {
     HistoryPrefixes(Option<Key>),
     HistoryBases(Option<Key>),
     HistoryChanges(Option<(Key, Index)>),
+    HistoryMarks(Option<Key>),
     ExpiryClock,
     Expiries(Option<Key>),
     End,
@@ -170,7 +171,7 @@ impl Encoder {
                 | Next::Checks(_)
                 | Next::Coordinates(_)
                 | Next::ModifyIndexes(_) => catalog_rows(&self.store, &self.next, &mut piece),
-                Next::HistoryPrefixes(_) | Next::HistoryBases(_) | Next::HistoryChanges(_) => {
+                Next::HistoryPrefixes(_) | Next::HistoryBases(_) | Next::HistoryChanges(_) | Next::HistoryMarks(_) => {
                     history_rows(&self.store, &self.next, &mut piece)
                 }
                 Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut piece),
@@ -390,7 +391,16 @@ fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
         }
         Next::HistoryChanges(after) => {
             let rows = history::change_rows(store, after.as_ref());
-            piece.fill_with(rows, after, |(key, index)| (key.clone(), index), Next::HistoryChanges, Next::ExpiryClock)
+            piece.fill_with(
+                rows,
+                after,
+                |(key, index)| (key.clone(), index),
+                Next::HistoryChanges,
+                Next::HistoryMarks(None),
+            )
+        }
+        Next::HistoryMarks(after) => {
+            piece.fill(history::mark_rows(store, after.as_ref()), after, Next::HistoryMarks, Next::ExpiryClock)
         }
         other => unreachable!("{other:?} is not a row of key history"),
     }

@@ -41,6 +41,12 @@ pub(super) fn change_rows<'a>(
     })
 }
 
+/// Returns one row for each prefix that has marks, starting after the prefix `after`.
+pub(super) fn mark_rows<'a>(store: &'a Store, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Row<'a>)> {
+    let prefixes = store.history.prefixes().iter().filter(move |it| after < Some(&it.prefix) && !it.marks.is_empty());
+    prefixes.map(|Tracked { prefix, marks, .. }| (prefix, Row::HistoryMarks { prefix, marks: marks.to_vec() }))
+}
+
 fn logs_from<'a>(store: &'a Store, start: Bound<&'a [u8]>) -> impl Iterator<Item = &'a KeyLog> {
     store.history.prefixes().iter().flat_map(move |tracked| tracked.logs_from(start))
 }
@@ -65,6 +71,15 @@ pub(super) fn load(store: &mut Store, row: Row<'_>) -> Result<(), &'static str> 
         }
         Row::HistoryChange { key, event, previous } => {
             store.history.for_row(key)?.load_change(key, Change { event, previous: previous.map(OwnedRow::copy_of) })
+        }
+        Row::HistoryMarks { prefix, marks } => {
+            let tracked = store.history.for_row(prefix)?;
+            let is_valid = marks.is_sorted_by_key(|mark| mark.clock) && marks.iter().all(|mark| mark.index <= visible);
+            if !is_valid || tracked.prefix != prefix || !tracked.marks.is_empty() {
+                return Err("the history of a key prefix has invalid or repeated clock readings");
+            }
+            tracked.marks = marks.into();
+            Ok(())
         }
         other => unreachable!("{:?} is not a row kind of key history", other.kind()),
     }

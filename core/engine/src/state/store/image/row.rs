@@ -17,7 +17,7 @@ use crate::protocol::Protocol;
 use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
-use crate::state::store::history::{Event, Gap};
+use crate::state::store::history::{Event, Gap, Mark};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
@@ -99,6 +99,7 @@ rows! {
     33 HistoryPrefix { prefix: &'a [u8], settings: Settings, since: Index, gaps: Vec<Gap> }
     34 HistoryBase { key: &'a [u8], event: Event, is_purged: bool }
     35 HistoryChange { key: &'a [u8], event: Event, previous: Option<Fields<'a>> }
+    36 HistoryMarks { prefix: &'a [u8], marks: Vec<Mark> }
     38 ExpiryClock { time: Duration, changed: Index }
     39 Expiry { deadline: Duration, ttl: Duration, expires_after: Option<Duration>, key: &'a [u8] }
     255 End { pieces: u32, rows: u64, checksums: u32 }
