@@ -70,6 +70,8 @@ if [ "$(id -u)" = 0 ] && [ -z "${CONSUL_DISABLE_PERM_MGMT+set}" ]; then
     # A read-only mount keeps its owner. The agent reports it if that prevents access.
     [ ! -e "$path" ] || [ "$(stat -c %u "$path")" = "$uid" ] || chown -h "$uid:$gid" "$path" || true
   done
+  # An earlier agent may have run as another user. The trailing slash follows only the directory's own symbolic link.
+  [ ! -d "$data_dir" ] || chown -hR --preserve-root "$uid" "$data_dir/" || true
   if [ -n "${CONSUL_ALLOW_PRIVILEGED_PORTS+set}" ]; then
     set -- --inh-caps=+net_bind_service --ambient-caps=+net_bind_service "$@"
   fi

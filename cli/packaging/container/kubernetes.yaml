@@ -75,7 +75,8 @@ spec:
             - -server
             - -bootstrap-expect=3
             - -advertise=$(POD_IP)
-            - -client=0.0.0.0
+            # The pod's address may be IPv4 or IPv6. The probe and `kubectl port-forward` use the loopback address.
+            - -client=127.0.0.1 $(POD_IP)
             - -ui
             - -retry-join=lictor-0.lictor-servers
             - -retry-join=lictor-1.lictor-servers

@@ -2,7 +2,9 @@
 //! image.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 
+use lictor_test_require::require;
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::installed::{Installed, ask, finished, ready_file};
 
@@ -60,4 +62,20 @@ fn invalid_variables_stop_the_agent_with_an_explanation() {
         let (status, output) = finished(start(&installed, variables, &["agent", "-dev", "-ports=auto"]));
         assert!(status == Some(1) && output.contains(expected), "{variables:?}: {output}");
     }
+}
+
+#[test]
+fn root_hands_over_all_data_but_follows_no_link() {
+    let installed = Installed::create();
+    fs::create_dir_all(installed.path("data/raft")).unwrap();
+    let files = ["data/raft/log", "outside"].map(|name| installed.path(name));
+    for file in &files {
+        fs::write(file, "").unwrap();
+    }
+    symlink(&files[1], installed.path("data/link")).unwrap();
+    let Some(()) = require("root", chown(installed.path("data"), Some(4321), None)) else { return };
+    let mut command = installed.command(ENTRYPOINT, &["version"]);
+    command.envs([("CONSUL_DATA_DIR", "data"), ("CONSUL_CONFIG_DIR", "config"), ("CONSUL_UID", "4321")]);
+    let (_, output) = finished(Process::run(command));
+    assert_eq!(files.map(|file| file.metadata().unwrap().uid()), [4321, 0], "{output}");
 }
