@@ -12,6 +12,7 @@ mod programs;
 mod swarm_command;
 mod workspace;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -69,6 +70,12 @@ enum Command {
         /// Print the list as Markdown
         #[arg(long)]
         markdown: bool,
+    },
+    /// Write the manual pages for a package
+    #[command(hide = true)]
+    Man {
+        /// Existing directory for the pages
+        directory: PathBuf,
     },
     /// Benchmark the simulator on one core, with five servers and five clients under faults
     #[command(hide = true)]
@@ -132,6 +139,8 @@ fn execute(command: Command) -> Result<ExitCode, String> {
             }
         }
         Command::Faults { markdown } => show!("{}", if markdown { catalog::markdown() } else { catalog::text() }),
+        Command::Man { directory } => clap_mangen::generate_to(Cli::command(), &directory)
+            .map_err(|error| format!("cannot write the manual pages to {}: {error}", directory.display()))?,
         Command::Bench { runs, multiplier } => return Ok(bench(runs, multiplier)),
         Command::Mutants(args) => return Ok(mutants::run(&args)),
         Command::Coverage(args) => line_coverage::run(&args)?,

@@ -9,8 +9,9 @@ use lictor_core::id::Index;
 
 use crate::body_writer::{LongBody, Room};
 use crate::endpoints::changes;
+use crate::form::Shape;
 use crate::question::Question;
-use crate::response::{self, HttpResponse};
+use crate::response::{self, HttpResponse, Refusal};
 
 /// The delay before retrying a read if the agent is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
@@ -64,7 +65,8 @@ impl ChangeStream {
     /// be retried.
     ///
     /// # Errors
-    /// Returns the HTTP error response if the first call failed. A later failure is sent as the stream's last event.
+    /// Returns the HTTP error response if the first call failed. A later failure is sent as the stream's last event,
+    /// and so is a transient first failure of server-sent events.
     pub fn handle_reply(&mut self, reply: Reply) -> Result<Bytes, Box<HttpResponse>> {
         if self.advance(&reply) {
             return Ok(self.question.convert(&reply, Room::Any).into_body());
@@ -76,10 +78,17 @@ impl ChangeStream {
         }
         self.is_finished = true;
         if self.has_started {
-            Ok(changes::failure(&error, self.question.shape))
-        } else {
-            Err(Box::new(response::failed(&error)))
+            return Ok(changes::failure(Refusal::of(&error), self.question.shape));
         }
+        let event = self.retry_event(Refusal::of(&error)).filter(|_| response::is_transient(&error));
+        event.ok_or_else(|| Box::new(response::failed(&error)))
+    }
+
+    /// Returns the event that reports a transient failure to open the stream, or `None` if the client should get the
+    /// error status. A browser's `EventSource` reconnects after a closed stream, but never after an error status.
+    #[must_use]
+    pub fn retry_event(&self, refusal: Refusal) -> Option<Bytes> {
+        (self.question.shape == Shape::EventStream).then(|| changes::failure(refusal, Shape::EventStream))
     }
 
     /// Handles a batch of changes like [`handle_reply`](Self::handle_reply), but within a memory limit. If the events
@@ -121,5 +130,30 @@ impl ChangeStream {
     #[must_use]
     pub const fn is_finished(&self) -> bool {
         self.is_finished
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Api, Options, Peer, Translation};
+
+    #[test]
+    fn only_server_sent_events_report_a_transient_first_failure_as_an_event() {
+        let fail = |format: &str, error| {
+            let request = http::Request::get(format!("/v1/changes?key=a&format={format}")).body(Bytes::new()).unwrap();
+            let Translation::Ask(question) = Api::new(Options::default()).translate(request, Peer::local()) else {
+                panic!("the request is valid")
+            };
+            let mut stream = ChangeStream::new(&question).unwrap();
+            let result = stream.handle_reply(Err(error)).map_err(|response| response.status().as_u16());
+            assert!(stream.is_finished());
+            result
+        };
+        for error in [Error::NoLeader, Error::ShuttingDown] {
+            assert!(fail("sse", error).unwrap().starts_with(br#"data: {"Type":"error""#));
+        }
+        assert_eq!(fail("sse", Error::UnknownToken), Err(403));
+        assert_eq!(fail("ndjson", Error::NoLeader), Err(500));
     }
 }

@@ -43,19 +43,21 @@ pub(crate) enum Sender {
 }
 
 /// Classifies the sender of a request by its headers. `names` are the host names that browsers may use for this agent,
-/// in addition to IP addresses and `localhost`.
-pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
+/// in addition to IP addresses and `localhost`. `is_own_host` is set if the cluster's DNS gives the request's host
+/// name to this agent. Unlike `names`, such a name does not make the pages on its other ports trusted.
+pub(crate) fn sender(headers: &HeaderMap, names: &[String], is_own_host: bool) -> Sender {
     if !headers.keys().any(|name| BROWSER_HEADERS.contains(name)) {
         return Sender::User;
     }
     let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let host = text(&HOST).and_then(|host| host.parse::<Authority>().ok());
+    let host = host(headers);
     let is_this_host = |page: &str| {
         let page = page.parse::<Uri>().ok().and_then(|page| page.into_parts().authority);
         page.is_some_and(|page| Some(&page) == host.as_ref() || has_name(&page, names))
     };
     let site = text(&SITE);
-    let has_own_name = host.as_ref().is_some_and(|host| is_address(host.host()) || has_name(host, names));
+    let has_own_name =
+        is_own_host || host.as_ref().is_some_and(|host| is_address(host.host()) || has_name(host, names));
     if matches!(site, Some("cross-site" | "same-site")) {
         return if has_own_name && text(&DESTINATION) == Some("document") { Sender::Link } else { Sender::Page };
     }
@@ -87,6 +89,11 @@ pub(crate) fn changes_state(request: &Request) -> bool {
     !reads
 }
 
+/// Returns the content of the `Host` header.
+pub(crate) fn host(headers: &HeaderMap) -> Option<Authority> {
+    headers.get(HOST)?.to_str().ok()?.parse().ok()
+}
+
 fn is_address(host: &str) -> bool {
     let is_local = host.eq_ignore_ascii_case("localhost");
     is_local || host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok()
@@ -105,7 +112,7 @@ mod tests {
     fn sent(headers: &[(&str, &str)]) -> Sender {
         let headers =
             headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
-        sender(&headers.collect::<HeaderMap>(), &["agent.example".to_owned()])
+        sender(&headers.collect::<HeaderMap>(), &["agent.example".to_owned()], false)
     }
 
     #[test]

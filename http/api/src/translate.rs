@@ -33,8 +33,8 @@ const BEARER: &[u8] = b"Bearer ";
 /// The error message for a cross-origin request from a browser.
 const CROSS_ORIGIN: &str =
     "Cross-origin requests are not allowed unless the origin's host is listed in http_allowed_hosts";
-const HOST_NOT_ALLOWED: &str =
-    "Browsers must reach this agent by its IP address, or by a host name that is listed in http_allowed_hosts";
+const HOST_NOT_ALLOWED: &str = "Browsers must reach this agent by its IP address, by one of its names in the cluster's DNS, or by a host name that \
+    is listed in http_allowed_hosts";
 const REMOTE_SCRIPT: &str = "Script checks can only be registered from the agent's own machine: set \
     enable_script_checks to allow remote registration";
 const READ_ONLY: &str =
@@ -164,8 +164,30 @@ impl Api {
     #[inline]
     pub fn head(&self, parts: Parts, peer: Peer) -> Head {
         let Parts { method, uri, headers, .. } = parts;
-        let (token, sender) = (token(&headers), cross_origin::sender(&headers, &self.options.allowed_hosts));
+        let (token, sender) = (token(&headers), cross_origin::sender(&headers, &self.options.allowed_hosts, false));
         Head { method, uri, headers, token, sender, peer }
+    }
+
+    /// Returns the host name of a browser's request that would be refused because of that name. Also returns the head
+    /// to continue with if the name turns out to be an [`OwnName`](lictor_core::dns::OwnName).
+    #[must_use]
+    #[inline]
+    pub fn unverified_host(&self, head: &Head) -> Option<Box<(String, Head)>> {
+        if !matches!(head.sender, Sender::ForeignName | Sender::Page) {
+            return None;
+        }
+        let sender = cross_origin::sender(&head.headers, &self.options.allowed_hosts, true);
+        let host = cross_origin::host(&head.headers).filter(|_| sender != head.sender)?;
+        let Head { method, uri, headers, token, peer, .. } = head;
+        let verified = Head {
+            method: method.clone(),
+            uri: uri.clone(),
+            headers: headers.clone(),
+            token: token.clone(),
+            sender,
+            peer: *peer,
+        };
+        Some(Box::new((host.host().to_owned(), verified)))
     }
 
     /// Returns the decoded path of a request.

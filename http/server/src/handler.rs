@@ -195,6 +195,15 @@ impl Handler {
         if head_bytes > SMALL_REQUEST_BYTES {
             memory.hold(head_bytes).await?;
         }
+        let unverified = self.api.unverified_host(head);
+        let head = match unverified.as_deref() {
+            Some((host, verified))
+                if self.context.hooks.is_own_host(host).await.map_err(|error| response::failed(&error))? =>
+            {
+                verified
+            }
+            _ => head,
+        };
         let path = self.api.path(head).map_err(|response| response::of(*response))?;
         if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_ui_request(&path, &head.headers)) {
             return Box::pin(visit(ui, arrival, &path, body, memory)).await;

@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
+use lictor_core::api::Error;
 use lictor_core::identity::NotReady;
 use serde_json::{Map, Value, json};
 use tracing::Level;
@@ -27,6 +29,7 @@ type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
 type Switch = dyn Fn() -> bool + Send + Sync;
+type HostName = dyn Fn(&str) -> BoxFuture<'static, Result<bool, Error>> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Callbacks into the host process. A request is rejected if the hook that it needs is not set.
@@ -40,6 +43,7 @@ pub struct Hooks {
     debug_config: Option<Arc<DebugConfig>>,
     statistics: Option<Arc<DebugConfig>>,
     readiness: Option<Arc<Readiness>>,
+    host_name: Option<Arc<HostName>>,
     remote_exec: Option<Arc<Switch>>,
     remote_scripts: Option<Arc<Switch>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
@@ -136,6 +140,17 @@ impl Hooks {
         Self { remote_scripts: Some(Arc::new(is_allowed)), ..self }
     }
 
+    /// Sets the callback that decides whether a host name belongs to this agent. It is called if a browser uses a name
+    /// that is not in [`Options::allowed_hosts`](crate::Options::allowed_hosts).
+    #[must_use]
+    pub fn on_host_name<F, Fut>(self, is_own: F) -> Self
+    where
+        F: Fn(&str) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<bool, Error>> + Send + 'static,
+    {
+        Self { host_name: Some(Arc::new(move |host| Box::pin(is_own(host)))), ..self }
+    }
+
     /// Sets the audit log, which receives a record of each request.
     #[must_use]
     pub fn on_audit(self, sink: Arc<dyn AuditSink>) -> Self {
@@ -148,6 +163,11 @@ impl Hooks {
 
     pub(crate) fn allows_remote_exec(&self) -> Option<bool> {
         self.remote_exec.as_ref().map(|is_allowed| is_allowed())
+    }
+
+    pub(crate) async fn is_own_host(&self, host: &str) -> Result<bool, Error> {
+        let Some(is_own) = &self.host_name else { return Ok(false) };
+        is_own(host).await
     }
 
     pub(crate) fn served(&self, served: &Served) {

@@ -201,11 +201,13 @@ impl Memory {
 
 /// Returns the 503 response for a request that cannot be served within the memory limits.
 pub(crate) fn busy() -> HttpResponse {
-    let text = "the agent has reached its memory limit for requests and responses: try again later";
-    let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, text);
+    let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, BUSY);
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     response
 }
+
+/// The text of [`busy`].
+pub(crate) const BUSY: &str = "the agent has reached its memory limit for requests and responses: try again later";
 
 #[cfg(test)]
 mod tests {

@@ -9,13 +9,13 @@ pub(crate) use lictor_api::response::{HEALTH_REASON, Layout, Reason, Refusal, fa
 use lictor_core::api::{Error, ReadMeta, Reply};
 use serde::Serialize;
 use warp::Reply as _;
-use warp::http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use warp::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 
 /// A response that warp can send.
 pub(crate) type HttpResponse = warp::reply::Response;
 
-const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
-const LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
+pub(crate) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+pub(crate) const LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
 /// Converts an in-memory response to warp's response type.
 #[inline]
@@ -49,23 +49,18 @@ where
     response
 }
 
-/// Returns a streaming plain-text response of unbounded length.
-pub(crate) fn log<S>(chunks: S) -> HttpResponse
+/// Returns a streaming response whose chunks must reach the client without delay.
+pub(crate) fn live<S>(content_type: HeaderValue, chunks: S) -> HttpResponse
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,
 {
     let mut response = warp::reply::stream(chunks).into_response();
-    response.headers_mut().insert(CONTENT_TYPE, TEXT);
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
-}
-
-/// Returns a streaming response of newline-delimited JSON objects.
-pub(crate) fn lines<S>(chunks: S) -> HttpResponse
-where
-    S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,
-{
-    let mut response = warp::reply::stream(chunks).into_response();
-    response.headers_mut().insert(CONTENT_TYPE, LINES);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, content_type);
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // A proxy that compresses the stream holds back the end of each chunk.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+    // Without this header, nginx buffers the chunks instead of forwarding them.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }

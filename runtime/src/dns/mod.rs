@@ -190,6 +190,29 @@ impl Server {
     }
 }
 
+/// Returns whether the cluster's DNS gives the name `host` to `agent`. The agent need not serve DNS itself.
+///
+/// # Errors
+///
+/// Fails if the name needs a lookup in the catalog, and that lookup fails.
+pub fn is_own_name(
+    agent: &Handle,
+    names: &lictor_core::dns::Options,
+    host: &str,
+) -> impl Future<Output = Result<bool, lictor_core::api::Error>> + Send + use<> {
+    let view = agent.view();
+    let config = view.config();
+    let name = lictor_core::dns::OwnName::parse(names, &config.settings.node_name, config.server, host);
+    let call = name.as_ref().and_then(|name| name.call(names, config.acl.dns_token.as_deref()));
+    let agent = agent.clone();
+    async move {
+        match (name, call) {
+            (Some(name), Some(call)) => name.is_confirmed_by(agent.call(call).await),
+            (name, _) => Ok(name.is_some()),
+        }
+    }
+}
+
 /// Removes any recursor that points to this agent itself, because queries forwarded there would loop.
 fn without_own_recursors(mut options: Options, own: &[SocketAddr]) -> Options {
     options.recursors.retain(|recursor| {

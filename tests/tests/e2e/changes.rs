@@ -100,6 +100,8 @@ fn stream_resumes_and_a_restore_resets_it() {
 #[test]
 fn server_sent_events_resume_from_the_last_event_id() {
     let agent = Agent::dev();
+    // Only this format reports with a status that the cluster does not serve streams yet.
+    assert!(Stream::open(&agent, "key=a").head.contains("no-transform"));
     let mut stream = Stream::request(&agent, "GET", "key=a&heartbeat=100ms", "Accept: text/event-stream\r\n", "");
     assert!(stream.head.contains("text/event-stream"));
     let id = stream.line();

@@ -46,6 +46,7 @@ fn failure_is_logged_once_whether_or_not_the_join_succeeds() {
             let output = client.output();
             (output.contains(outcome) && output.contains("exited with code 1")).then_some(())
         });
+        assert!(!client.output().contains(r"\n"), "{}", client.output());
         assert_eq!(client.output().matches("exited with code 1").count(), 1, "{}", client.output());
     }
 }

@@ -283,3 +283,104 @@ fn names_from_forms_and_consul_urls_resolve_to_valid_pages() {
     register(&agent, "a/b", "c1", "passing", "its output");
     assert!(agent.get("/ui/dc1/services/a%2Fb").text().contains("its output"));
 }
+
+/// Returns the status of a browser's request for the host name `host`.
+fn status_at(agent: &Agent, host: &str, request: &str, headers: &str) -> u16 {
+    let browser = "User-Agent: Mozilla/5.0\r\nAccept-Language: en\r\nContent-Length: 0";
+    let mut http = agent.http();
+    http.write(format!("{request} HTTP/1.1\r\nHost: {host}:8500\r\n{browser}\r\n{headers}\r\n").as_bytes()).unwrap();
+    http.read().unwrap().status
+}
+
+#[test]
+fn browsers_may_use_only_the_dns_names_of_this_agent() {
+    let agent = Agent::start(&["-dev", "-node=S1", r#"-hcl=alt_domain = "corp.test.""#]);
+    agent.wait_for_catalog("");
+    agent.put("/v1/agent/service/register", br#"{"Name": "alias", "Address": "elsewhere.test"}"#);
+    agent.put("/v1/agent/service/register", br#"{"Name": "ui", "Tags": ["blue"]}"#);
+    write(
+        &agent,
+        "/v1/catalog/register",
+        &json!({ "Node": "other", "Address": "127.0.0.1", "Service": { "Service": "web" } }),
+    );
+    for name in ["alias", "ui", "web"] {
+        let query = json!({ "Name": name, "Service": { "Service": name } });
+        assert_eq!(agent.ask("POST", "/v1/query", query.to_string().as_bytes()).status, 200);
+        until(name, || agent.get("/v1/catalog/services").json().get(name).map(drop));
+    }
+    for (own, foreign) in [
+        ("consul.service.consul", "consul.service.consul.elsewhere.test"),
+        ("Consul.service.dc1.consul.", "consul.service.dc2.consul"),
+        ("s1.node.dc1.dc.corp.test", "other.node.consul"),
+        ("7f000001.addr.consul", "www.corp.test"),
+        ("ui.service.consul", "web.service.consul"),
+        ("ui.service.corp.test", "alias.service.consul"),
+        ("blue.ui.service.consul", "green.ui.service.consul"),
+        ("ui.query.consul", "web.query.consul"),
+        ("ui.query.dc1.consul", "missing.query.consul"),
+    ] {
+        assert_eq!([own, foreign].map(|host| status_at(&agent, host, "GET /ui/dc1/nodes", "")), [200, 403], "{own}");
+    }
+    let link = "Sec-Fetch-Site: cross-site\r\nSec-Fetch-Dest: document\r\n";
+    for (request, headers, status) in [
+        ("PUT /v1/kv/a", "Origin: http://ui.service.consul:8500\r\n", 200),
+        ("PUT /v1/kv/a", "Origin: http://ui.service.consul:8080\r\n", 403),
+        ("GET /ui/dc1/nodes", link, 200),
+        ("GET /v1/kv/a", link, 403),
+    ] {
+        assert_eq!(status_at(&agent, "ui.service.consul", request, headers), status, "{request} {headers}");
+    }
+}
+
+#[test]
+fn host_names_reveal_no_service_that_dns_hides() {
+    let agent = Agent::start(&["-dev", GUARDED]);
+    agent.wait_for_catalog(ROOT);
+    agent.put(&format!("/v1/agent/service/register?token={ROOT}"), br#"{"Name": "ui"}"#);
+    until("the service", || agent.get(&format!("/v1/catalog/services?token={ROOT}")).json().get("ui").map(drop));
+    let status = |host| status_at(&agent, host, "GET /ui/lictor.js", "");
+    assert_eq!(["consul.service.consul", "ui.service.consul"].map(status), [200, 403]);
+    agent.put(&format!("/v1/agent/token/dns?token={ROOT}"), json!({ "Token": ROOT }).to_string().as_bytes());
+    until("the DNS token applies", || (status("ui.service.consul") == 200).then_some(()));
+}
+
+#[test]
+fn new_check_is_an_incident_only_once_it_has_failed() {
+    let agent = dev();
+    for (service, status, output, expected) in [
+        ("web", "critical", "", [1, 0]),
+        ("web", "passing", "", [1, 0]),
+        ("web", "critical", "", [1, 1]),
+        ("pay", "critical", "", [2, 1]),
+        ("pay", "critical", "refused", [2, 2]),
+        ("pay", "critical", "timeout", [2, 2]),
+    ] {
+        register(&agent, service, "c1", status, output);
+        let page = agent.get("/ui/dc1/activity");
+        assert_eq!(["was registered", "became critical"].map(|event| page.text().matches(event).count()), expected);
+    }
+}
+
+#[test]
+fn node_pages_mark_the_servers_and_the_leader() {
+    let agent = Agent::start(&["-dev", "-node=s1"]);
+    agent.wait_for_catalog("");
+    register(&agent, "web", "c1", "", "");
+    register(&agent, "consul", "s2", "", "");
+    for (page, expected) in [("nodes", [1, 1]), ("nodes/s1", [1, 0]), ("nodes/s2", [0, 1]), ("nodes/c1", [0, 0])] {
+        until(page, || {
+            let page = agent.get(&format!("/ui/dc1/{page}"));
+            ([">leader<", ">server<"].map(|mark| page.text().matches(mark).count()) == expected).then_some(())
+        });
+    }
+    assert!(agent.get("/ui/dc2/servers").text().contains("dc2 can list"));
+}
+
+#[test]
+fn dev_agent_prints_the_url_and_nothing_about_stored_data() {
+    let agent = dev();
+    agent.put("/v1/agent/reload", b"");
+    let output = until("the reload", || Some(agent.output()).filter(|output| output.contains("reloaded")));
+    assert!(output.contains(&format!("http://{}/ui/\n", agent.address())), "{output}");
+    assert!(!output.contains("earlier releases"), "{output}");
+}

@@ -374,6 +374,15 @@ fn product() -> &'static str {
     if is_named_consul() { "Consul" } else { "Lictor" }
 }
 
+/// Returns the URL of the web UI, or `None` if the agent does not serve the UI over TCP.
+fn ui_url(plan: &Plan, running: &Running) -> Option<String> {
+    let listeners = [("http", &running.addresses.http), ("https", &running.addresses.https)];
+    let (scheme, address) = listeners
+        .into_iter()
+        .find_map(|(scheme, all)| Some((scheme, all.iter().find_map(|address| address.tcp())?)))?;
+    plan.serves_ui().then(|| format!("{scheme}://{}/ui/", ready::connectable(address)))
+}
+
 /// Returns the startup banner, which lists only the ports on which the agent listens.
 fn banner(plan: &Plan, running: &Running) -> String {
     let server = running.ports.server.map_or_else(String::new, |port| format!(", Server: {port}"));
@@ -400,5 +409,6 @@ fn banner(plan: &Plan, running: &Running) -> String {
         ),
     ];
     let rows: String = rows.iter().map(|(name, value)| format!("{name:>18}: {value}\n")).collect();
-    format!("==> {} agent running!\n{rows}\n==> Log data will now stream in as it occurs:\n", product())
+    let ui = ui_url(plan, running).map_or_else(String::new, |url| format!("==> The web UI is at {url}\n"));
+    format!("==> {} agent running!\n{rows}\n{ui}==> Log data will now stream in as it occurs:\n", product())
 }

@@ -73,7 +73,7 @@ fn content(running: &Running) -> Value {
 
 /// Formats a listener's address so that a local client can connect to it. A wildcard address is replaced with the
 /// loopback address.
-fn connectable(mut address: SocketAddr) -> String {
+pub(super) fn connectable(mut address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
     }

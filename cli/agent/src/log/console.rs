@@ -7,7 +7,6 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
-use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -18,7 +17,7 @@ use tracing::Level;
 
 use super::file::RotatingFile;
 use super::json_line::json_line;
-use super::syslog::Syslog;
+use super::syslog::{Socket, Syslog};
 use crate::blocking;
 
 /// The maximum number of queued writes per destination.
@@ -79,11 +78,10 @@ pub(crate) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
 /// Copies all further log records, warnings and errors to syslog. If sending to syslog starts to fail, a warning is
 /// written to the other outputs.
 pub(crate) fn copy_to_syslog(syslog: Syslog) -> Result<(), String> {
-    let socket = UnixDatagram::unbound().map_err(|error| format!("cannot create a socket for syslog: {error}"))?;
+    let mut socket = Socket::new().map_err(|error| format!("cannot create a socket for syslog: {error}"))?;
     let (path, mut is_failing) = (syslog.socket.clone(), false);
-    // Leave the socket unconnected, so that messages reach a syslog daemon that starts late or restarts.
     let write = move |message: &str| {
-        let sent = socket.send_to(message.as_bytes(), &path);
+        let sent = socket.send(message, &path);
         if let (Err(error), false) = (&sent, is_failing) {
             print(format_status_line(&format!(
                 "==> WARNING: cannot send the log to syslog at {} ({error}): start the syslog daemon, or set syslog_socket",

@@ -1,8 +1,11 @@
-//! The syslog settings and message format. `console.rs` sends the messages.
+//! The syslog settings, message format and socket. `console.rs` queues the messages.
 
-use std::path::PathBuf;
+use std::io::{self, Write as _};
+use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::path::{Path, PathBuf};
 
 use lictor_core::log_text::truncate;
+use rustix::io::Errno;
 use tracing::Level;
 
 use super::json_line::json_line;
@@ -42,7 +45,7 @@ impl Syslog {
         Ok(Some(Self { socket: config.syslog_socket()?.into(), facility }))
     }
 
-    /// Formats one datagram. The daemon adds the time and the host name.
+    /// Formats one message. The daemon adds the time and the host name.
     pub(super) fn message(&self, level: Level, text: &str) -> String {
         // Use the same severities as Consul, because existing filter rules rely on them.
         let severity = match level {
@@ -55,5 +58,55 @@ impl Syslog {
         let text = truncate(text, TEXT_BYTES);
         let line = json_line(level, &text).unwrap_or_else(|| one_line(&text).into_owned());
         format!("<{}>lictor[{}]: {}", self.facility * 8 + severity, std::process::id(), line.trim_end())
+    }
+}
+
+/// A sender for a syslog daemon that listens on a datagram or stream socket. The daemon may start late or restart.
+pub(super) struct Socket {
+    datagrams: UnixDatagram,
+    stream: Option<UnixStream>,
+}
+
+impl Socket {
+    pub(super) fn new() -> io::Result<Self> {
+        Ok(Self { datagrams: UnixDatagram::unbound()?, stream: None })
+    }
+
+    /// Sends one message to the socket at `path`. Blocks while the daemon does not read.
+    pub(super) fn send(&mut self, message: &str, path: &Path) -> io::Result<()> {
+        let write_line = |stream: &mut UnixStream| stream.write_all(format!("{message}\n").as_bytes());
+        if self.stream.as_mut().is_some_and(|stream| write_line(stream).is_ok()) {
+            return Ok(());
+        }
+        self.stream = None;
+        match self.datagrams.send_to(message.as_bytes(), path) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::PROTOTYPE) => {
+                write_line(self.stream.insert(UnixStream::connect(path)?))
+            }
+            sent => sent.map(drop),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Shutdown;
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn stream_socket_gets_lines_and_is_reconnected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
+        let daemon = UnixListener::bind(&path).unwrap();
+        let mut socket = Socket::new().unwrap();
+        for _ in 0..2 {
+            socket.send("a", &path).unwrap();
+            socket.send("b", &path).unwrap();
+            let (connection, _) = daemon.accept().unwrap();
+            connection.shutdown(Shutdown::Both).unwrap();
+            assert_eq!(io::read_to_string(connection).unwrap(), "a\nb\n");
+        }
     }
 }

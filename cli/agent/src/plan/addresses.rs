@@ -66,9 +66,13 @@ pub(super) struct AdvertisedAddresses {
 
 impl PeerAddresses {
     pub(crate) fn of(config: &PartialConfig) -> Result<Self, String> {
-        let any = if config.dev == Some(true) { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-        let bind = ip("bind address", config.bind_addr.as_deref())?.unwrap_or(any.into());
+        let bind = ip("bind address", config.bind_addr.as_deref())?;
         let own = ip("advertise address", config.advertise_addr.as_deref())?;
+        let bind = bind.unwrap_or(match own {
+            _ if config.dev == Some(true) => Ipv4Addr::LOCALHOST.into(),
+            Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+            _ => Ipv4Addr::UNSPECIFIED.into(),
+        });
         let advertise = advertised(own, bind)?;
         let gossip_ip = ip("serf_lan bind address", config.serf_lan_bind.as_deref())?;
         let gossip_port = config.serf_lan_port()? as u16;
@@ -255,5 +259,13 @@ mod tests {
                 .contains("exec=discover -q addrs provider=aws")
         );
         assert_eq!(joinable(&Some(vec!["a".into(), "10.0.0.1:9".into()])).unwrap(), ["a", "10.0.0.1:9"]);
+    }
+
+    #[test]
+    fn default_bind_address_has_the_advertised_family() {
+        for (advertise, bind) in [("2001:db8::1", "::"), ("192.0.2.1", "0.0.0.0")] {
+            let config = PartialConfig { advertise_addr: Some(advertise.into()), ..PartialConfig::default() };
+            assert_eq!(PeerAddresses::of(&config).unwrap().bind.to_string(), bind);
+        }
     }
 }

@@ -215,6 +215,10 @@ impl Plan {
         config.settings.ports = listening.map(|(name, port)| (name.to_owned(), port.map_or(-1, i32::from))).into();
         config
     }
+
+    pub(crate) fn serves_ui(&self) -> bool {
+        self.given.0.ui.unwrap_or(self.core.settings.dev_mode)
+    }
 }
 
 /// Returns the data directory, or `None` in development mode.

@@ -142,9 +142,11 @@ impl Running {
         );
         let shown = debug_config.clone();
         let probed = runtime.handle();
+        let (named, names) = (runtime.handle(), plan.dns.options.names.clone());
         let mut hooks = metrics
             .with_hooks(hooks(process.map(|process| process.log.clone()), requests))
             .on_readiness(move || probed.view().readiness(probed.clock().now()))
+            .on_host_name(move |host| dns::is_own_name(&named, &names, host))
             .on_debug_config(move || shown.keys());
         if let Some(log) = audit_log {
             let shown = Arc::clone(&log);
@@ -220,7 +222,7 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
         acl_datacenter: config.acl.datacenter.clone(),
         allowed_hosts: plan.allowed_hosts.clone(),
         tls: plan.tls.shown(),
-        ui: given.ui.unwrap_or(config.settings.dev_mode).then(|| lictor_http::UiOptions {
+        ui: plan.serves_ui().then(|| lictor_http::UiOptions {
             node: config.settings.node_name.clone(),
             domain: config.settings.domain.clone(),
             is_server: config.server,

@@ -87,7 +87,7 @@ settings! {
         enable_syslog: bool = false, "-syslog";
         /// Facility of syslog messages, such as `DAEMON` or `LOCAL0` to `LOCAL7` (case-insensitive).
         syslog_facility: String = "LOCAL0".into();
-        /// Unix datagram socket of the syslog daemon.
+        /// Unix datagram or stream socket of the syslog daemon.
         syslog_socket: String = "/dev/log".into();
     }
     "Audit log" {
@@ -169,7 +169,7 @@ settings! {
     }
     "Addresses" {
         /// IP address on which the agent listens for other agents.
-        bind_addr: AddressTemplate, default "0.0.0.0, or 127.0.0.1 with `-dev`", "-bind=<address>";
+        bind_addr: AddressTemplate, default "0.0.0.0; `::` with an IPv6 `advertise_addr`; 127.0.0.1 with `-dev`", "-bind=<address>";
         /// IP address that other agents use to reach this agent. Set it if other agents cannot use `bind_addr`, for
         /// example because of NAT.
         advertise_addr: AddressTemplate, default "`bind_addr`, or, if that is 0.0.0.0, the address of the interface \
@@ -210,7 +210,7 @@ settings! {
     "HTTP" {
         /// Serves the web UI at `/ui/`.
         ui as "ui_config.enabled" | "ui": bool, default "false, or true with `-dev`", "-ui";
-        /// Host names that web browsers may use to reach the API, in addition to `localhost` and the node name. The
+        /// Host names that web browsers may use to reach the API, besides `localhost` and the agent's own names. The
         /// agent rejects browser requests for other host names, to prevent DNS rebinding.
         http_allowed_hosts: Vec<String>;
         /// Path prefixes to block, such as `/v1/acl`. Every request for a blocked path gets status 403.

@@ -162,6 +162,7 @@ impl Agent {
         }
         if let Command::Upgrade { to } = command
             && to > self.store.protocol()
+            && !self.cx.config.settings.dev_mode
         {
             self.cx.notify(Notice::Servers(ServerEvent::InForce { version: to }));
         }

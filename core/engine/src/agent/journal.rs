@@ -168,7 +168,12 @@ impl Journal {
         let (mut before, mut after) = (self.failing.remove(node).unwrap_or_default(), BTreeMap::new());
         for check in store.checks_of(node.as_str()).filter(|check| check.status != PASSING) {
             let since = match before.remove(&check.id) {
-                Some((old, since)) if old.status == check.status => since,
+                // The first result is an event even if it confirms the initial status.
+                Some((old, since))
+                    if old.status == check.status && (!awaits_result(&old) || check.output.is_empty()) =>
+                {
+                    since
+                }
                 _ => {
                     let kind = match Fault::of(check) {
                         Some(Fault::Dead) => Kind::MemberFailed,
@@ -176,7 +181,8 @@ impl Journal {
                         Some(Fault::Critical) => Kind::CheckCritical,
                         Some(Fault::Warning) | None => Kind::CheckWarning,
                     };
-                    self.record(now, Event { detail: summary(check), ..check_event(kind, check) });
+                    let detail = if awaits_result(check) { String::new() } else { summary(check) };
+                    self.record(now, Event { detail, ..check_event(kind, check) });
                     now
                 }
             };
@@ -264,6 +270,11 @@ fn holder(store: &Store, key: &Key) -> Option<SessionId> {
     let request = kv::Request::Get { key: key.clone(), read: ReadOptions::default() };
     let Ok(Response::KvEntries(read)) = store.read(StoreQuery::Kv(&request))?.reply else { return None };
     read.value.into_iter().next()?.session
+}
+
+/// Returns whether a check still has the critical status and the empty output with which checks are registered.
+fn awaits_result(check: &Check) -> bool {
+    check.create_index == check.modify_index && check.output.is_empty() && Fault::of(check) == Some(Fault::Critical)
 }
 
 fn is_job(session: &Session) -> bool {

@@ -52,8 +52,16 @@ pub struct Event {
     pub key: Key,
     /// The name of the check or the session, truncated.
     pub name: String,
-    /// A summary of the check's output, or the reason for maintenance.
+    /// A summary of the check's output, or the reason for maintenance. A new check has no output to summarize.
     pub detail: String,
+}
+
+impl Event {
+    /// Returns whether a check is critical only because it is new and has no result yet.
+    #[must_use]
+    pub fn is_registration(&self) -> bool {
+        self.kind == Kind::CheckCritical && self.detail.is_empty()
+    }
 }
 
 /// The kind of an [`Event`].

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderValue, Method, StatusCode};
+use lictor_core::api::Read;
 use lictor_core::api::changes::{
     Batch, Event, EventKind, InvalidSelection, Position, Request, Selection, ServiceChange,
 };
 use lictor_core::api::kv::Key;
-use lictor_core::api::{Error, Read};
 use lictor_core::id::Index;
 use lictor_core::{duration, text_file};
 use serde::Deserialize;
@@ -143,8 +143,8 @@ fn events(out: &mut BodyWriter<'_>, read: &Read<Box<Batch>>, shape: Shape, datac
 }
 
 /// Encodes the error event that ends a failed stream.
-pub(crate) fn failure(error: &Error, shape: Shape) -> Bytes {
-    let Refusal { status, text, .. } = Refusal::of(error);
+pub(crate) fn failure(refusal: Refusal, shape: Shape) -> Bytes {
+    let Refusal { status, text, .. } = refusal;
     let (status, error) = (Some(status.as_u16()), text.into_owned());
     let mut out = BodyWriter::new(Room::Any);
     // Writing without a limit cannot fail.

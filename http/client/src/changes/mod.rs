@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Consul and earlier releases of Lictor have no change streams. With such an agent, `next` fails with
-//! [`Error::Unsupported`](crate::Error::Unsupported).
+//! [`Error::Unsupported`](crate::Error::Unsupported). Once a stream has worked, that failure is transient instead.
 
 mod connection;
 mod mirror;

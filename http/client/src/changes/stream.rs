@@ -9,6 +9,7 @@ use super::Subscription;
 use super::connection::Connection;
 use super::update::{PartialUpdate, Update, UpdateKind};
 use crate::error::{Error, Result};
+use crate::transport::TransportError;
 
 /// The retry delay after the first failure. The delay doubles with each consecutive failure.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -82,7 +83,13 @@ impl ChangeStream {
                 if !delay.is_zero() {
                     client.sleep(delay).await;
                 }
-                self.connection = Some(Connection::open(client, &self.subscription, self.cursor.as_deref()).await?);
+                self.connection = match Connection::open(client, &self.subscription, self.cursor.as_deref()).await {
+                    // The stream has worked before, so the answer probably comes from a proxy whose agent is restarting.
+                    Err(Error::Unsupported(_)) if self.index.is_some() => {
+                        return Err(TransportError::interrupted("the address no longer serves /v1/changes").into());
+                    }
+                    opened => Some(opened?),
+                };
                 continue;
             };
             let event = connection.next_event().await?;

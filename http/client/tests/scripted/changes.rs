@@ -64,3 +64,20 @@ async fn many_selectors_are_posted_and_the_size_of_an_update_is_limited() {
     let mut stream = (0..1000).fold(subscription, |all, number| all.key(format!("key/{number}"))).stream();
     assert!(stream.next().await.unwrap_err().to_string().contains("larger than the limit of 40 bytes"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn working_stream_resumes_after_the_error_pages_of_a_proxy() {
+    let change = json!({ "Type": "change", "Index": 6, "Cursor": "c6" });
+    let (_, client) = Script::start([
+        ("changes", events(&[state(&["a"])])),
+        ("cursor=c5", status(404, 0, "")),
+        ("cursor=c5", ok(0, "<html>\n")),
+        ("cursor=c5", events(&[change])),
+    ]);
+    let mut stream = client.changes().key("a").stream();
+    stream.next().await.unwrap();
+    for _ in 0..3 {
+        assert!(stream.next().await.unwrap_err().is_transient());
+    }
+    assert_eq!(stream.next().await.unwrap().index, 6);
+}

@@ -13,15 +13,14 @@ use lictor_api::ChangeStream;
 use lictor_api::body_writer::{CHUNK_BYTES, LongBody, Room};
 use lictor_core::api::Response;
 use tokio::time::Instant;
-use warp::Reply as _;
-use warp::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use warp::http::{HeaderValue, StatusCode};
 
 use crate::backend::Backend;
 use crate::budgets::Share;
 use crate::client::Client;
 use crate::exchange::Context;
-use crate::memory::{Held, Memory, WAIT, busy};
-use crate::response::{self, HttpResponse};
+use crate::memory::{BUSY, Held, Memory, WAIT, busy};
+use crate::response::{self, HttpResponse, Refusal};
 
 /// The size from which a batch is encoded on a blocking thread, so that it does not delay other clients.
 const LONG_BATCH_BYTES: usize = 256 << 10;
@@ -42,7 +41,7 @@ struct Driver {
     _selection: Held,
 }
 
-/// Starts streaming changes. If the first call fails, returns the error response instead.
+/// Starts streaming changes. Fails with the error response if the stream cannot be opened.
 pub(crate) async fn serve(
     changes: ChangeStream,
     context: &Context,
@@ -52,7 +51,13 @@ pub(crate) async fn serve(
     let content_type = HeaderValue::from_static(changes.content_type());
     let memory = share.memory().await.clone();
     let driver = Driver { call: Arc::clone(&context.call), memory, _selection: share.take_parsed() };
-    let (first, changes) = next_events(changes, &driver, WAIT).await?;
+    let if_busy = changes.retry_event(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, BUSY));
+    let (first, changes) = match (next_events(changes, &driver, WAIT).await, if_busy) {
+        (Err(refusal), Some(event)) if refusal.status() == StatusCode::SERVICE_UNAVAILABLE => {
+            return Ok(response::live(content_type, stream::iter([Ok(event)])));
+        }
+        (opened, _) => opened?,
+    };
     // Enable the write timeout, so that a client that stops reading is disconnected.
     client.note_large_answer();
 
@@ -72,14 +77,7 @@ pub(crate) async fn serve(
         events.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
     });
 
-    let mut response = warp::reply::stream(body.map(io::Result::Ok)).into_response();
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, content_type);
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Without this header, nginx buffers the events instead of forwarding them.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
+    Ok(response::live(content_type, body.map(io::Result::Ok)))
 }
 
 /// Fetches the next batch of changes from the agent. Returns the encoded events and the updated stream.

@@ -131,7 +131,7 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
         lines.count().await;
         return Err(response::failed(&error));
     }
-    Ok(response::lines(stream::iter(early).chain(lines)))
+    Ok(response::live(response::LINES, stream::iter(early).chain(lines)))
 }
 
 /// Returns the final JSON lines of a response, reporting that the job failed with `error`. These lines are sent if the

@@ -50,7 +50,7 @@ pub(super) fn monitor(exchange: &Exchange<'_>) -> HttpResponse {
         return not_supported("log streaming");
     };
     let lines = Box::pin(lines.take_until(exchange.revoked(Permission::ReadAgent)));
-    response::log(shared(lines).map(io::Result::Ok))
+    response::live(response::TEXT, shared(lines).map(io::Result::Ok))
 }
 
 /// Wraps a stream in a mutex to make it `Sync`. The mutex is never contended, because only one thread polls the stream

@@ -59,7 +59,8 @@
     const [area, colours, syntax, name] = ["value", "colours", "syntax", "key"].map((id) => document.getElementById(id));
     if (!(area instanceof HTMLTextAreaElement && area.parentElement && colours && syntax)) return;
     const isNewJson = name instanceof HTMLInputElement && (/\.json$/i.test(name.value) || /^\s*\{/.test(area.value));
-    const isJson = area.value !== "" && (isNewJson || area.parentElement.hasAttribute("data-json"));
+    const isYaml = name instanceof HTMLInputElement && /\.ya?ml$/i.test(name.value);
+    const isJson = area.value !== "" && !isYaml && (isNewJson || area.parentElement.hasAttribute("data-json"));
     const isHighlighted = isJson && area.value.length <= HIGHLIGHTED_CHARS;
     area.parentElement.classList.toggle("highlighted", isHighlighted);
     colours.replaceChildren(isHighlighted ? highlighted(area.value) : "");

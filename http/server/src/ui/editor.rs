@@ -63,17 +63,32 @@ impl Edit {
     }
 
     /// Returns whether the value is expected to be JSON. JSON is expected if the key ends in `.json`, if the stored
-    /// value is JSON, or if a new value starts with `{`.
+    /// value is JSON, or if a new value starts with `{`. The name of a YAML file takes precedence.
     fn expects_json(&self, key: &[u8]) -> bool {
-        self.was_json
-            || key.to_ascii_lowercase().ends_with(b".json")
-            || self.index == Index(0) && self.text.trim_start().starts_with('{')
+        !is_yaml(key)
+            && (self.was_json
+                || key.to_ascii_lowercase().ends_with(b".json")
+                || self.index == Index(0) && self.text.trim_start().starts_with('{'))
     }
 
-    /// Returns the syntax error, including its line and column, if the value is expected to be JSON but is invalid.
-    pub(super) fn json_error(&self, key: &[u8]) -> Option<String> {
-        self.expects_json(key).then(|| check_json(&self.text).err()).flatten().map(|error| error.to_string())
+    /// Returns the syntax error, including its line and column, if the value is expected to be JSON or YAML.
+    pub(super) fn syntax_error(&self, key: &[u8]) -> Option<String> {
+        if is_yaml(key) {
+            // The parser only produces events, so it neither recurses nor expands aliases.
+            let error = saphyr_parser::Parser::new_from_str(without_bom(&self.text)).find_map(Result::err)?;
+            let at = error.marker();
+            return Some(format!("not valid YAML: {} at line {} column {}", error.info(), at.line(), at.col() + 1));
+        }
+        self.expects_json(key)
+            .then(|| check_json(&self.text).err())
+            .flatten()
+            .map(|error| format!("not valid JSON: {error}"))
     }
+}
+
+fn is_yaml(key: &[u8]) -> bool {
+    let key = key.to_ascii_lowercase();
+    key.ends_with(b".yml") || key.ends_with(b".yaml")
 }
 
 fn without_bom(text: &str) -> &str {
@@ -88,8 +103,8 @@ fn check_json(text: &str) -> serde_json::Result<IgnoredAny> {
 pub(super) enum Hold {
     /// The user asked to see the changes first.
     Review,
-    /// The value is not valid JSON. Contains the syntax error.
-    InvalidJson(String),
+    /// The value is not valid JSON or YAML. Contains the syntax error.
+    InvalidSyntax(String),
     /// The check-and-set failed.
     Conflict,
     Failed(Failure),
@@ -106,7 +121,7 @@ impl Draft {
     pub(super) fn status(&self) -> StatusCode {
         match &self.hold {
             Hold::Review => StatusCode::OK,
-            Hold::InvalidJson(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Hold::InvalidSyntax(_) => StatusCode::UNPROCESSABLE_ENTITY,
             Hold::Conflict => StatusCode::CONFLICT,
             Hold::Failed(failure) => failure.status(),
         }
@@ -117,7 +132,7 @@ impl Draft {
     fn notice(&self, conflict: &Markup) -> Markup {
         match &self.hold {
             Hold::Review => html! {},
-            Hold::InvalidJson(why) => forms::unsaved(&forms::invalid(format!("the value is not valid JSON: {why}"))),
+            Hold::InvalidSyntax(why) => forms::unsaved(&forms::invalid(format!("the value is {why}"))),
             Hold::Conflict => html! { p.notice.bad role="alert" { strong { "Not saved: " } (conflict) } },
             Hold::Failed(failure) => forms::unsaved(failure),
         }
@@ -148,7 +163,7 @@ pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Op
                 let changes = diff::render(stored, draft.edit.value().as_bytes(), ["Stored value", "Your value"]);
                 html! { h2 { "Changes that are not saved yet" } (changes) (for_draft(place, draft)) }
             }
-            Hold::InvalidJson(_) | Hold::Failed(_) => for_draft(place, draft),
+            Hold::InvalidSyntax(_) | Hold::Failed(_) => for_draft(place, draft),
         },
         (None, None) => fresh(&Edit::default(), "Create"),
         (Some(entry), None) => match Edit::of(entry) {
@@ -214,7 +229,7 @@ impl Editor<'_> {
             div #outdated role="alert" {}
             div.buttons {
                 button.primary aria-keyshortcuts="Control+Enter" { (action) }
-                @if draft.is_some_and(|draft| matches!(draft.hold, Hold::InvalidJson(_))) {
+                @if draft.is_some_and(|draft| matches!(draft.hold, Hold::InvalidSyntax(_))) {
                     button name="do" value="force" { "Save anyway" }
                 }
                 @if edit.index != Index(0) { button name="do" value="review" { "Show changes" } }
@@ -261,11 +276,25 @@ mod tests {
     #[test]
     fn json_is_validated_only_if_expected() {
         let error = |key: &str, text: &str, was_json, index| {
-            Edit { text: text.to_owned(), was_json, index: Index(index), ..Edit::default() }.json_error(key.as_bytes())
+            Edit { text: text.to_owned(), was_json, index: Index(index), ..Edit::default() }
+                .syntax_error(key.as_bytes())
         };
         assert!(error("a.JSON", "{\n1", false, 5).is_some_and(|why| why.contains("line 2")));
         assert!(error("a", "[1", true, 5).is_some() && error("a", "{1", false, 0).is_some());
         assert_eq!(error("a", "[section]", false, 0).or(error("a", "{{ template }}", false, 5)), None);
         assert_eq!(error("a.json", "\u{feff}{}\n", true, 5), None);
+    }
+
+    #[test]
+    fn yaml_is_validated_by_the_name_of_the_key() {
+        let error =
+            |key: &str, text: &str| Edit { text: text.to_owned(), ..Edit::default() }.syntax_error(key.as_bytes());
+        for text in ["port: [80", "a: 1\n b: 2", "a: *missing", "a: 1\n---\nb: \"", &"[".repeat(100_000)] {
+            assert!(error("application.yml", text).is_some_and(|why| why.starts_with("not valid YAML")), "{text:.20}");
+            assert_eq!(error("notes", text), None);
+        }
+        for text in ["", "# none", "{a: 1}", "\u{feff}---\na: &x !Ref b\nc: *x\n---\nd: ${E:1}", &"- ".repeat(100)] {
+            assert_eq!(error("a.YAML", text), None, "{text}");
+        }
     }
 }

@@ -124,10 +124,18 @@ pub(super) async fn create(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Subm
 /// the unsaved edit and the reason, such as a conflict.
 async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option<Draft>, Refusal> {
     let edit = Edit::submitted(form)?;
-    let hold = match (form.action(), edit.json_error(key)) {
+    let (checked, name, is_checked) = (edit.clone(), key.clone(), form.action().is_empty());
+    // Parsing a large value would delay other requests.
+    let error = if is_checked {
+        visitor.memory.convert(move || checked.syntax_error(&name)).await.map_err(drop)
+    } else {
+        Ok(None)
+    };
+    let hold = match (form.action(), error) {
         _ if key.is_empty() => Hold::Failed(forms::invalid("the key has no name")),
         ("review", _) => Hold::Review,
-        ("", Some(why)) => Hold::InvalidJson(why),
+        (_, Ok(Some(why))) => Hold::InvalidSyntax(why),
+        (_, Err(())) => Hold::Failed(Failure::unavailable("the agent is too busy to check the value")),
         ("" | "force", _) => match put(visitor, key, &edit).await {
             Ok(true) => return Ok(None),
             Ok(false) => Hold::Conflict,

@@ -1,11 +1,12 @@
 //! Renders the node pages: the list of all nodes, and the checks, services and sessions of one node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Check, Node, NodeServices};
+use lictor_core::api::health::{Instance, SERVER_SERVICE};
 use lictor_core::causes::{Fault, summary};
 use maud::{Markup, html};
 
@@ -47,9 +48,34 @@ fn state_of(checks: &[Arc<Check>]) -> Status {
     deciding(checks).map_or(if is_checked { Status::Passing } else { Status::Unchecked }, Status::of)
 }
 
+/// The servers of the page's datacenter. They are read from the catalog, which needs no `operator:read`.
+struct Servers {
+    instances: Vec<Instance>,
+    leader: Option<SocketAddr>,
+}
+
+impl Servers {
+    async fn read(reader: &Reader<'_>) -> Self {
+        // The leader has no blocking query, so the page watches the activity to learn of elections.
+        let (_, instances, leader) =
+            tokio::join!(reader.activity(1, false), reader.instances(SERVER_SERVICE), reader.leader());
+        Self { instances: instances.unwrap_or_default(), leader: leader.ok().flatten() }
+    }
+
+    /// Renders the role of a server, or nothing for another node.
+    fn mark(&self, node: &Node) -> Markup {
+        let Some(server) = self.instances.iter().find(|server| server.node.name == node.name) else { return html! {} };
+        let is_leader = self.leader.is_some_and(|leader| {
+            node.address.parse() == Ok(leader.ip()) && u16::try_from(server.service.port) == Ok(leader.port())
+        });
+        html! { " " span.tag { @if is_leader { strong { "leader" } } @else { "server" } } }
+    }
+}
+
 async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let (nodes, failing) = tokio::try_join!(reader.nodes(), survey::failing(reader))?;
+    let servers = &Servers::read(reader).await;
     let mut by_node: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
     for check in failing {
         by_node.entry(check.node.clone()).or_default().push(check);
@@ -70,7 +96,7 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     // checks would render the page again whenever the output of a passing check changes.
     let (unwatched, mut reads) = (&Reader::new(reader.visitor), Vec::new());
     for &(_, node) in paged.rows {
-        reads.push(async move { Ok::<_, Failure>(row(place, node, &unwatched.checks_of(&node.name).await?)) });
+        reads.push(async move { Ok::<_, Failure>(row(place, node, servers, &unwatched.checks_of(&node.name).await?)) });
     }
     let rows = try_join_all(reads).await.map_err(|failure| reader.note(failure))?;
     let body = html! {
@@ -85,7 +111,7 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Nodes", &body))
 }
 
-fn row(place: &Place, node: &Node, checks: &[Arc<Check>]) -> Markup {
+fn row(place: &Place, node: &Node, servers: &Servers, checks: &[Arc<Check>]) -> Markup {
     let is_failing = |check: &Check| Fault::of(check).is_some_and(|fault| fault != Fault::Maintenance);
     let failing: BTreeSet<&str> =
         checks.iter().filter(|check| is_failing(check)).map(|check| &*check.service_name).collect();
@@ -100,7 +126,7 @@ fn row(place: &Place, node: &Node, checks: &[Arc<Check>]) -> Markup {
     let shown: Vec<_> = meta.iter().take(SHOWN).map(|(key, value)| format!("{key}={value}")).collect();
     html! {
         tr data-key=(name(&node.name)) {
-            td { (link(&place.node(&node.name), &node.name)) }
+            td { (link(&place.node(&node.name), &node.name)) (servers.mark(node)) }
             td { (state.badge()) }
             td.num { (name(&node.address)) }
             td.wide.optional.soft { (note) }
@@ -110,8 +136,13 @@ fn row(place: &Place, node: &Node, checks: &[Arc<Check>]) -> Markup {
 }
 
 async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
-    let (found, checks, sessions, onsets) =
-        tokio::join!(reader.node(node), reader.checks_of(node), reader.sessions_of(node), Onsets::read(reader));
+    let (found, checks, sessions, onsets, servers) = tokio::join!(
+        reader.node(node),
+        reader.checks_of(node),
+        reader.sessions_of(node),
+        Onsets::read(reader),
+        Servers::read(reader)
+    );
     let Some(found) = found? else { return Ok(Content::missing("node")) };
     let (place, node, checks, sessions) = (reader.place, &found.node, checks?, sessions?);
     let session_rows =
@@ -119,7 +150,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
     let other_addresses = node.tagged_addresses.iter().flatten().filter(|(_, address)| **address != node.address);
     let body = html! {
         p.lead {
-            (state_of(&checks).badge())
+            (state_of(&checks).badge()) (servers.mark(node))
             @if let Some(check) = deciding(&checks) { " · " (summary(check)) }
         }
         dl {

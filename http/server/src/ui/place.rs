@@ -135,6 +135,9 @@ impl Place {
             b"kv" => match (query_name, rest.strip_suffix(b"/edit")) {
                 (Some(key), _) if rest == b"edit" => Page::Key(Key::copy_from_slice(key)),
                 (None, Some(key)) => Page::Key(Key::copy_from_slice(key)),
+                (None, None) if rest == b"create" || rest.ends_with(b"/create") => {
+                    Page::KeyTool(KeyTool::New, Key::copy_from_slice(rest.strip_suffix(b"create")?))
+                }
                 _ => match query_name.unwrap_or(rest) {
                     folder @ ([] | [.., b'/']) => Page::Folder(Key::copy_from_slice(folder)),
                     key => Page::Key(Key::copy_from_slice(key)),
@@ -308,6 +311,10 @@ mod tests {
             ("/ui/dc1/kv", Page::Folder("".into())),
             ("/ui/dc1/kv/a/b/", Page::Folder("a/b/".into())),
             ("/ui/dc1/kv/a/b/edit", Page::Key("a/b".into())),
+            ("/ui/dc1/kv/create", Page::KeyTool(KeyTool::New, "".into())),
+            ("/ui/dc1/kv/a/create", Page::KeyTool(KeyTool::New, "a/".into())),
+            ("/ui/dc1/kv/create/edit", Page::Key("create".into())),
+            ("/ui/dc1/kv/recreate", Page::Key("recreate".into())),
             ("/ui/dc1/acls", Page::Access(Records::Tokens, None)),
         ] {
             assert_eq!(parsed(url), Some(Place::new("dc1", page)), "{url}");
@@ -319,7 +326,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_name_round_trips_through_its_url(name in "(/|\\.|edit|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize) {
+        fn every_name_round_trips_through_its_url(name in "(/|\\.|edit|create|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize) {
             let key = Key::from([name.as_bytes(), &[byte]].concat());
             let folder = Key::from(format!("{name}/"));
             let named = [Page::Services(Some(name.clone())), Page::Key(name.clone().into())];

@@ -29,7 +29,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Content {
         @match pool {
             _ if !reader.visitor.is_local() => {
                 h2 { "Members" }
-                p.empty { "Only the agents of " (reader.place.datacenter) "can list the members of that datacenter's gossip pool." }
+                p.empty { "Only the agents of " (reader.place.datacenter) " can list the members of that datacenter's gossip pool." }
             },
             Ok(pool) => (members(reader, pool)),
             Err(failure) => { h2 { "Members" } (load_error(&failure)) },

@@ -201,7 +201,7 @@ async fn registrations_are_listed_by_id() {
     };
     assert_eq!(
         body_of(Response::Members(vec![member]), "/v1/agent/members?wan=0").await,
-        r#"[{"Name":"n.dc1","Addr":"10.0.0.1","Port":8302,"Tags":{"dc":"dc1"},"Status":4,"ProtocolMin":1,"ProtocolMax":5,"ProtocolCur":2,"DelegateMin":2,"DelegateMax":4,"DelegateCur":4}]"#
+        r#"[{"Name":"n.dc1","Addr":"10.0.0.1","Port":8302,"Tags":{"dc":"dc1","segment":""},"Status":4,"ProtocolMin":1,"ProtocolMax":5,"ProtocolCur":2,"DelegateMin":2,"DelegateMax":4,"DelegateCur":4}]"#
     );
 }
 

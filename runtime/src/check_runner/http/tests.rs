@@ -483,3 +483,25 @@ async fn download_trusts_only_the_given_authority_and_limits_the_body() {
         assert!(client.download(&url, &authorities, 6).await.unwrap_err().starts_with("tls: "));
     }
 }
+
+#[tokio::test]
+async fn download_decompresses_gzip_within_the_limit() {
+    let mut response = b"HTTP/1.1 200 OK\r\ncontent-encoding: gzip\r\n\r\n".to_vec();
+    let mut encoder = flate2::read::GzEncoder::new(&[b'a'; 1000][..], flate2::Compression::fast());
+    std::io::copy(&mut encoder, &mut response).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let (tasks, _end, _inbox) = tasks();
+    let client = Client::new(tasks, Resolver::new());
+    for (limit, expected) in [(1000, Some(1000)), (999, None)] {
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.readable().await.unwrap();
+            stream.write_all(&response).await.unwrap();
+            stream.shutdown().await.unwrap();
+            stream
+        };
+        let (body, _stream) = tokio::join!(client.download(&url, "", limit), serve);
+        assert_eq!(body.ok().map(|body| body.len()), expected);
+    }
+}

@@ -133,12 +133,12 @@ impl Attempt {
     }
 }
 
-/// Sorts the lines of a failure, because their order is not specified.
+/// Sorts the parts of a failure, because their order is not specified.
 fn sorted(mut event: PoolEvent) -> PoolEvent {
     if let PoolEvent::RetryFailed { reason, .. } | PoolEvent::GaveUp { reason, .. } = &mut event {
-        let mut lines: Vec<&str> = reason.split("\n* ").collect();
-        lines.sort_unstable();
-        *reason = lines.join("\n* ");
+        let mut parts: Vec<&str> = reason.split("; ").collect();
+        parts.sort_unstable();
+        *reason = parts.join("; ");
     }
     event
 }
@@ -198,7 +198,7 @@ pub(super) fn retries(rng: &mut Rng) -> CheckOutcome {
             (failures, was_joined) = (0, true);
         } else {
             failures += 1;
-            let reason = Error::JoinFailed(errors).to_string();
+            let reason = errors.join("; ");
             again_in = if was_joined || max > 0 { interval } else { interval.min(secs(1 << (failures - 1))) };
             if !was_joined && (1..=failures).contains(&max) && attempt.own == 0 {
                 expected.push(PoolEvent::GaveUp { attempts: failures, reason });

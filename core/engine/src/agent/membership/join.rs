@@ -448,7 +448,7 @@ impl Joins {
             return;
         }
         self.attempts = self.attempts.saturating_add(1);
-        let (attempt, reason) = (self.attempts, Error::JoinFailed([command_errors, errors].concat()).to_string());
+        let (attempt, reason) = (self.attempts, [command_errors, errors].concat().join("; "));
         if self.was_joined {
             // After the first success, retry forever and report only the first of a series of failures.
             if attempt == 1 {

@@ -9,10 +9,12 @@
 //! |---|---|
 //! | `following.rs` | resolving the targets of CNAME, SRV and NS records |
 //! | `name.rs` | parsing query names |
+//! | `own_name.rs` | recognizing this agent's names |
 //! | `records.rs` | building records for nodes and services |
 
 mod following;
 mod name;
+mod own_name;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -28,6 +30,7 @@ use crate::time::Duration;
 pub use following::Following;
 use name::Subject;
 pub use name::is_valid;
+pub use own_name::OwnName;
 use records::Records;
 
 /// The number of nodes or instances at which a reply counts as large. Processing a reply of this size takes about a
@@ -424,12 +427,7 @@ impl Query {
                 let subject = Subject::AboveQueries(name.clone());
                 return Lookup::Ask(Box::new(Self { subject, ..self }));
             }
-            // If the token may not see a name, treat the name as nonexistent. An unknown token says nothing about
-            // the name, and resolvers would cache `NXDOMAIN`.
-            (
-                _,
-                Err(Error::NoSuchQuery | Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. }),
-            ) => records.between(self.subject.is_above_others()),
+            (_, Err(error)) if means_no_such_name(&error) => records.between(self.subject.is_above_others()),
             _ => Answer { code: Code::Failed, ..Answer::default() },
         };
         Lookup::Answer(answer)
@@ -474,6 +472,12 @@ pub fn is_large(reply: &Reply) -> bool {
         _ => 0,
     };
     rows >= LARGE_REPLY_ROWS
+}
+
+/// Returns whether a failed lookup means that the name does not exist, or that the token may not see it. An unknown
+/// token says nothing about the name, and resolvers would cache `NXDOMAIN`.
+const fn means_no_such_name(error: &Error) -> bool {
+    matches!(error, Error::NoSuchQuery | Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })
 }
 
 fn meta_of(response: &Response) -> Option<&ReadMeta> {

@@ -17,9 +17,6 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
         stats["runtime"] = process.runtime();
         process.statistics().into_iter().for_each(|(name, section)| stats[name] = section);
     }
-    let mut member = json!(MemberJson::new(&info.member, false));
-    // Nomad reads this tag. All members are in the default segment.
-    member["Tags"]["segment"] = "".into();
     let mut debug = debug_config(&info.config, options);
     debug["SerfAdvertiseAddrLAN"] = format!("tcp://{}", SocketAddr::new(info.member.address, info.member.port)).into();
     let mut config = config(&info.config, &options.tls);
@@ -32,7 +29,7 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
         "Config": config,
         "DebugConfig": debug,
         "Coord": CoordinateJson::from(&info.coordinate),
-        "Member": member,
+        "Member": MemberJson::new(&info.member, false),
         "Stats": stats,
         "Meta": info.config.node_meta,
         "xDS": { "SupportedProxies": { "envoy": [] } },
@@ -186,6 +183,8 @@ mod tests {
         assert_eq!(body["Config"]["StartJoin"], json!([]));
         assert_eq!(body["Coord"]["Vec"].as_array().map(Vec::len), Some(8));
         assert_eq!(body["Member"]["Addr"], "10.1.10.12");
+        assert_eq!(body["Member"]["Tags"]["segment"], "");
+        assert_eq!(body["Member"], json!(super::super::members::members(&[info.member], false))[0]);
         assert_eq!(body["Member"]["Status"], 1);
         assert_eq!(body["Stats"]["raft"]["term"], "3");
     }

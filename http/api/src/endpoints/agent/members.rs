@@ -28,7 +28,8 @@ impl<'m> MemberJson<'m> {
             name: &member.name,
             addr: member.address,
             port: member.port,
-            tags: tags.map(|(name, value)| (name.as_str(), value.as_str())).collect(),
+            // Nomad reads the tag `segment`. All members are in the default segment.
+            tags: tags.map(|(name, value)| (name.as_str(), value.as_str())).chain([("segment", "")]).collect(),
             status: member.status as u8,
             protocol_min: PROTOCOL.0,
             protocol_max: PROTOCOL.1,
