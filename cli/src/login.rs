@@ -1,13 +1,13 @@
 //! `lictor login` and `lictor logout`: exchange a JWT for an ACL token, and delete that token.
 
 use std::fs::{self, DirBuilder};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use lictor_core::{jwt, log_text, text_file};
-use tempfile::NamedTempFile;
+use lictor_runtime::NewFile;
 
 use crate::acl::key_and_value;
 use crate::client::{Client, Error, Options, go_file_reason};
@@ -82,7 +82,7 @@ fn log_in(args: LoginArgs) -> Result<(), CommandError> {
         CommandError(format!("Error writing token to file sink {path}: {reason}"))
     };
     // Prepare the file first, so that an unusable path does not leave an orphaned token.
-    let sink = Sink::prepare(&args.token_sink_file).map_err(sink_error)?;
+    let sink = prepare_sink(&args.token_sink_file).map_err(sink_error)?;
     let login_error = |error: Error| failed("Error logging in", &error);
     let client = Client::without_token(args.client).map_err(login_error)?;
     let meta = args.meta.into_iter().collect();
@@ -122,30 +122,14 @@ fn read_jwt(path: &Path) -> Result<String, CommandError> {
     Ok(jwt)
 }
 
-/// A temporary file with mode 0600. The token is first written here, and this file is then moved over the token file.
-struct Sink {
-    file: NamedTempFile,
-    target: PathBuf,
-}
-
-impl Sink {
-    /// Creates the temporary file and any missing directories. If `path` is a symbolic link, the token will replace the
-    /// link's target, not the link itself.
-    fn prepare(path: &Path) -> io::Result<Self> {
-        let target = match fs::metadata(path) {
-            Ok(existing) if existing.is_file() => fs::canonicalize(path)?,
-            Ok(_) => return Err(io::Error::other("it is not a regular file")),
-            Err(_) => std::path::absolute(path)?,
-        };
-        let directory = target.parent().unwrap_or(Path::new("/"));
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        Ok(Self { file: NamedTempFile::new_in(directory)?, target })
-    }
-
-    fn write(mut self, secret: &str) -> io::Result<()> {
-        self.file.write_all(secret.as_bytes())?;
-        self.file.as_file().sync_all()?;
-        self.file.persist(&self.target)?;
-        Ok(())
-    }
+/// Starts the token file, and creates any missing directories. If `path` is a symbolic link, the token will replace the
+/// link's target, not the link itself.
+fn prepare_sink(path: &Path) -> io::Result<NewFile> {
+    let target = match fs::metadata(path) {
+        Ok(existing) if existing.is_file() => fs::canonicalize(path)?,
+        Ok(_) => return Err(io::Error::other("it is not a regular file")),
+        Err(_) => std::path::absolute(path)?,
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(Path::new("/")))?;
+    NewFile::create(&target, 0o600)
 }

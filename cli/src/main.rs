@@ -6,7 +6,6 @@ mod out;
 mod acl;
 mod agent;
 mod allocator;
-mod background;
 mod catalog;
 mod completion;
 mod configtest;

@@ -24,7 +24,7 @@ pub(crate) use ballast::Ballast;
 pub(crate) use files::Files;
 pub(crate) use locked_file::LockedFile;
 pub use system::FilesError;
-pub(crate) use system::{create_directory, is_full, parent, sync_directory};
+pub(crate) use system::{create_directory, is_full, parent, sync_directory, sync_entries};
 
 use crate::event::{Event, Inline};
 use crate::panic_abort;

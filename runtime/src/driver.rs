@@ -213,6 +213,11 @@ impl Driver {
                 self.agent.handle(now, Incoming::Packet(packet));
                 drop(share);
             }
+            Event::Inspection(inspection, inspector) => {
+                self.agent.handle(now, Incoming::Inspection(inspection));
+                // The inspector may have stopped.
+                let _ = inspector.send(self.agent.conditions().to_vec());
+            }
             Event::Wake => {}
             Event::Input(input) => {
                 self.log_inputs +=

@@ -7,6 +7,7 @@ use lictor_core::api::audit::Attribution;
 use lictor_core::api::{Call, Reply};
 use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::{Incoming, Input, Packet};
+use lictor_core::status::{Condition, Inspection};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::statistics::Statistics;
@@ -33,6 +34,8 @@ pub(crate) enum Event {
     Input(Input),
     /// A request for statistics, with the channel for the response.
     Statistics(oneshot::Sender<Statistics>),
+    /// An inspection, with the channel for the resulting conditions.
+    Inspection(Box<Inspection>, oneshot::Sender<Vec<Condition>>),
     /// A signal that makes the agent's thread recompute how long to sleep. Other threads can also run the agent, and
     /// they send this signal if doing so has moved the agent's next timeout earlier.
     Wake,

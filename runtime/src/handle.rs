@@ -14,6 +14,7 @@ use lictor_core::api::audit::Attribution;
 use lictor_core::api::{Call, Error, Reply, Request, kv};
 use lictor_core::id::CallId;
 use lictor_core::io::{Input, Notice};
+use lictor_core::status::{Condition, Inspection};
 use lictor_core::time::Instant;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -173,6 +174,13 @@ impl Handle {
     /// report.
     pub fn report_backups(&self, report: lictor_core::backup::Report) {
         let _ = self.events.send(Event::Input(Input::Backups(report)));
+    }
+
+    /// Reports an inspection to the agent. Returns the agent's conditions, or `None` if the agent has stopped.
+    pub async fn report_inspection(&self, inspection: Inspection) -> Option<Vec<Condition>> {
+        let (inspector, conditions) = oneshot::channel();
+        self.events.send(Event::Inspection(Box::new(inspection), inspector)).ok()?;
+        conditions.await.ok()
     }
 
     /// Returns the agent's clock.

@@ -8,7 +8,7 @@
 //! | `raft/` | a server's log and its snapshots, see [`lictor_core::recovery`] |
 //! | `agent/` | small state files outside the log, see [`lictor_core::state_file`] |
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -19,8 +19,9 @@ use lictor_core::wal;
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
-use crate::disk::{Ballast, Files, LockedFile, Quota, create_directory, is_full, parent, sync_directory};
+use crate::disk::{Ballast, Files, LockedFile, Quota, create_directory, is_full, parent};
 use crate::error::StartError;
+use crate::new_file::NewFile;
 use crate::random::random_bytes;
 use crate::recover::{inspect, recover};
 use crate::takeover;
@@ -192,15 +193,9 @@ fn write_node_id(directory: &Path, id: PeerId) -> Result<(), StartError> {
     if path.exists() && takeover::listing(directory)?.is_shared() {
         path = directory.join(OWN_NODE_ID);
     }
-    File::create(&draft)
-        .and_then(|mut file| {
-            writeln!(file, "{}", id.0)?;
-            file.sync_all()
-        })
-        .map_err(StartError::io("write", &draft))?;
-    std::fs::rename(&draft, &path).map_err(StartError::io("write", &path))?;
-    sync_directory(directory)?;
-    Ok(())
+    NewFile::create_as(draft, &path, 0o666)
+        .and_then(|file| file.write(format!("{}\n", id.0)))
+        .map_err(StartError::io("write", &path))
 }
 
 fn random_id() -> PeerId {

@@ -193,6 +193,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("causes", &["api"]),
     ("notice", &["error", "exec", "file", "registrations", "wire"]),
     ("backup", &["api", "identity", "view"]),
+    ("status", &["api", "backup", "causes"]),
     ("reply_size", &["api", "wire"]),
     ("background", &["acl", "api", "changes", "reply_size", "store", "view"]),
     (
@@ -208,6 +209,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "notice",
             "packet",
             "rpc",
+            "status",
             "store",
             "view",
             "wire",
@@ -245,6 +247,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "server_info",
             "pool_view",
             "snapshot",
+            "status",
             "store",
             "view",
             "wal",

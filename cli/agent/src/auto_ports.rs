@@ -7,6 +7,8 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
 
+use lictor_runtime::NewFile;
+
 use crate::plan::Ports;
 use crate::settings::PartialConfig;
 
@@ -40,7 +42,8 @@ pub(crate) fn reuse(data_dir: &Path, defaults: &mut PartialConfig) {
 /// Stores the ports for the next run.
 pub(crate) fn remember(data_dir: &Path, ports: Ports) -> Result<(), String> {
     let (path, [server, wan]) = (data_dir.join(FILE), [ports.server, ports.wan].map(Option::unwrap_or_default));
-    fs::write(&path, format!("{server} {} {wan}\n", ports.gossip))
+    NewFile::create(&path, 0o666)
+        .and_then(|file| file.write(format!("{server} {} {wan}\n", ports.gossip)))
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 

@@ -1,8 +1,7 @@
 //! The driver of the snapshot [`Schedule`]: reads the clocks, and writes, verifies and deletes snapshot files.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,8 +10,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lictor_core::api::snapshot::Image;
 use lictor_core::api::{Call, Response, agent};
 use lictor_core::backup::{Clocks, Names, Save, Schedule};
+use lictor_core::status;
 use lictor_http::archive;
-use lictor_runtime::Handle;
+use lictor_runtime::{Handle, NewFile};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info};
@@ -62,12 +62,17 @@ impl Settings {
 pub(crate) struct Statistics {
     /// The wall-clock time of the newest snapshot across all servers.
     last_good: Option<Duration>,
+    interval: Duration,
     pub(crate) is_failing: bool,
     pub(crate) saved: u64,
     pub(crate) failed: u64,
 }
 
 impl Statistics {
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.age().is_some_and(|age| age > status::Backups::max_age(self.interval))
+    }
+
     /// Returns the age of the newest snapshot across all servers.
     pub(crate) fn age(&self) -> Option<Duration> {
         self.last_good.map(|time| unix_time().saturating_sub(time))
@@ -96,6 +101,7 @@ impl Backups {
         let datacenter = agent.view().config().datacenter.clone();
         let schedule = Schedule::new(&datacenter, settings.interval, settings.retain, agent.clock().now());
         let (statistics, mut task) = (SharedStatistics::default(), JoinSet::new());
+        statistics.lock().interval = settings.interval;
         task.spawn(Driver { settings, agent, schedule, statistics: statistics.clone() }.run());
         Self { statistics, _task: task }
     }
@@ -163,16 +169,24 @@ impl Driver {
     ) -> Result<T, String> {
         let directory = self.settings.directory.clone();
         let mut running = pin!(unblock(move || task(&directory)));
+        self.schedule.begin_operation(self.clocks());
         let result = loop {
-            match timeout(POLL, running.as_mut()).await {
-                Ok(result) => break result,
-                Err(_) => self.publish(),
+            if let Ok(result) = timeout(POLL, running.as_mut()).await {
+                break result;
+            }
+            let before = self.schedule.failure().map(str::to_owned);
+            self.publish();
+            if let Some(stall) = self.schedule.failure().filter(|cause| Some(*cause) != before.as_deref()) {
+                self.log_failure(stall);
             }
         };
-        result.inspect_err(|cause| {
-            let directory = self.settings.directory.display();
-            error!("backup: {cause}. Check that backup.directory {directory} exists, is writable and has free space");
-        })
+        self.schedule.end_operation();
+        result.inspect_err(|cause| self.log_failure(cause))
+    }
+
+    fn log_failure(&self, cause: &str) {
+        let directory = self.settings.directory.display();
+        error!("backup: {cause}. Check that backup.directory {directory} exists, is writable and has free space");
     }
 
     fn publish(&mut self) {
@@ -213,27 +227,29 @@ fn store(directory: &Path, names: &Names, save: &Save) -> Result<Vec<String>, St
     // A leftover temporary file wastes space, but does not prevent a new snapshot.
     let _ = delete(directory, &unfinished);
     let temporary = directory.join(&save.temporary);
-    let publish = || {
-        fs::rename(&temporary, directory.join(&save.name))
-            .and_then(|()| File::open(directory)?.sync_all())
-            .map_err(|error| format!("cannot rename the temporary snapshot file: {error}"))
-    };
-    let stored = write(&temporary, &save.image)
-        .map_err(|error| format!("cannot write the snapshot: {error}"))
-        .and_then(|size| verify(&temporary, size))
-        .and_then(|()| publish());
-    if stored.is_err() {
-        // If this fails too, the next attempt deletes the file.
-        let _ = fs::remove_file(&temporary);
+    let target = directory.join(&save.name);
+    let failed = |error| describe_write_error(&error);
+    let new = NewFile::create_as(temporary.clone(), &target, 0o600).map_err(failed)?;
+    verify(&temporary, write(new.file(), &save.image).map_err(failed)?)?;
+    if let Err(error) = new.commit() {
+        // Retention does not run after a failure, so each retry would add a file.
+        let _ = fs::remove_file(&target);
+        return Err(failed(error));
     }
-    stored.and_then(|()| list(directory))
+    list(directory)
 }
 
-/// Writes and syncs a new file. Returns the size of the state in bytes.
-fn write(path: &Path, image: &Image) -> io::Result<u64> {
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    let meta = archive::write(image, BufWriter::new(&file))?;
-    file.sync_all().map(|()| meta.size)
+/// Describes a failed write. The remedy comes early, because gossip may carry only the first 60 bytes.
+fn describe_write_error(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+        return "Read-only file system: under systemd, set ReadWritePaths=".to_owned();
+    }
+    format!("cannot write the snapshot: {error}")
+}
+
+/// Writes a snapshot archive. Returns the size of the state in bytes.
+fn write(file: &File, image: &Image) -> io::Result<u64> {
+    Ok(archive::write(image, BufWriter::new(file))?.size)
 }
 
 /// Reads a snapshot back and verifies its checksums. Also decodes the state as a restore would, unless `size` exceeds
@@ -263,12 +279,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn read_only_directory_names_the_systemd_setting() {
+        let text = describe_write_error(&io::ErrorKind::ReadOnlyFilesystem.into());
+        assert!(text.contains("ReadWritePaths=") && text.len() <= 60, "{text}");
+    }
+
+    #[test]
     fn unrestorable_state_fails_verification_despite_valid_checksums() {
         let directory = tempfile::tempdir().unwrap();
         let saved = |name: &str, pieces: Vec<Bytes>| {
             let path = directory.path().join(name);
             let image = Image::new(Index(1), Term(1), move || Box::new(pieces.clone().into_iter()));
-            (write(&path, &image).unwrap(), path)
+            (write(&File::create(&path).unwrap(), &image).unwrap(), path)
         };
         let mut pieces: Vec<Bytes> = Encoder::new(Bytes::new(), Store::default(), 1024).collect();
         let (size, complete) = saved("complete", pieces.clone());

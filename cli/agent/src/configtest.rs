@@ -43,7 +43,9 @@ fn load(paths: &[PathBuf], format: &str) -> Result<(Config, Vec<String>), String
         return Err(why);
     }
     let mut certificate_warnings = Vec::new();
-    Certificates::load_reporting(&plan, &mut |warning| certificate_warnings.push(warning))?;
+    let inspection = Certificates::load_reporting(&plan, &mut |warning| certificate_warnings.push(warning))?.inspect();
+    let expiring = inspection.conditions();
+    certificate_warnings.extend(expiring.iter().map(|it| it.describe("this agent", inspection.time_of_day)));
     Ok((plan.core, [files.warnings, plan.warnings, certificate_warnings].concat()))
 }
 

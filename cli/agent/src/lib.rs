@@ -17,7 +17,7 @@
 // 1. `version`, `blocking`, `support`, `notify`, `pid_file`, `registered`: small helpers
 // 2. `watch`: watch definitions and handlers
 // 3. `settings`: the table of settings, and the parsers of files and options
-// 4. `log`, `audit`, `backup`, `metrics`
+// 4. `log`, `audit`, `backup`, `inspector`, `metrics`
 // 5. `plan`, `inputs`, `auto_ports`: defaults and validation
 // 6. `running`, `configtest`: sockets, certificates, and the start of the servers
 // 7. `instance`: reloads
@@ -30,6 +30,7 @@ mod configtest;
 pub mod daemon;
 mod embedded;
 mod inputs;
+mod inspector;
 mod instance;
 mod log;
 mod metrics;

@@ -51,7 +51,8 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     let (stay, go): (Vec<_>, Vec<_>) = known.servers.iter().partition(|(id, _)| kept.contains(id));
     let list: Value =
         stay.iter().map(|(id, server)| json!({ "id": id.to_string(), "address": server.address })).collect();
-    std::fs::write(&file, format!("{list:#}\n"))
+    lictor_runtime::NewFile::create(&file, 0o666)
+        .and_then(|new| new.write(format!("{list:#}\n")))
         .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
 
     let last = recovered.log.last();

@@ -1,12 +1,13 @@
 //! `lictor snapshot save`: downloads a snapshot archive, verifies it and writes it to a file or standard output.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufReader, IsTerminal as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use lictor_http::archive;
+use lictor_runtime::NewFile;
 
 use super::{decode, file_error, only_file};
 use crate::client::{self, Client, Error, Options};
@@ -50,7 +51,7 @@ fn save(args: Args) -> Result<(), CommandError> {
     }
     let name = target(&name)?;
     let (partial, meta) = download(args.client, &name, is_for_consul)?;
-    partial.persist(&name).map_err(|error| CommandError(format!("Error writing snapshot file: {error}")))?;
+    partial.0.commit().map_err(|error| CommandError(format!("Error writing snapshot file: {error}")))?;
     say!("Saved and verified snapshot to index {}", meta.index);
     Ok(())
 }
@@ -70,7 +71,7 @@ fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandEr
     // Remove the directory early, so that nothing is left behind if the command is killed while it waits for the reader
     // of its output. The open file stays readable.
     drop(directory);
-    let (mut file, mut out) = (&partial.file, io::stdout().lock());
+    let (mut file, mut out) = (partial.0.file(), io::stdout().lock());
     // A closed pipe is an error here, because the backup is incomplete.
     let copied = file.rewind().and_then(|()| io::copy(&mut file, &mut out)).and_then(|_| out.flush());
     copied.map_err(|error| failed(error.to_string()))?;
@@ -83,7 +84,7 @@ fn download(options: Options, name: &OsStr, is_for_consul: bool) -> Result<(Part
     let failed = |error: Error| CommandError(format!("Error saving snapshot: {error}"));
     let mut partial = PartialFile::create_beside(name)?;
     let client = Client::new(options).map_err(failed)?;
-    let download = async { client::copy(client.api().operator().save_snapshot().await?, &mut partial.file).await };
+    let download = async { client::copy(client.api().operator().save_snapshot().await?, &mut partial.0.file()).await };
     client::runtime().and_then(|runtime| runtime.block_on(download)).map_err(failed)?;
     let meta = partial.verify().map_err(|error| CommandError(format!("Error verifying snapshot file: {error}")))?;
     if is_for_consul && !partial.is_from_consul() {
@@ -113,43 +114,37 @@ fn target(name: &OsStr) -> Result<OsString, CommandError> {
     }
 }
 
-/// A temporary file that is removed on drop unless it has been persisted.
-struct PartialFile {
-    path: PathBuf,
-    file: File,
-}
+/// A snapshot file that does not have its final name yet.
+struct PartialFile(NewFile);
 
 impl PartialFile {
     /// Creates the file in the same directory as the final path `name`, so that a rename can move it into place.
     fn create_beside(name: &OsStr) -> Result<Self, CommandError> {
         let mut path = name.to_owned();
         path.push(format!(".unverified.{}", std::process::id()));
-        let mut options = File::options();
         // A snapshot contains the whole state of the cluster, including secrets.
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file = options.read(true).write(true).create(true).truncate(true).open(&path);
-        let file = file.map_err(|error| CommandError(file_error("creating", name, &error)))?;
-        Ok(Self { path: path.into(), file })
+        let file = NewFile::create_as(path.into(), Path::new(name), 0o600);
+        file.map(Self).map_err(|error| CommandError(file_error("creating", name, &error)))
     }
 
-    fn is_from_consul(&mut self) -> bool {
-        self.file.rewind().is_ok() && archive::consul::is_one(BufReader::new(&self.file))
+    fn is_from_consul(&self) -> bool {
+        self.0.file().rewind().is_ok() && archive::consul::is_one(BufReader::new(self.0.file()))
     }
 
     /// Verifies the archive on the disk.
-    fn verify(&mut self) -> Result<archive::Meta, archive::Error> {
+    fn verify(&self) -> Result<archive::Meta, archive::Error> {
         let is_from_consul = self.is_from_consul();
-        self.file.rewind().map_err(archive::Error::Io)?;
+        self.0.file().rewind().map_err(archive::Error::Io)?;
         if is_from_consul {
-            return archive::read(BufReader::new(&self.file), u64::MAX, |_| Ok(()));
+            return archive::read(BufReader::new(self.0.file()), u64::MAX, |_| Ok(()));
         }
-        archive::verify(BufReader::new(&self.file), u64::MAX)
+        archive::verify(BufReader::new(self.0.file()), u64::MAX)
     }
 
     /// Converts this archive to Consul's format, in a new temporary file next to `name`.
     fn for_consul(self, name: &OsStr, datacenter: &str) -> Result<Self, CommandError> {
         let failed = |why: String| CommandError(format!("Error converting snapshot: {why}"));
-        let snapshot = decode(&self.file).map_err(failed)?;
+        let snapshot = decode(self.0.file()).map_err(failed)?;
         drop(self);
         let converted = Self::create_beside(name)?;
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
@@ -160,24 +155,15 @@ impl PartialFile {
             );
         }
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);
-        archive::consul::write_for(&contents, term, datacenter, directory.unwrap_or(Path::new(".")), &converted.file)
-            .map_err(|error| failed(error.to_string()))?;
+        archive::consul::write_for(
+            &contents,
+            term,
+            datacenter,
+            directory.unwrap_or(Path::new(".")),
+            converted.0.file(),
+        )
+        .map_err(|error| failed(error.to_string()))?;
         Ok(converted)
-    }
-
-    /// Renames the file to its final name and syncs the directory.
-    fn persist(self, name: &OsStr) -> io::Result<()> {
-        self.file.sync_all()?;
-        fs::rename(&self.path, name)?;
-        let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        // This fails harmlessly if `persist` has renamed the file.
-        let _ = fs::remove_file(&self.path);
     }
 }
 
@@ -209,10 +195,10 @@ mod tests {
         assert!(files().is_empty());
 
         fs::write(&name, "old").unwrap();
-        let mut partial = PartialFile::create_beside(name.as_os_str()).unwrap();
-        partial.file.write_all(b"new").unwrap();
+        let partial = PartialFile::create_beside(name.as_os_str()).unwrap();
+        partial.0.file().write_all(b"new").unwrap();
         assert!(partial.verify().is_err());
-        partial.persist(name.as_os_str()).unwrap();
+        partial.0.commit().unwrap();
         assert_eq!((files(), fs::read(&name).unwrap()), (vec![OsString::from("a.snap")], b"new".to_vec()));
 
         let nowhere = PartialFile::create_beside(OsStr::new("no/such/x.snap")).err().unwrap().0;

@@ -5,29 +5,27 @@ use std::sync::Arc;
 
 use api_client::types::Check;
 use lictor_core::api::catalog;
-use lictor_core::api::health::{CRITICAL, SERVER_SERVICE, UNKNOWN, WARNING};
+use lictor_core::api::health::{CRITICAL, UNKNOWN, WARNING};
 use lictor_core::causes::{Cause, Findings, Report, summary};
+use lictor_core::status::{Counts, first_names};
 use serde_json::{Value, json};
 
-use crate::client::{Client, Error};
+use super::patience::{PatientClient, is_rate_limited};
+use crate::client::Error;
 
 /// The limit on catalog lookups for `lictor status`. The command lists the services of at most this many failing nodes,
 /// and counts the instances of at most this many affected services.
-pub(super) const LOOKUPS: usize = 256;
-
-/// The maximum number of node or service names in a row.
-const NAMED: usize = 3;
+const LOOKUPS: usize = 256;
 
 /// The health of the catalog.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    /// The number of service names.
-    pub(super) services: usize,
+    pub(super) counts: Counts,
     /// The critical checks. A critical node check also appears once for each service on its node.
     pub(super) critical: Vec<Check>,
     pub(super) report: Report,
-    /// Whether some nodes or services were not looked up because of the [`LOOKUPS`] limit. If so, the report may
-    /// understate the impact of a failure.
+    /// Whether some nodes or services were not looked up because of [`LOOKUPS`] or a rate limit. If so, the report
+    /// may understate the impact of a failure.
     pub(super) is_partial: bool,
     /// Whether the token's rules can hide nodes or services, or `None` if the agent does not say.
     pub(super) is_filtered: Option<bool>,
@@ -35,18 +33,22 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Reads the catalog with stale reads, which work even without a leader.
-    pub(super) fn fetch(client: &Client) -> Result<Self, Error> {
+    pub(super) fn fetch(client: &PatientClient) -> Result<Self, Error> {
         let services = client.call(|api| api.catalog().services().stale())?;
-        let services = services.keys().filter(|name| *name != SERVER_SERVICE).count();
         let in_state = |state: &'static str| client.call(|api| api.health().state(state).stale());
         let (mut critical, warning, unknown) = (in_state(CRITICAL)?, in_state(WARNING)?, in_state(UNKNOWN)?);
         let mut findings = findings(critical.iter().chain(&warning).chain(&unknown));
         let (nodes, mut copies) = (findings.failing_nodes(), Vec::new());
+        let visibility = client.call(|api| api.query::<Value>("operator/visibility").stale());
+        let is_filtered = visibility.ok().and_then(|answer| answer["Filtered"].as_bool());
+        let mut is_limited = false;
+        let mut note = |error: &Error| is_limited |= is_rate_limited(error);
         // A lookup fails if the name is not a valid path segment, for example `..`. The cause is listed even then.
         for node in nodes.iter().take(LOOKUPS) {
-            let found = client.call(|api| api.catalog().node(node).stale()).ok().flatten().unwrap_or_default();
+            let found = client.call(|api| api.catalog().node(node).stale()).inspect_err(&mut note);
+            let found = found.ok().flatten().unwrap_or_default();
             let mut names = BTreeSet::new();
-            for (id, instance) in found.services.iter().filter(|(_, instance)| instance.service != SERVER_SERVICE) {
+            for (id, instance) in found.services.iter().filter(|(_, instance)| Counts::includes(&instance.service)) {
                 findings.add_instance(node, id, &instance.service);
                 names.insert(&instance.service);
             }
@@ -60,18 +62,17 @@ impl Catalog {
         }
         let affected = findings.affected_services();
         for service in affected.iter().take(LOOKUPS) {
-            if let Ok(instances) = client.call(|api| api.catalog().service(service).stale()) {
+            if let Ok(instances) = client.call(|api| api.catalog().service(service).stale()).inspect_err(&mut note) {
                 findings.set_total(service, instances.len());
             }
         }
         critical.extend(copies);
-        let visibility = client.call(|api| api.query::<Value>("operator/visibility").stale());
-        let is_filtered = visibility.ok().and_then(|answer| answer["Filtered"].as_bool());
+        let report = findings.group();
         Ok(Self {
-            services,
+            counts: Counts::new(services.keys(), &report),
             critical,
-            report: findings.group(),
-            is_partial: nodes.len().max(affected.len()) > LOOKUPS,
+            report,
+            is_partial: is_limited || nodes.len().max(affected.len()) > LOOKUPS,
             is_filtered,
         })
     }
@@ -128,10 +129,4 @@ pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findi
             ..Default::default()
         })
     }))
-}
-
-/// Formats a list such as "a, b and 3 more", showing at most `NAMED` names.
-fn first_names(names: &[impl AsRef<str>]) -> String {
-    let named = names.iter().take(NAMED).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
-    if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }
 }

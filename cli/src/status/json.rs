@@ -1,5 +1,8 @@
 //! The output of `lictor status -format=json`.
 
+use api_client::types::AgentInfo;
+use lictor_core::causes::Severity;
+use lictor_core::status::{Backups, Kind, Warning};
 use serde_json::{Value, json};
 
 use super::{Cluster, Leadership, Verdict, screen};
@@ -18,26 +21,31 @@ pub(super) fn of(cluster: &Cluster) -> Value {
     };
     let (summary, servers) = screen::servers(cluster);
     let (alive, failed) = screen::count_clients(cluster);
-    let replication = cluster.replication.as_ref();
+    let refusals = cluster.warnings.iter().filter(|warning| warning.kind == Kind::OtherCluster);
+    let counts = cluster.catalog.as_ref().map(|catalog| &catalog.counts);
     json!({
         "Status": status,
         "Summary": summary,
         "Datacenter": cluster.members.iter().find_map(|member| member.tags.get("dc")),
         "DatacenterID": cluster.datacenter_id,
-        "Refusals": cluster.refusals,
+        "Refusals": refusals.map(|warning| &warning.text).collect::<Vec<_>>(),
+        "Warnings": cluster.warnings.iter().map(warning).collect::<Vec<_>>(),
         "Leader": health.and_then(|health| health.servers.iter().find(|it| it.leader)).map(|leader| &leader.name),
         "FailureTolerance": health.map(|health| health.failure_tolerance),
         "Servers": servers.iter().map(|row| server(row)).collect::<Vec<_>>(),
         "Clients": { "Alive": alive, "Failed": failed },
-        "Services": cluster.catalog.as_ref().map(|catalog| catalog.services),
+        "Services": counts.map(|counts| counts.services),
+        "ServiceStates": counts.map(|counts| states(&counts.service_states)),
+        "NodeStates": counts.map(|counts| states(&counts.node_states)),
+        "CatalogRefusal": cluster.catalog_refusal,
         "CriticalChecks": cluster.catalog.as_ref().map(|catalog| &catalog.critical),
-        "Backup": cluster.background.backup_json(),
-        "Audit": cluster.background.audit_json(),
+        "Backup": cluster.backups.as_ref().map(backups),
+        "Audit": audit(&cluster.own),
         "Causes": cluster.catalog.as_ref().map(|catalog| catalog.report.causes.iter().map(|cause| catalog.json(cause)).collect::<Vec<_>>()),
         "CausesPartial": cluster.catalog.as_ref().map(|catalog| catalog.is_partial),
         "Filtered": cluster.catalog.as_ref().and_then(|catalog| catalog.is_filtered),
-        "SyncFailure": cluster.sync_failure,
-        "ReplicationFailure": replication.and_then(|it| it.last_error_message.as_ref()).filter(|it| !it.is_empty()),
+        "SyncFailure": cluster.own.stat("catalog", "sync_failure"),
+        "ReplicationFailure": cluster.replication_failure,
     })
 }
 
@@ -52,4 +60,30 @@ fn server(row: &[String]) -> Value {
         "Problem": problem,
         "Version": row.get(4),
     })
+}
+
+fn warning(Warning { kind, level, nodes, text, .. }: &Warning) -> Value {
+    json!({ "Kind": kind.name(), "Level": level.name(), "Nodes": nodes, "Text": text })
+}
+
+fn states(counts: &[(Severity, usize)]) -> Value {
+    counts.iter().map(|(severity, count)| (severity.name(), *count)).collect()
+}
+
+fn backups(backups: &Backups) -> Value {
+    let failures = backups.failures.iter().map(|(server, cause)| json!({ "Server": server, "Cause": cause }));
+    json!({
+        "AgeSeconds": backups.newest.as_ref().map(|(age, _)| age.as_secs()),
+        "Server": backups.newest.as_ref().map(|(_, server)| server),
+        "IntervalSeconds": backups.interval.as_secs(),
+        "Overdue": backups.overdue().is_some(),
+        "Failures": failures.collect::<Vec<_>>(),
+    })
+}
+
+/// Returns the state of the queried agent's audit log, or `None` if the log is disabled or hidden from the token.
+fn audit(agent: &AgentInfo) -> Option<Value> {
+    let stat = |name| agent.stat("audit", name);
+    let lost: u64 = stat("lost")?.parse().ok()?;
+    Some(json!({ "Lost": lost, "Failure": stat("failure"), "RotationFailure": stat("rotation_failure") }))
 }

@@ -2,19 +2,22 @@
 
 mod causes;
 mod json;
+mod patience;
 mod screen;
 mod voters;
 
 use std::process::ExitCode;
+use std::time::UNIX_EPOCH;
 
 use api_client::endpoints::agent::Pool;
-use api_client::types::{AclReplication, ClusterHealth, Member};
+use api_client::types::{AgentInfo, ClusterHealth, Member};
 use hyper::StatusCode;
 use lictor_core::api::operator::Writes;
+use lictor_core::status::{Backups, Observations, Warning, headline};
 
 use self::causes::Catalog;
+use self::patience::{PatientClient, is_rate_limited};
 use self::voters::Voter;
-use crate::background::Background;
 use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;
@@ -28,10 +31,10 @@ const UNKNOWN: u8 = 3;
 #[command(
     disable_help_flag = true,
     long_about = "Displays the health of the servers, how many more server failures the cluster can tolerate, and\n\
-                  which nodes and services are failing, grouped by cause.\n\n\
-                  The exit status is 0 if all servers are healthy, 1 if any server is unhealthy or the agent has\n\
-                  recently refused an agent of another cluster, 2 if writes are failing or there is no leader, and\n\
-                  3 if the agent cannot be queried.\n\n\
+                  which nodes and services are failing, grouped by cause. Warns about certificates, scheduled\n\
+                  snapshots, audit logs, ACL replication and unreachable datacenters.\n\n\
+                  The exit status is 0 if the cluster is healthy, 1 if a server is unhealthy or a FAILING or REFUSED\n\
+                  line is shown, 2 if writes are failing or there is no leader, and 3 if the agent cannot be queried.\n\n\
                   If ACLs are enabled, the token needs the operator:read, node:read and service:read permissions.\n\
                   If the token also has agent:read, the command reports the datacenter ID, the refused agents, and\n\
                   any of the agent's registrations that the servers have rejected.\n\n    \
@@ -68,17 +71,18 @@ impl Verdict {
 struct Cluster {
     datacenter: String,
     datacenter_id: Option<String>,
-    /// The queried agent's recent conflicts with agents of other clusters, each with its remedy.
-    refusals: Vec<String>,
+    /// The queried agent's description, which is empty if the token may not read it.
+    own: AgentInfo,
     members: Vec<Member>,
     leadership: Leadership,
     /// The health of the catalog, or `None` if no server responds.
     catalog: Option<Catalog>,
-    /// The reason why the servers reject this agent's registrations, or `None` if they accept them.
-    sync_failure: Option<String>,
-    /// The status of ACL replication, or `None` if ACLs are disabled or no leader responds.
-    replication: Option<AclReplication>,
-    background: Background,
+    /// The reason and the remedy, if a rate limit kept the catalog from being read.
+    catalog_refusal: Option<String>,
+    /// The error that the leader reports for ACL replication.
+    replication_failure: Option<String>,
+    backups: Option<Backups>,
+    warnings: Vec<Warning>,
 }
 
 #[derive(Debug)]
@@ -92,7 +96,7 @@ enum Leadership {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    match Client::of_agent(args.client).and_then(|client| Cluster::fetch(&client)) {
+    match Client::of_agent(args.client).and_then(|client| Cluster::fetch(&PatientClient::new(client))) {
         Ok(cluster) => {
             args.format.print(&json::of(&cluster), |_| screen::of(&cluster));
             ExitCode::from(cluster.verdict().exit_status())
@@ -102,7 +106,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
             complain!("{message}");
             if let Error::Status { status, .. } = error
                 && let Some(refusal) = Refusal::last().filter(|refusal| refusal.status == status)
-                && let Some(remedy) = remedy(&refusal)
+                && let Some(remedy) = remedy(status, &refusal.text)
             {
                 complain!("{remedy}");
             }
@@ -114,9 +118,9 @@ pub(crate) fn run(args: Args) -> ExitCode {
 
 /// Returns a hint for a rejected request. The hint names the setting or permission at fault, and says how to fix the
 /// problem.
-fn remedy(refusal: &Refusal) -> Option<&'static str> {
-    let says = |words: &str| refusal.text.contains(words);
-    Some(match refusal.status {
+fn remedy(status: StatusCode, text: &str) -> Option<&'static str> {
+    let says = |words: &str| text.contains(words);
+    Some(match status {
         StatusCode::FORBIDDEN if says("blocked by agent configuration") => {
             "The agent's setting http_config.block_endpoints blocks an endpoint that this command needs. Query another \
              agent with -http-addr, or unblock /v1/agent/members, /v1/status, /v1/operator/autopilot/health, \
@@ -138,47 +142,63 @@ fn remedy(refusal: &Refusal) -> Option<&'static str> {
 }
 
 impl Cluster {
-    fn fetch(client: &Client) -> Result<Self, Error> {
+    fn fetch(client: &PatientClient) -> Result<Self, Error> {
         let mut members: Vec<Member> =
             unless_unavailable(client.call(|api| api.agent().members(Pool::Lan).all_tags()))?.unwrap_or_default();
         members.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut seen = Observations::new(UNIX_EPOCH.elapsed().unwrap_or_default());
+        for member in &members {
+            seen.add_member(&member.name, member.status_name() == "alive", &member.tags);
+        }
         let datacenter =
             members.iter().find_map(|member| member.tags.get("dc")).map_or("Cluster", String::as_str).to_owned();
         let leadership = Leadership::fetch(client)?;
-        let catalog = match &leadership {
-            Leadership::Unreachable(_) => None,
-            // A server outside the cluster has no catalog, so the reads would only wait for a leader.
-            Leadership::Lost { voters } if voters.is_empty() => None,
-            _ => unless_unavailable(Catalog::fetch(client))?,
-        };
         // Ignore errors, so that a token without `agent:read` still gets the rest of the output.
         let own = client.call(|api| api.agent().info()).unwrap_or_default();
-        let sync_failure = own.stat("catalog", "sync_failure").map(str::to_owned);
         let datacenter_id = own.stat("cluster", "datacenter_id").filter(|id| !id.is_empty()).map(str::to_owned);
-        let refusals =
-            (1..).map_while(|number| own.stat("cluster", &format!("refusal_{number}"))).map(str::to_owned).collect();
+        seen.add_statistics(&own.member.name, &own.stats);
         let has_tokens = members.iter().any(|member| member.tags.contains_key("acls")) || members.is_empty();
         let replication = match leadership {
             Leadership::Led(_) if has_tokens => client.call(|api| api.acl().replication()).ok(),
             _ => None,
         };
-        let background = Background::of(&members, &own);
+        let replication = replication.unwrap_or_default();
+        let replication_failure = replication.last_error_message.filter(|cause| !cause.is_empty());
+        if let Some(cause) = &replication_failure {
+            seen.add_replication_failure(&replication.source_datacenter, cause);
+        }
+        // The catalog comes last, because the verdict does not depend on it and its reads may exhaust a rate limit.
+        let catalog = match &leadership {
+            Leadership::Unreachable(_) => Ok(None),
+            // A server outside the cluster has no catalog, so the reads would only wait for a leader.
+            Leadership::Lost { voters } if voters.is_empty() => Ok(None),
+            _ => unless_unavailable(Catalog::fetch(client)),
+        };
+        let (catalog, catalog_refusal) = match &catalog {
+            Err(error @ Error::Status { status, text }) if is_rate_limited(error) => {
+                (None, Some(remedy(*status, text).unwrap_or(text).to_owned()))
+            }
+            _ => (catalog?, None),
+        };
         Ok(Self {
             datacenter,
             datacenter_id,
-            refusals,
+            own,
             members,
             leadership,
             catalog,
-            sync_failure,
-            replication,
-            background,
+            catalog_refusal,
+            replication_failure,
+            backups: seen.backups().cloned(),
+            warnings: seen.warnings(),
         })
     }
 
     fn verdict(&self) -> Verdict {
         match &self.leadership {
-            Leadership::Led(ClusterHealth { healthy: true, .. }) if self.refusals.is_empty() => Verdict::Healthy,
+            Leadership::Led(ClusterHealth { healthy: true, .. }) if headline(&self.warnings).is_none() => {
+                Verdict::Healthy
+            }
             Leadership::Led(ClusterHealth { writes: Some(Writes::Failing), .. }) => Verdict::ReadOnly,
             Leadership::Led(_) => Verdict::Degraded,
             Leadership::Lost { .. } | Leadership::Unreachable(_) => Verdict::NoLeader,
@@ -187,17 +207,17 @@ impl Cluster {
 }
 
 impl Leadership {
-    fn fetch(client: &Client) -> Result<Self, Error> {
+    fn fetch(client: &PatientClient) -> Result<Self, Error> {
         // Query the leader and the peers first. These requests return immediately, whereas the health request would
         // wait for a leader.
-        let operator = client.api().operator();
-        let known = client.call(|_| async { Ok((operator.leader().await?, operator.peers().await?)) });
+        let leader = client.call(|api| api.operator().leader());
+        let known = leader.and_then(|leader| Ok((leader, client.call(|api| api.operator().peers())?)));
         let (leader, peers) = match known {
             Err(error) if is_unavailable(&error) => return Ok(Self::Unreachable(error.text())),
             other => other?,
         };
         if leader.is_some()
-            && let Some(health) = unless_unavailable(client.call(|_| operator.health()))?
+            && let Some(health) = unless_unavailable(client.call(|api| api.operator().health()))?
         {
             return Ok(Self::Led(health));
         }

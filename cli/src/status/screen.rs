@@ -1,22 +1,20 @@
 //! The text output of `lictor status`: an overall verdict, a table of the servers, and the causes of failures.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use api_client::types::{Check, ClusterHealth, Member, ServerHealth};
-use lictor_core::api::health::SERF_CHECK_ID;
-use lictor_core::causes::{Cause, Fault};
+use api_client::types::{ClusterHealth, Member, ServerHealth};
+use lictor_core::api::operator::Writes;
 use lictor_core::config::BUILD_TAG;
 use lictor_core::identity::LOG_ID_TAG;
+use lictor_core::status::{Counts, FILTERED, Kind, PARTIAL, describe_writes, headline};
 
-use super::causes::LOOKUPS;
 use super::voters::Voter;
 use super::{Cluster, Leadership, Verdict};
 use crate::line::one_line;
 use crate::table::table;
 
-/// The maximum number of causes that are listed.
+/// The maximum number of causes, and of warnings, that are listed.
 const LISTED: usize = 10;
 
 /// Formats the text output. Names and messages that come from the cluster are escaped, so that they cannot span several
@@ -38,25 +36,26 @@ pub(super) fn of(cluster: &Cluster) -> String {
     if let Some(id) = &cluster.datacenter_id {
         let _ = writeln!(screen, "Datacenter ID: {}", one_line(id));
     }
-    for refusal in &cluster.refusals {
-        let _ = writeln!(screen, "REFUSED: {}", one_line(refusal));
+    if let Some(backups) = &cluster.backups {
+        let _ = writeln!(screen, "{}", one_line(&backups.summary()));
     }
-    screen += &cluster.background.lines();
-    if let Some(cause) = &cluster.sync_failure {
-        // Writing to a `String` cannot fail.
-        let _ = writeln!(screen, "This agent is out of sync with the catalog: {}", one_line(cause));
+    if !cluster.warnings.is_empty() {
+        screen.push('\n');
     }
-    if let Some(replication) = &cluster.replication
-        && let Some(cause) = replication.last_error_message.as_ref().filter(|cause| !cause.is_empty())
-    {
-        let source = match replication.source_datacenter.as_str() {
-            "" => "the primary datacenter".to_owned(),
-            name => format!("datacenter {}", one_line(name)),
-        };
-        let _ =
-            writeln!(screen, "This datacenter is failing to replicate ACL tokens from {source}: {}", one_line(cause));
+    for warning in cluster.warnings.iter().take(LISTED) {
+        let label = if warning.kind == Kind::OtherCluster { "refused" } else { warning.level.name() };
+        let _ = writeln!(screen, "{}: {}", label.to_uppercase(), one_line(&warning.text));
     }
-    screen
+    screen + &unlisted(cluster.warnings.len())
+}
+
+/// Returns the line that ends a truncated list of `all` items, or an empty string.
+fn unlisted(all: usize) -> String {
+    if all > LISTED {
+        format!("  and {} more; use -format=json for the full list\n", all - LISTED)
+    } else {
+        String::new()
+    }
 }
 
 /// Returns a summary line and one row for each server. A row contains the server's name, address, role, state and
@@ -69,8 +68,8 @@ pub(super) fn servers(cluster: &Cluster) -> (String, Vec<Vec<String>>) {
             (format!("This agent cannot reach any server: {why}"), rows_from_gossip(cluster, None))
         }
     };
-    let refused = if cluster.refusals.is_empty() { "" } else { "Agents of another cluster were refused. " };
-    (format!("{refused}{summary}"), rows)
+    let failure = headline(&cluster.warnings).map(|sentence| format!("{sentence} ")).unwrap_or_default();
+    (failure + &summary, rows)
 }
 
 /// Summarizes the health of the servers, and what would happen if one more server failed.
@@ -84,18 +83,9 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
         (_, true) => format!("{count} of {} {} not responding.", counted(all, "server"), verb(count, "is", "are")),
         (_, false) => format!("{count} of {} {} not healthy.", counted(all, "server"), verb(count, "is", "are")),
     };
-    let more = if count > 0 { " more" } else { "" };
-    let writes = match (&health.write_failure, health.writes, health.failure_tolerance) {
-        (Some(cause), ..) => format!("Writes are failing: {cause}."),
-        (None, Some(_), _) => "Writes may stall: too few voters are healthy for a quorum.".to_owned(),
-        (None, None, 0) if all == 1 => "Writes work, but will stop if this server fails.".to_owned(),
-        (None, None, 0) => format!("Writes work, but will stop if one{more} server fails."),
-        (None, None, spare) => {
-            format!(
-                "Writes work, and the cluster can tolerate {spare}{more} server failure{}.",
-                if spare == 1 { "" } else { "s" }
-            )
-        }
+    let writes = match &health.write_failure {
+        Some(cause) => format!("Writes are failing: {cause}."),
+        None => describe_writes(all, count, health.writes.unwrap_or(Writes::Working), health.failure_tolerance),
     };
     format!("{servers} {writes}")
 }
@@ -199,47 +189,28 @@ fn clients(cluster: &Cluster) -> String {
 
 /// Formats the number of services and the list of failure causes.
 fn services(cluster: &Cluster) -> String {
-    let Some(catalog) = &cluster.catalog else { return "\n".to_owned() };
-    // Do not report a dead server here, because the table of servers already shows it.
-    let is_not_shown_yet = |check: &&Check| check.id != SERF_CHECK_ID || cluster.server(&check.node).is_none();
-    let critical: Vec<_> = catalog.critical.iter().filter(is_not_shown_yet).collect();
-    let is_listed = |cause: &&Cause| {
-        cause.fault != Fault::Dead || !cause.services.is_empty() || cluster.server(&cause.check().node).is_none()
-    };
-    let causes: Vec<_> = catalog.report.causes.iter().filter(is_listed).collect();
-    let mut rows = table(&causes.iter().take(LISTED).map(|cause| catalog.row(cause)).collect::<Vec<_>>());
-    if causes.len() > LISTED {
-        let _ = writeln!(rows, "  and {} more; use -format=json for the full list", causes.len() - LISTED);
+    if let Some(why) = &cluster.catalog_refusal {
+        return format!(" The health of the services is unknown.\n{}\n", one_line(why));
     }
+    let Some(catalog) = &cluster.catalog else { return "\n".to_owned() };
+    let mut text = format!(" {}", counted(catalog.counts.services, "service"));
+    for (severity, count) in &catalog.counts.service_states {
+        let _ = write!(text, ", {count} {}", Counts::words(*severity));
+    }
+    for (severity, count) in &catalog.counts.node_states {
+        let _ = write!(text, "; {} {}", counted(*count, "node"), Counts::words(*severity));
+    }
+    let causes = &catalog.report.causes;
+    text += if causes.is_empty() { ", nothing critical.\n" } else { ":\n" };
+    text += &table(&causes.iter().take(LISTED).map(|cause| catalog.row(cause)).collect::<Vec<_>>());
+    text += &unlisted(causes.len());
     if catalog.is_partial {
-        let _ = writeln!(
-            rows,
-            "Warning: more than {LOOKUPS} nodes or services are failing, so some services may be in a worse state than shown. \
-             Query /v1/health/service/NAME for the state of a service."
-        );
+        let _ = writeln!(text, "{PARTIAL} Query /v1/health/service/NAME for the state of a service.");
     }
     if catalog.is_filtered == Some(true) {
-        rows += "These counts are filtered: the ACL token cannot read all nodes and services.\n";
+        let _ = writeln!(text, "{FILTERED}");
     }
-    let mut text = format!(" {}", counted(catalog.services, "service"));
-    if critical.is_empty() {
-        return text + if causes.is_empty() { ", nothing critical.\n" } else { ", nothing critical:\n" } + &rows;
-    }
-    let (of_nodes, of_services): (Vec<&Check>, Vec<_>) =
-        critical.iter().partition(|check| check.service_name.is_empty());
-    let _ = write!(
-        text,
-        ", {} of them critical",
-        of_services.iter().map(|it| &it.service_name).collect::<BTreeSet<_>>().len()
-    );
-    if !of_nodes.is_empty() {
-        let _ = write!(
-            text,
-            "; {}",
-            counted(of_nodes.iter().map(|it| &it.node).collect::<BTreeSet<_>>().len(), "critical node")
-        );
-    }
-    text + ":\n" + &rows
+    text
 }
 
 fn counted(count: usize, noun: &str) -> String {
@@ -262,10 +233,6 @@ impl Cluster {
             "" => member.name == server.name,
             id => id == server.id,
         })
-    }
-
-    fn server(&self, name: &str) -> Option<&Member> {
-        self.servers().find(|server| server.name == name)
     }
 }
 
@@ -298,7 +265,9 @@ impl MemberExt for Member {
 
 #[cfg(test)]
 mod tests {
-    use lictor_core::api::operator::Writes;
+    use api_client::types::{AgentInfo, Check};
+    use lictor_core::api::health::SERF_CHECK_ID;
+    use lictor_core::status::Observations;
     use serde_json::{from_value, json};
 
     use super::*;
@@ -335,13 +304,14 @@ mod tests {
         Cluster {
             datacenter: "dc1".to_owned(),
             datacenter_id: None,
-            refusals: Vec::new(),
+            own: AgentInfo::default(),
             members: from_value(members).unwrap(),
             leadership: Leadership::Led(from_value(health).unwrap()),
             catalog: Some(catalog(Vec::new())),
-            sync_failure: None,
-            replication: None,
-            background: Default::default(),
+            catalog_refusal: None,
+            replication_failure: None,
+            backups: None,
+            warnings: Vec::new(),
         }
     }
 
@@ -360,7 +330,9 @@ mod tests {
             findings.add_instance("s3", service, service);
         }
         critical.iter().for_each(|check| findings.set_total(&check.service_name, 1));
-        Catalog { services: 4, report: findings.group(), critical, ..Catalog::default() }
+        let report = findings.group();
+        let names = ["api", "consul", "db", "pay", "web"].map(str::to_owned);
+        Catalog { counts: Counts::new(&names, &report), report, critical, ..Catalog::default() }
     }
 
     #[test]
@@ -407,16 +379,19 @@ mod tests {
     fn skipped_lookups_are_reported() {
         let catalog = Some(Catalog { is_partial: true, ..catalog(Vec::new()) });
         let screen = of(&Cluster { catalog, ..cluster("h") });
-        assert!(screen.contains("Warning: more than 256 nodes or services are failing"), "{screen}");
+        assert!(screen.contains(PARTIAL), "{screen}");
     }
 
     #[test]
     fn background_task_failures_are_shown_with_their_causes() {
-        let replication = json!({ "Enabled": true, "SourceDatacenter": "dc0", "LastErrorMessage": "ACL not found" });
-        let (sync_failure, replication) = (Some("refused\nweb".to_owned()), from_value(replication).ok());
-        let screen = of(&Cluster { sync_failure, replication, ..cluster("h") });
-        let end = "This agent is out of sync with the catalog: refused\\nweb\n\
-                   This datacenter is failing to replicate ACL tokens from datacenter dc0: ACL not found\n";
+        let mut seen = Observations::default();
+        seen.add_statistics("s1", &from_value(json!({ "catalog": { "sync_failure": "refused\nweb" } })).unwrap());
+        assert_eq!(Cluster { warnings: seen.warnings(), ..cluster("h") }.verdict(), Verdict::Healthy);
+        seen.add_replication_failure("dc0", "ACL not found");
+        let screen = of(&Cluster { warnings: seen.warnings(), ..cluster("h") });
+        assert!(screen.starts_with("dc1: DEGRADED. ACL replication is failing."), "{screen}");
+        let end = "FAILING: This datacenter is failing to replicate ACL tokens from datacenter dc0: ACL not found\n\
+                   WARNING: This agent is out of sync with the catalog: refused\\nweb\n";
         assert!(screen.ends_with(end), "{screen}");
     }
 
@@ -456,7 +431,7 @@ s2      10.0.0.2  voter  FAILED   1.2.3
         let critical = services.chain([check("c1", "disk", "", "")]).collect();
         let screen = of(&Cluster { catalog: Some(catalog(critical)), ..cluster("h") });
         let lines: Vec<_> = screen.lines().skip(5).collect();
-        assert_eq!(lines[0], "1 client agent, alive. 4 services, 30 of them critical; 1 critical node:");
+        assert_eq!(lines[0], "1 client agent, alive. 4 services, 30 down; 1 node down:");
         assert!(lines[1].starts_with("  DOWN ") && lines[1].contains(" 0 of 1 available "), "{screen}");
         assert_eq!(lines[LISTED + 1..], ["  and 21 more; use -format=json for the full list"]);
         assert!(!screen.contains('\u{1b}') && lines.iter().all(|line| line.len() < 400), "{screen}");

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use api_client::types::Member;
 
-use crate::client::Client;
+use super::patience::PatientClient;
 
 /// A voter in the raft configuration.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Voter {
 }
 
 /// Reads the voters from the raft configuration. Falls back to `peers`, the addresses that any token may read.
-pub(super) fn fetch(client: &Client, peers: Vec<String>) -> Vec<Voter> {
+pub(super) fn fetch(client: &PatientClient, peers: Vec<String>) -> Vec<Voter> {
     if !peers.is_empty()
         && let Ok(configuration) = client.call(|api| api.operator().raft_configuration().stale())
     {

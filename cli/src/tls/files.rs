@@ -1,9 +1,11 @@
 //! Writes the certificate and key files of `lictor tls`, with the same names as Consul uses. Existing files are never
 //! overwritten.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use lictor_runtime::NewFile;
 
 use crate::client::go_file_reason;
 
@@ -51,17 +53,18 @@ pub(super) fn write_new<'n>(
 
 /// Writes a new file. Returns `false` if the file already exists.
 fn write(name: &str, text: &str, mode: u32) -> Result<bool, String> {
-    let failed = |error: io::Error| format!("cannot write {name}: {}", go_file_reason(&error));
-    let mut file: File = match OpenOptions::new().write(true).create_new(true).mode(mode).open(name) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(false),
-        Err(error) => return Err(failed(error)),
-    };
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    if written.is_err() {
-        let _ = fs::remove_file(name);
+    if fs::symlink_metadata(name).is_ok() {
+        return Ok(false);
     }
-    written.map(|()| true).map_err(failed)
+    let written = NewFile::create(Path::new(name), mode).and_then(|new| {
+        new.file().write_all(text.as_bytes())?;
+        new.commit_new()
+    });
+    match written {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(format!("cannot write {name}: {}", go_file_reason(&error))),
+    }
 }
 
 #[cfg(test)]

@@ -248,14 +248,26 @@ pub struct Schedule {
     searches: u32,
     /// The number of failed attempts since the last success. An attempt counts as failed if it failed on every server.
     failures: u32,
+    /// The number of consecutive certificates that a peer has refused.
+    refusals: u32,
+    /// Whether a peer has refused the current certificate.
+    is_refused: bool,
 }
 
 impl Schedule {
     /// Returns the time until renewal: between 60 and 90% of the lifetime, and at least one second. The jitter spreads
     /// out the renewals of agents that started together.
     pub fn after_success(&mut self, lifetime: Duration, rng: &mut Rng) -> Duration {
-        *self = Self::default();
+        *self = Self { refusals: if self.is_refused { self.refusals } else { 0 }, ..Self::default() };
         rng.duration(lifetime / 10 * 6, lifetime / 10 * 9).max(Duration::from_secs(1))
+    }
+
+    /// Returns the time until a certificate that a peer has refused is replaced. The time doubles up to one minute while
+    /// the replacements are refused too, because the fault may be the peer's.
+    pub fn after_refusal(&mut self, rng: &mut Rng) -> Duration {
+        self.is_refused = true;
+        let longest = backoff(&mut self.refusals, Duration::from_secs(1), Duration::from_mins(1));
+        rng.duration(longest / 2, longest)
     }
 
     /// Returns the backoff after all servers have failed. The backoff doubles each time, up to ten seconds.
@@ -288,6 +300,18 @@ mod tests {
         let config = Config::new(PeerId::default(), "c1", "10.0.0.1:8300".parse().unwrap());
         let wanted = Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ips: Vec::new() };
         CertificateRequest::new(&config, wanted, vec![4; PUBLIC_KEY_BYTES], Vec::new())
+    }
+
+    #[test]
+    fn renewals_back_off_until_a_certificate_is_not_refused() {
+        let (mut schedule, mut rng) = (Schedule::default(), Rng::seeded(1));
+        let mut renew = |is_refused: bool| {
+            schedule.after_success(Duration::from_hours(1), &mut rng);
+            is_refused.then(|| schedule.after_refusal(&mut rng).as_secs())
+        };
+        let pauses = [true; 9].map(&mut renew);
+        assert!(matches!(pauses, [Some(0..=1), .., Some(30..=60)]), "{pauses:?}");
+        assert!(matches!([false, true].map(renew), [None, Some(0..=1)]));
     }
 
     #[test]

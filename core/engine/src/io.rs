@@ -49,6 +49,9 @@ pub enum Incoming {
     Packet(Box<Packet>),
     /// A call like [`Input::Call`], whose reply is preceded by an [`Outgoing::Attribution`].
     AuditedCall(CallId, Box<Call>),
+    /// The state of the driver's certificates and audit log. The agent updates and gossips its
+    /// [conditions](crate::agent::Agent::conditions) only on this input, so a driver sends it about once a second.
+    Inspection(Box<crate::status::Inspection>),
 }
 
 impl From<Input> for Incoming {

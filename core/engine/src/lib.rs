@@ -70,6 +70,7 @@
 //!
 //! | human-readable text | |
 //! |---|---|
+//! | [`status`] | the warnings and counts of `lictor status` and the web UI |
 //! | [`log_text`] | redaction and truncation of log lines |
 //! | [`spelling`] | suggestions for misspelled words |
 //! | [`text_file`] | decoding of hand-edited text files |
@@ -97,6 +98,7 @@ mod rules;
 mod services;
 pub mod spelling;
 mod state;
+pub mod status;
 pub mod text_file;
 
 // These are the public paths. Code inside the crate imports each module through its folder.

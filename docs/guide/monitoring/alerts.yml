@@ -1,4 +1,5 @@
-# Prometheus alerting rules. They expect a job named "lictor" that scrapes all servers.
+# Prometheus alerting rules. They expect a job named "lictor" that scrapes all servers, and the client agents that
+# use TLS or an audit log.
 groups:
   - name: lictor
     rules:
@@ -33,3 +34,81 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} free disk space"
+      - alert: LictorCertificateExpiresSoon
+        # Lower both thresholds if your certificates are short-lived.
+        expr: lictor_tls_expiry_seconds < 30 * 86400 >= 7 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+      - alert: LictorCertificateExpiring
+        expr: lictor_tls_expiry_seconds < 7 * 86400
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Replace the {{ $labels.certificate }} certificate of {{ $labels.instance }}: {{ $value | humanizeDuration }} left"
+      - alert: LictorCertificateRefused
+        expr: lictor_tls_refused == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to another agent because of a certificate ({{ $labels.certificate }})"
+      - alert: LictorAutoEncryptFailing
+        expr: lictor_auto_encrypt_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No server issues a certificate to {{ $labels.instance }}"
+      - alert: LictorBackupFailing
+        expr: lictor_backup_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Scheduled snapshots are failing or stalled on {{ $labels.instance }}"
+      - alert: LictorBackupOverdue
+        expr: min by (job) (lictor_backup_overdue) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The newest scheduled snapshot is older than two intervals"
+      - alert: LictorAuditFailing
+        expr: lictor_audit_failing == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log"
+      - alert: LictorAuditRotationFailing
+        expr: lictor_audit_rotation_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot rotate its audit log"
+      - alert: LictorAuditRecordsLost
+        expr: increase(lictor_audit_lost_records_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has dropped audit records"
+      - alert: LictorDatacenterUnreachable
+        expr: lictor_wan_unreachable_datacenters > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach another datacenter. Run lictor status for its name."
+      - alert: LictorAclReplicationFailing
+        expr: lictor_acl_replication_failing == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The ACL replica on {{ $labels.instance }} does not follow the primary datacenter"
+      - alert: LictorOtherClusterRefused
+        expr: lictor_cluster_refused_agents > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has refused an agent of another cluster"
+      - alert: LictorCatalogOutOfSync
+        expr: lictor_catalog_in_sync == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The catalog lacks changes to the services or checks of {{ $labels.instance }}"

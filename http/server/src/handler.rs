@@ -103,7 +103,7 @@ impl Handler {
             auditor,
             api: Api::new(api_options(options, &hooks)),
             lists: Coalescer::new(api_call),
-            ui: Ui::new(&ui_call, options),
+            ui: Ui::new(&ui_call, options, &hooks),
             context: Context { call, hooks, budgets, limits, has_acl: options.acl_datacenter.is_some() },
             endpoints: Endpoints::new(options),
             refused,

@@ -36,10 +36,15 @@ pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: Clus
     let client = Client { issued, tls, keys, agent };
     let (mut schedule, mut rng) = (Schedule::default(), Rng::seeded(random_seed()));
     let mut reported: Option<(Instant, String)> = None;
+    // The issuer of the last certificate that a peer refused. Its clock or its own certificate may be wrong.
+    let mut suspect = None;
     tracing::info!("auto_encrypt: requesting a certificate from the servers");
     loop {
-        let servers = client.servers(&mut rng).await;
-        let pause = match client.request_from_any(&servers).await {
+        let mut servers = client.servers(&mut rng).await;
+        servers.sort_by_key(|server| Some(*server) == suspect);
+        let result = client.request_from_any(&servers).await;
+        let signer = result.as_ref().ok().map(|(server, _)| *server);
+        let pause = match result {
             Ok((server, lifetime)) => {
                 reported = None;
                 let valid = duration::format(lifetime);
@@ -56,7 +61,15 @@ pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: Clus
                 schedule.after_failure(&mut rng)
             }
         };
+        let refused = async {
+            client.issued.refused().await;
+            sleep(schedule.after_refusal(&mut rng)).await;
+        };
         tokio::select! {
+            () = refused, if signer.is_some() => {
+                tracing::warn!("auto_encrypt: a peer has refused this agent's certificate: requesting a new one");
+                suspect = signer;
+            }
             () = wait(pause) => {}
             () = client.issued.renewal_requested() => {}
         }
@@ -110,7 +123,9 @@ impl Client {
         let key = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
         let answer = self.exchange(server, key.public_key_raw()).await.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                "the server closed the connection: check that it has auto_encrypt.allow_tls set".to_owned()
+                "the server closed the connection: check that it has auto_encrypt.allow_tls set, together with \
+                 verify_server_hostname"
+                    .to_owned()
             }
             _ => explain(&error).unwrap_or_else(|| describe(&error)),
         })?;
@@ -118,6 +133,7 @@ impl Client {
         let chain = chain.into_iter().map(Into::into).collect();
         let certificate = CertifiedKey::from_der(chain, key.into(), &ring::default_provider());
         self.issued.replace(certificate.map_err(|error| format!("the issued certificate cannot be used: {error}"))?);
+        self.tls.rejections().note_replaced();
         Ok(lifetime)
     }
 

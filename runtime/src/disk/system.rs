@@ -212,7 +212,7 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), FilesError> {
 
 /// Makes a directory's entries durable. Some file systems, such as certain shared folders in virtual machines, cannot
 /// sync a directory. In that case, this function logs a warning once and succeeds.
-pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
+pub(crate) fn sync_entries(path: &Path) -> io::Result<()> {
     static WARNED: Once = Once::new();
     match File::open(path).and_then(|directory| directory.sync_all()) {
         Err(error) if is_sync_unsupported(&error) => {
@@ -225,8 +225,13 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
             });
             Ok(())
         }
-        synced => synced.map_err(failed_sync(path)),
+        synced => synced,
     }
+}
+
+/// Calls [`sync_entries`], and adds the path to its error.
+pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
+    sync_entries(path).map_err(failed_sync(path))
 }
 
 /// Returns whether `error` means that the file system does not support the requested sync.

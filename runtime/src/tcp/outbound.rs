@@ -32,7 +32,7 @@ use super::server_port::ServerPort;
 use super::window::WatchedStream;
 use crate::descriptors::Share;
 use crate::event::Event;
-use crate::tls::{ALERT, PeerIdentity, PeerTls, Proof, explain};
+use crate::tls::{ALERT, PeerIdentity, PeerTls, Proof, Rejected, explain};
 
 /// The maximum number of unsent bytes in the kernel's send buffer. It is kept small because an urgent message cannot
 /// overtake those bytes.
@@ -44,6 +44,8 @@ const LONG_LANES: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a TLS handshake, which needs several round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The age at which a TLS connection shows that both certificates are accepted.
+const ACCEPTED_AFTER: Duration = Duration::from_secs(2);
 const BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -298,6 +300,8 @@ fn is_bulk(body: &Body) -> bool {
 enum Failure {
     /// One side rejected the other. An operator must fix the configuration.
     Refused(String),
+    /// One side rejected the other's certificate.
+    Certificate(Rejected, String),
     Lost(io::Error),
     /// The peer has closed the connection.
     Closed,
@@ -305,7 +309,11 @@ enum Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        explain(&error).map_or(Self::Lost(error), Self::Refused)
+        match (explain(&error), Rejected::of(&error)) {
+            (Some(why), Some(whose)) => Self::Certificate(whose, why),
+            (Some(why), None) => Self::Refused(why),
+            (None, _) => Self::Lost(error),
+        }
     }
 }
 
@@ -338,14 +346,19 @@ async fn keep_connected(link: &Link) {
             // After a failure, the queued messages are stale and are dropped. Their senders retry if needed. After a
             // clean close, the messages are kept, because the peer may accept a new connection.
             let unsent = if matches!(failure, Failure::Closed) { Vec::new() } else { queue.clear() };
+            if let (Failure::Certificate(whose, _), Some(tls)) = (&failure, &link.protection.tls) {
+                tls.note_rejected(address, *whose);
+            }
             match failure {
                 Failure::Closed => tracing::debug!("peer {address} closed the connection"),
                 // Warn only once per reason, since the refusal repeats until an operator acts.
-                Failure::Refused(why) if last_refusal.as_ref() != Some(&why) => {
+                Failure::Refused(why) | Failure::Certificate(_, why) if last_refusal.as_ref() != Some(&why) => {
                     tracing::warn!("no connection to peer {address}: {why}");
                     last_refusal = Some(why);
                 }
-                Failure::Refused(why) => tracing::debug!("no connection to peer {address}: {why}"),
+                Failure::Refused(why) | Failure::Certificate(_, why) => {
+                    tracing::debug!("no connection to peer {address}: {why}")
+                }
                 Failure::Lost(error) => tracing::debug!("no connection to peer {address}: {error}"),
             }
             if let Some(events) = events {
@@ -390,8 +403,11 @@ async fn connect_and_send(link: &Link) -> Result<(), Failure> {
             return send_with_keys(link, stream, &keys).await;
         }
         tracing::debug!("connected to peer {}", to.address);
-        let refusal =
-            || "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)".to_owned();
+        let refusal = || {
+            Failure::Refused(
+                "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)".to_owned(),
+            )
+        };
         return exchange(link, stream, Peer::new(PeerIdentity::Unknown), || true, refusal).await;
     };
     let secured = timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await;
@@ -407,13 +423,22 @@ async fn connect_and_send(link: &Link) -> Result<(), Failure> {
     tracing::debug!("connected to peer {} over TLS", to.address);
     let refusal = || {
         let name = tls.map_or("", PeerTls::server_name);
-        format!(
+        let why = format!(
             "the peer accepts this type of message only from servers, but this agent's certificate is not valid for \
              the server name {name}"
-        )
+        );
+        Failure::Certificate(Rejected::Own, why)
     };
     let identity = tls.map_or(PeerIdentity::Unknown, |tls| tls.identity(stream.get_ref().1.peer_certificates()));
-    exchange(link, stream, Peer::new(identity), || true, refusal).await
+    let mut exchanging = pin!(exchange(link, stream, Peer::new(identity), || true, refusal));
+    // In TLS 1.3, the peer rejects a certificate only after this side's handshake has completed.
+    if let Ok(ended) = timeout(ACCEPTED_AFTER, &mut exchanging).await {
+        return ended;
+    }
+    if let Some(tls) = tls {
+        tls.rejections().note_accepted(to.address);
+    }
+    exchanging.await
 }
 
 /// Authenticates with a gossip key, then sends queued frames until the connection ends or the primary key changes.
@@ -431,7 +456,7 @@ async fn send_with_keys(link: &Link, stream: WatchedStream, keys: &[Key]) -> Res
             Ok(stream) => {
                 tracing::debug!("connected to peer {} and authenticated with a gossip key", to.address);
                 let is_current = || protection.keys.outbound_key().as_ref() == keys.first() && protection.keys.has(key);
-                let refusal = || "the peer requires TLS: set verify_outgoing".to_owned();
+                let refusal = || Failure::Refused("the peer requires TLS: set verify_outgoing".to_owned());
                 let peer = Peer { identity: PeerIdentity::Member, key: Some(key.clone()) };
                 return exchange(link, stream, peer, is_current, refusal).await;
             }
@@ -445,13 +470,13 @@ async fn send_with_keys(link: &Link, stream: WatchedStream, keys: &[Key]) -> Res
 /// Sends queued frames and receives replies until the connection breaks, is closed by the peer, or has been idle for
 /// too long. Sending also stops as soon as `is_current` returns false.
 ///
-/// A peer refuses a message by sending an alert. `refusal` builds the error text for that case.
+/// A peer refuses a message by sending an alert. `refusal` builds the failure for that case.
 async fn exchange(
     link: &Link,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: Peer,
     is_current: impl Fn() -> bool,
-    refusal: impl Fn() -> String,
+    refusal: impl Fn() -> Failure,
 ) -> Result<(), Failure> {
     let (reading, writing) = tokio::io::split(stream);
     let mut receiving = pin!(receive_replies(link, reading, &peer, refusal));
@@ -491,7 +516,7 @@ async fn receive_replies(
     link: &Link,
     mut stream: impl AsyncRead + Unpin,
     peer: &Peer,
-    refusal: impl Fn() -> String,
+    refusal: impl Fn() -> Failure,
 ) -> Failure {
     let mut reader = FrameReader::new(&link.memory, None);
     let report = |event| {
@@ -515,7 +540,7 @@ async fn receive_replies(
         }
     };
     match error {
-        _ if reader.rest().first() == Some(&ALERT) => Failure::Refused(refusal()),
+        _ if reader.rest().first() == Some(&ALERT) => refusal(),
         ReadError::Lost(error) if error.kind() != io::ErrorKind::UnexpectedEof => error.into(),
         ReadError::Closed | ReadError::Lost(_) => Failure::Closed,
         ReadError::Malformed(reason) => {

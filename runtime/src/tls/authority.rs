@@ -4,11 +4,11 @@
 //! a log entry, snapshot or response.
 
 use std::fs;
-use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use lictor_core::auto_encrypt::Names;
+use lictor_core::status::Validity;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
@@ -18,6 +18,7 @@ use rustls::sign::CertifiedKey;
 use super::endorsement::ENDORSER;
 use super::{Error, Signer, pem};
 use crate::error::describe;
+use crate::new_file::NewFile;
 use crate::random::random_bytes;
 
 /// The subdirectory of the data directory that holds the authority's files.
@@ -152,19 +153,20 @@ fn named(common_name: String) -> CertificateParams {
 
 /// Returns a certificate's expiry time, as a duration since the Unix epoch.
 pub(super) fn expiry(der: &[u8]) -> Option<Duration> {
+    validity(der).map(|validity| validity.not_after)
+}
+
+/// Returns a certificate's validity period.
+pub(super) fn validity(der: &[u8]) -> Option<Validity> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-    Some(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
+    let [not_before, not_after] = [parsed.validity().not_before, parsed.validity().not_after]
+        .map(|time| Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0)));
+    Some(Validity::new(not_before, not_after))
 }
 
 /// Atomically writes a file that only its owner can read.
 fn write(folder: &Path, path: &Path, text: &str) -> Result<(), Error> {
-    let written = || -> io::Result<()> {
-        fs::create_dir_all(folder)?;
-        let mut file = tempfile::NamedTempFile::new_in(folder)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        fs::File::open(folder)?.sync_all()
-    };
-    written().map_err(|error| pem::content(path, format!("cannot write the file: {}", describe(&error))))
+    fs::create_dir_all(folder)
+        .and_then(|()| NewFile::create(path, 0o600)?.write(text))
+        .map_err(|error| pem::content(path, format!("cannot write the file: {}", describe(&error))))
 }

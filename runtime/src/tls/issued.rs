@@ -1,7 +1,7 @@
 //! Holds the certificate that a client agent obtains through `auto_encrypt`, and supplies it to TLS handshakes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lictor_core::auto_encrypt::Names;
@@ -22,6 +22,10 @@ pub struct Issued {
     current: watch::Sender<Option<Arc<CertifiedKey>>>,
     renewal: Notify,
     failures: AtomicU64,
+    /// Whether the last attempt to obtain a certificate failed.
+    is_failing: AtomicBool,
+    /// Whether a peer has refused the current certificate.
+    is_refused: watch::Sender<bool>,
 }
 
 impl Issued {
@@ -29,7 +33,14 @@ impl Issued {
     /// default names.
     #[must_use]
     pub fn new(names: Names) -> Arc<Self> {
-        Arc::new(Self { names, current: watch::Sender::new(None), renewal: Notify::new(), failures: AtomicU64::new(0) })
+        Arc::new(Self {
+            names,
+            current: watch::Sender::new(None),
+            renewal: Notify::new(),
+            failures: AtomicU64::new(0),
+            is_failing: AtomicBool::new(false),
+            is_refused: watch::Sender::new(false),
+        })
     }
 
     /// Makes the agent request a new certificate without waiting for the renewal time.
@@ -53,6 +64,21 @@ impl Issued {
 
     pub(crate) fn count_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
+        self.is_failing.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_refused(&self) {
+        self.is_refused.send_replace(true);
+    }
+
+    /// Waits until a peer has refused the current certificate.
+    pub(crate) async fn refused(&self) {
+        // The wait cannot fail, because `self` owns the channel's sender.
+        let _ = self.is_refused.subscribe().wait_for(|is_refused| *is_refused).await;
     }
 
     /// Waits until [`renew`](Self::renew) is called.
@@ -66,6 +92,8 @@ impl Issued {
 
     pub(crate) fn replace(&self, certificate: CertifiedKey) {
         self.current.send_replace(Some(Arc::new(certificate)));
+        self.is_refused.send_replace(false);
+        self.is_failing.store(false, Ordering::Relaxed);
     }
 
     /// Waits until a certificate is available.
@@ -88,5 +116,17 @@ impl ResolvesClientCert for Issued {
 
     fn has_certs(&self) -> bool {
         self.current.borrow().is_some()
+    }
+}
+
+/// The issued certificate without its endorsement, for HTTPS. Only agents can verify an endorsement, and some TLS
+/// libraries reject a chain that contains one.
+#[derive(Debug)]
+pub(super) struct LeafOnly(pub(super) Arc<Issued>);
+
+impl ResolvesServerCert for LeafOnly {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let current = self.0.current.borrow().clone()?;
+        Some(Arc::new(CertifiedKey::new(vec![current.cert.first()?.clone()], Arc::clone(&current.key))))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lictor_core::status::Validity;
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{ServerName, UnixTime};
@@ -14,6 +15,8 @@ use rustls::{
     SupportedProtocolVersion, WantsVerifier,
 };
 
+use super::authority::validity;
+use super::issued::LeafOnly;
 use super::trust::{self, Trust};
 use super::verifier::{AcceptAny, ByName, Clients};
 use super::{CipherSuites, Error, Files, Issued, MinVersion, explain, pem};
@@ -30,6 +33,7 @@ pub struct Material {
     /// The name in the certificates of trusted servers. A client's `auto_encrypt` certificate is accepted only if a
     /// server with this name has endorsed it.
     pub(super) endorser: Option<ServerName<'static>>,
+    ca_validity: Option<Validity>,
     min_version: MinVersion,
     suites: CipherSuites,
 }
@@ -93,7 +97,24 @@ impl Material {
             }
         };
         let roots = (!trusted.is_empty()).then(|| Arc::new(roots));
-        Ok(Self { roots, identity, min_version: files.min_version, ..Self::default() })
+        let chain = identity.as_ref().map_or(&[][..], |identity| &identity.cert);
+        let authorities = trusted.iter().flat_map(|(_, certificates)| certificates);
+        let ranked = authorities.map(|ca| (chain.iter().any(|own| trust::names_issuer(own, ca)), validity(ca)));
+        let ca_validity = ranked.max().and_then(|(_, validity)| validity);
+        Ok(Self { roots, identity, ca_validity, min_version: files.min_version, ..Self::default() })
+    }
+
+    /// Returns the validity of the certificate in `cert_file` that expires first.
+    #[must_use]
+    pub fn validity(&self) -> Option<Validity> {
+        self.identity.as_ref()?.cert.iter().filter_map(|der| validity(der)).min()
+    }
+
+    /// Returns the validity of the trusted CA that issued `cert_file`, or else of the trusted CA that expires last. A
+    /// retired CA that is still in the bundle therefore does not count.
+    #[must_use]
+    pub const fn ca_validity(&self) -> Option<Validity> {
+        self.ca_validity
     }
 
     /// Restricts the cipher suites of all configurations.
@@ -171,7 +192,12 @@ impl Material {
     ///
     /// Fails if there is no certificate, or if `verify_clients` is set and there is no trusted CA.
     pub fn server(&self, verify_clients: bool) -> Result<Arc<ServerConfig>, Error> {
-        self.server_asking(if verify_clients { ClientCertificates::Required } else { ClientCertificates::Ignored })
+        let clients = if verify_clients { ClientCertificates::Required } else { ClientCertificates::Ignored };
+        let mut config = self.server_asking(clients)?;
+        if let Some(issued) = &self.issued {
+            Arc::make_mut(&mut config).cert_resolver = Arc::new(LeafOnly(Arc::clone(issued)));
+        }
+        Ok(config)
     }
 
     pub(super) fn server_asking(&self, clients: ClientCertificates) -> Result<Arc<ServerConfig>, Error> {

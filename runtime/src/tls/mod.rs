@@ -14,6 +14,7 @@ mod issued;
 mod material;
 mod peers;
 mod pem;
+mod rejections;
 mod signer;
 mod suites;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use material::{Material, unverified};
 pub(crate) use peers::{PeerIdentity, Proof};
 pub use peers::{PeerTls, Policy};
 pub use pem::{certificates, private_key};
+pub(crate) use rejections::Rejected;
 pub use signer::Signer;
 pub use suites::CipherSuites;
 pub use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};

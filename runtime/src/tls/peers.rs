@@ -2,10 +2,11 @@
 //! certificate proves.
 
 use std::fmt;
-use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
+use lictor_core::status::Inspection;
 use lictor_core::wire::cluster_tag;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -15,6 +16,7 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::material::{ClientCertificates, provider};
+use super::rejections::{Rejected, Rejections};
 use super::trust::Trust;
 use super::verifier::AnyName;
 use super::{Authority, Error, Issued, Material, endorsement};
@@ -87,6 +89,7 @@ struct Shared {
     configurations: ArcSwap<Configurations>,
     /// The CA that issues certificates to client agents. It is set only on a server with `auto_encrypt.allow_tls`.
     authority: OnceLock<Arc<Authority>>,
+    rejections: Mutex<Rejections>,
 }
 
 /// The rustls configurations built from one policy and one set of certificates.
@@ -124,7 +127,13 @@ impl PeerTls {
             ))
         })?;
         let configurations = ArcSwap::from_pointee(Configurations::new(&policy, &server_name, material)?);
-        Ok(Self(Arc::new(Shared { name: policy.server_name, server_name, configurations, authority: OnceLock::new() })))
+        Ok(Self(Arc::new(Shared {
+            name: policy.server_name,
+            server_name,
+            configurations,
+            authority: OnceLock::new(),
+            rejections: Mutex::default(),
+        })))
     }
 
     /// Replaces the certificates for new connections. Open connections are not affected.
@@ -155,7 +164,30 @@ impl PeerTls {
     pub fn prepare(&self, policy: &Policy, material: &Material) -> Result<impl FnOnce() + Send + use<>, Error> {
         let configurations = Arc::new(Configurations::new(policy, &self.0.server_name, material)?);
         let tls = self.clone();
-        Ok(move || tls.0.configurations.store(configurations))
+        Ok(move || {
+            tls.0.configurations.store(configurations);
+            tls.rejections().note_replaced();
+        })
+    }
+
+    /// Records in `inspection` whether certificates are refused, and whether `auto_encrypt` is failing.
+    pub fn inspect(&self, inspection: &mut Inspection) {
+        inspection.is_refused = self.rejections().has(Rejected::Own);
+        inspection.refuses_peer = self.rejections().has(Rejected::Peer);
+        inspection.unrenewed = self.issued().filter(|issued| issued.is_failing()).map(|issued| issued.time_left());
+    }
+
+    pub(crate) fn rejections(&self) -> MutexGuard<'_, Rejections> {
+        self.0.rejections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a connection to `peer` failed because of a certificate. A refused `auto_encrypt` certificate is
+    /// renewed.
+    pub(crate) fn note_rejected(&self, peer: SocketAddr, whose: Rejected) {
+        self.rejections().note(peer, whose);
+        if let Some(issued) = self.issued().filter(|_| whose == Rejected::Own) {
+            issued.note_refused();
+        }
     }
 
     /// Enables a server to issue certificates to client agents with `authority`. Call this before the agent starts.
@@ -299,7 +331,8 @@ impl Configurations {
             if required && !material.has_identity() {
                 return Err(Error::Incomplete(format!(
                     "{key} is enabled, so cert_file and key_file must be set. This also applies to client agents, \
-                     unless they use auto_encrypt.tls"
+                     because servers connect to them: create a certificate with `lictor tls cert create -client`, or \
+                     set auto_encrypt.tls here and auto_encrypt.allow_tls on the servers"
                 )));
             }
         }

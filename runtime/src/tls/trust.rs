@@ -151,6 +151,11 @@ pub(super) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     parsed(certificate).is_some_and(|parsed| parsed.subject() == parsed.issuer())
 }
 
+/// Returns whether `certificate` names `issuer` as its issuer. Does not verify the signature.
+pub(super) fn names_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
+    parsed(certificate).zip(parsed(issuer)).is_some_and(|(own, issuer)| own.issuer() == issuer.subject())
+}
+
 fn parsed<'c>(certificate: &'c CertificateDer<'_>) -> Option<X509Certificate<'c>> {
     X509Certificate::from_der(certificate).ok().map(|(_, parsed)| parsed)
 }

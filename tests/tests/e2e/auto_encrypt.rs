@@ -4,11 +4,13 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use lictor_tests::agent::{Process, Signal};
-use lictor_tests::{Agent, cluster, until};
+use lictor_tests::{Agent, cluster, require_program, until};
 use serde_json::{Value, json};
 
+use crate::audit::wait_for_status;
 use crate::security_page::blocks;
 use crate::tls::{Authority, https_port, lictor, told};
 
@@ -122,6 +124,12 @@ fn issued_certificate_serves_https_and_reaches_agents_with_files() {
     }
     assert!(get(&ca, "server.dc1.consul").contains("not for server.dc1.consul"));
     assert!(get(&site.0.text("consul-agent-ca.pem"), "localhost").contains("unknown authority"));
+    if require_program("openssl") {
+        // GnuTLS rejects a chain that contains the endorsement.
+        let options = ["s_client", "-showcerts", "-connect", address.trim_start_matches("https://")];
+        let shown = told(&Command::new("openssl").args(options).output().unwrap());
+        assert_eq!(shown.matches("BEGIN CERTIFICATE").count(), 1, "{shown}");
+    }
 
     // Client agents send the output of remote execution directly to each other.
     let verify = json!({ "verify_incoming": true, "verify_server_hostname": true });
@@ -221,7 +229,6 @@ fn unsafe_settings_prevent_the_start() {
         assert_eq!(process.wait().code(), Some(1), "{why}");
         assert!(process.output().contains(why), "{}", process.output());
     };
-    refused(server(json!({ "verify_server_hostname": false })), "verify_server_hostname must be set");
     refused(server(json!({ "auto_encrypt": { "cert_ttl": "1s" } })), "auto_encrypt.cert_ttl must be");
     refused(client(json!({ "ca_file": "" })), "ca_file or ca_path must be set");
     for (settings, why) in [
@@ -232,4 +239,34 @@ fn unsafe_settings_prevent_the_start() {
     ] {
         refused(client(json!({ "auto_encrypt": settings })), why);
     }
+}
+
+#[test]
+fn server_without_hostname_verification_starts_but_issues_nothing() {
+    let site = Site::new();
+    let server = Agent::start(&site.server("s", 1, &json!({ "verify_server_hostname": false })));
+    wait_for_line(&server, "issues no certificates until verify_server_hostname is set");
+    let client = Agent::start(&site.client("c", &server, &json!({})));
+    wait_for_status(&server, "FAILING: No server issues a certificate to c.");
+    assert!(!server.output().contains("issued a certificate"));
+    site.configure("s", 0, &json!({}));
+    wait_for_renewal(&client, || server.signal(Signal::HUP));
+}
+
+#[test]
+fn refused_certificate_is_renewed() {
+    let (site, next) = (Site::new(), Site::new());
+    let both = [&site, &next].map(|site| fs::read(site.0.path("consul-agent-ca.pem")).unwrap());
+    fs::write(site.0.path("both.pem"), both.concat()).unwrap();
+    let server = Agent::start(&site.server("s", 1, &json!({})));
+    let client = Agent::start(&site.client("c", &server, &json!({ "ca_file": site.0.text("both.pem") })));
+    wait_for_write(&client, "");
+
+    // The server comes back with another CA, and no longer trusts the certificate that it has issued.
+    server.end(Signal::KILL);
+    let options = [cluster::server_of(1, "s", &site.0.path("")), next.configure("s", 0, &json!({})).into()].concat();
+    let _server = Agent::start(&cluster::joining(options, &client));
+    wait_for_write(&client, "");
+    wait_for_line(&client, "a peer has refused this agent's certificate");
+    wait_for_status(&client, "dc1: HEALTHY");
 }

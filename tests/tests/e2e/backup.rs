@@ -3,9 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use lictor_tests::cluster::{client, cluster_stat, joining, server_of};
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, binary, require_program, until};
 
 use super::audit::{PROMETHEUS, lictor, metric, wait_for_status};
 
@@ -89,4 +90,39 @@ fn failure_shows_at_a_client_agent_until_a_snapshot_succeeds() {
     wait_for_status(&other, " old, on s1.");
     assert!(!lictor(&other, &["status"]).1.contains("failing"));
     until("the metrics show the recovery", || (metric(&server, "lictor_backup_failing") == Some(0.0)).then_some(()));
+}
+
+/// A library that makes `fsync` fail for directories, as some network file systems do.
+const NO_DIRECTORY_SYNC: &str = "#include <errno.h>
+#include <sys/stat.h>
+int fsync(int fd) { struct stat s; fstat(fd, &s); errno = EINVAL; return S_ISDIR(s.st_mode) ? -1 : 0; }";
+
+#[test]
+fn snapshots_are_saved_without_directory_sync() {
+    if !require_program("cc") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    fs::write(directory.join("shim.c"), NO_DIRECTORY_SYNC).unwrap();
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-oshim.so", "shim.c"]).current_dir(directory).status();
+    assert!(built.unwrap().success());
+    let command = || {
+        let mut command = Command::new("env");
+        command.env("LD_PRELOAD", directory.join("shim.so")).current_dir(directory);
+        command
+    };
+    let agent = Agent::start_by(command(), &["-dev", PROMETHEUS, &backup(directory)]);
+    until("old snapshots are deleted", || (saved(&agent) >= 3.0 && snapshots(directory).len() == 2).then_some(()));
+    let address = format!("-http-addr={}", agent.address());
+    let output = command().arg(binary::lictor()).args(["snapshot", "save", &address, "manual.snap"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn packaged_unit_can_write_to_the_directory_of_the_guide() {
+    let (_, rest) = include_str!("../../../docs/guide/recovery.md").split_once("backup { directory = \"").unwrap();
+    let line = format!("\nReadWritePaths=-{}\n", rest.split('"').next().unwrap());
+    let unit = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/packaging/lictor.service")).unwrap();
+    assert!(unit.contains(&line), "{line}");
 }

@@ -71,5 +71,6 @@ mod ui_browser;
 mod ui_overview;
 mod upgrade;
 mod wan;
+mod warnings;
 mod watch_changes;
 mod watches;

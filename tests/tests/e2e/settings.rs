@@ -55,6 +55,12 @@ fn status_error(agent: &Agent) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
+/// Asserts that `lictor status` reports the servers' health, and names the limit that hides the services.
+fn assert_status_names(agent: &Agent, limit: &str) {
+    let (_, said) = super::audit::lictor(agent, &["status"]);
+    assert!(["SERVER ", "services is unknown", limit].iter().all(|text| said.contains(text)), "{said}");
+}
+
 fn txn(agent: &Agent, ops: &[Value]) -> Answer {
     let ops: Vec<Value> = ops.iter().map(|op| json!({ "KV": op })).collect();
     agent.ask("PUT", "/v1/txn", json!(ops).to_string().as_bytes())
@@ -214,13 +220,13 @@ fn rate_limits_reject_requests_until_a_reload_lifts_them() {
     }
 
     assert_eq!(reload(&agent, directory.path(), "server", &limits("enforcing")).status, 200);
-    assert!(status_error(&agent).contains("limits.request_limits.read_rate"));
+    assert_status_names(&agent, "limits.request_limits.read_rate");
     assert_eq!(reload(&agent, directory.path(), "server", &limits("permissive")).status, 200);
 
     let config = json!({ "limits": { "rpc_rate": 0.001, "rpc_max_burst": 1 }, "service": { "name": "web" } });
     let limited = client_of(&agent, directory.path(), &config);
     assert_eq!(statuses(&limited), [200, 429, 429]);
-    assert!(status_error(&limited).contains("limits.rpc_rate"));
+    assert_status_names(&limited, "limits.rpc_rate");
     assert_eq!(limited.get("/v1/kv/a").text(), "RPC rate limit exceeded");
     until("anti-entropy registers the service", || agent.get("/v1/catalog/services").json().get("web").map(drop));
     assert_eq!(reload(&limited, directory.path(), "client", &json!({})).status, 200);

@@ -35,12 +35,7 @@ fn critical_node_makes_its_services_critical() {
     let node = r#"{"Node": "far away", "Address": "192.0.2.1", "Service": {"Service": "db"},
         "Check": {"Name": "disk", "Status": "critical", "Output": "it is full"}}"#;
     agent.put("/v1/catalog/register", node.as_bytes());
-    wait_for(
-        &agent,
-        "",
-        0,
-        &["1 service, 1 of them critical; 1 critical node:", "DOWN  node far away  affects db  it is full"],
-    );
+    wait_for(&agent, "", 0, &["1 service, 1 down; 1 node down:", "DOWN  node far away  affects db  it is full"]);
 }
 
 #[test]
@@ -52,8 +47,7 @@ fn exit_status_reflects_server_health() {
     let other = Agent::start(&joining(client("c1", directory.path()), &first));
     other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "pay", "Check": {"TTL": "1h"}}"#);
     other.ask("PUT", "/v1/agent/check/fail/service:pay?note=no%20database", b"");
-    let services =
-        "1 client agent, alive. 1 service, 1 of them critical:\n  DOWN  pay on c1  0 of 1 available  no database\n";
+    let services = "1 client agent, alive. 1 service, 1 down:\n  DOWN  pay on c1  0 of 1 available  no database\n";
     wait_for(
         &other,
         "",
@@ -72,8 +66,8 @@ fn exit_status_reflects_server_health() {
         ],
     );
     second.end(Signal::KILL);
-    wait_for(&first, "", 2, &["dc1: NO LEADER. 1 of 3 voters is alive", services]);
-    wait_for(&other, "", 2, &["dc1: NO LEADER", services]);
+    wait_for(&first, "", 2, &["dc1: NO LEADER. 1 of 3 voters is alive", "1 service, 1 down", "pay on c1"]);
+    wait_for(&other, "", 2, &["dc1: NO LEADER", "1 service, 1 down", "pay on c1"]);
 }
 
 #[test]
@@ -107,4 +101,13 @@ fn client_agent_without_servers_has_no_leader() {
         2,
         &["dc1: NO LEADER. This agent cannot reach any server"],
     );
+}
+
+#[test]
+fn rate_limited_requests_are_retried() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Agent::start(&server_of(1, "s1", directory.path()));
+    let limits = json!({ "limits": { "rpc_rate": 4, "rpc_max_burst": 1 } });
+    let options = configured(directory.path(), joining(client("c1", directory.path()), &server), &limits);
+    wait_for(&Agent::start(&options), "", 0, &["0 services, nothing critical."]);
 }

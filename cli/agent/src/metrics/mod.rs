@@ -41,6 +41,7 @@ use tokio::time::MissedTickBehavior;
 use crate::audit::AuditLog;
 use crate::backup::SharedStatistics;
 use crate::blocking::unblock;
+use crate::inspector::Findings;
 
 /// Length of an interval, as in Consul.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -53,15 +54,21 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 const NOT_ENABLED: &str = "Prometheus is not enabled since its retention time is not positive: set \
                            telemetry.prometheus_retention_time, for example to \"1m\"";
 
+/// The sources of metrics that run beside the engine. A source is `None` if its feature is disabled.
+pub(crate) struct Features {
+    /// The certificate that the servers issue to this agent.
+    pub(crate) issued: Option<Arc<Issued>>,
+    pub(crate) audit: Option<Arc<AuditLog>>,
+    pub(crate) backups: Option<SharedStatistics>,
+    pub(crate) findings: watch::Receiver<Findings>,
+}
+
 /// The metrics of one agent.
 pub(crate) struct Metrics {
     agent: Handle,
     requests: Requests,
     dns: Arc<dns::Counts>,
-    /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
-    issued: Option<Arc<Issued>>,
-    audit: Option<Arc<AuditLog>>,
-    backups: Option<SharedStatistics>,
+    features: Features,
     /// The HTTP server's connections. This field is set once the server is running.
     connections: OnceLock<Connections>,
     data_dir: Option<PathBuf>,
@@ -82,18 +89,14 @@ impl Metrics {
         data_dir: Option<PathBuf>,
         agent: Handle,
         dns: Arc<dns::Counts>,
-        issued: Option<Arc<Issued>>,
-        audit: Option<Arc<AuditLog>>,
-        backups: Option<SharedStatistics>,
+        features: Features,
     ) -> Arc<Self> {
         let (publish, interval) = watch::channel(None);
         let metrics = Arc::new(Self {
             agent,
             requests: Requests::new(),
             dns,
-            issued,
-            audit,
-            backups,
+            features,
             connections: OnceLock::new(),
             data_dir,
             started: SystemTime::now(),
@@ -155,15 +158,17 @@ impl Metrics {
         let read = move || {
             // The thread keeps the permit even if the client disconnects.
             let _permit = scan_permit;
-            let backups = metrics.backups.as_ref().map(|statistics| *statistics.lock());
+            let backups = metrics.features.backups.as_ref().map(|statistics| *statistics.lock());
+            let findings = metrics.features.findings.borrow().clone();
             convert(table::read(&Readings {
                 catalog: agent.raft.map(|_| Catalog::count(agent.view.store())),
                 agent,
                 requests: metrics.requests.read(),
                 dns: &metrics.dns,
-                issued: metrics.issued.as_deref(),
-                audit: metrics.audit.as_ref().map(|log| log.health()),
+                issued: metrics.features.issued.as_deref(),
+                audit: metrics.features.audit.as_ref().map(|log| log.health()),
                 backups,
+                findings,
                 connections: metrics.connections.get(),
                 process: Process::read(metrics.started),
                 disk: metrics.data_dir.as_deref().and_then(Disk::read),

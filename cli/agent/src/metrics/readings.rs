@@ -17,6 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::requests::RequestCounts;
 use crate::backup;
+use crate::inspector::Findings;
 
 /// The raw statistics from which the metrics are computed, sampled at one point in time.
 pub(super) struct Readings<'m> {
@@ -31,6 +32,7 @@ pub(super) struct Readings<'m> {
     pub(super) audit: Option<Health>,
     /// The statistics of scheduled snapshots, or `None` if they are disabled.
     pub(super) backups: Option<backup::Statistics>,
+    pub(super) findings: Findings,
     pub(super) connections: Option<&'m Connections>,
     pub(super) process: Process,
     /// The disk capacity, or `None` if there is no data directory or its capacity cannot be read.

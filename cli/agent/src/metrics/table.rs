@@ -3,6 +3,7 @@
 
 use lictor_core::agent::Operation;
 use lictor_core::api::operator::ServerHealth;
+use lictor_core::status;
 use lictor_http::{Connections, Served};
 use lictor_runtime::statistics::{CHECK_STATES, MEMBER_STATES, Pool, Replication};
 use lictor_runtime::timer::Times;
@@ -84,6 +85,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of times that this server has become a follower, including at startup."),
         row(Gauge, "lictor.raft.term", "", |r| maybe(r.agent.raft.map(|raft| raft.term.0)),
             "Current raft term."),
+        row(Gauge, "lictor.wan.unreachable_datacenters", "", |r| of_server(r, r.findings.count(status::Kind::Datacenter)),
+            "Number of known remote datacenters in which this server sees no live server."),
+        row(Gauge, "lictor.cluster.refused_agents", "", |r| one(r.agent.view.identity().refusals.len()),
+            "Number of recent conflicts with agents of other clusters."),
     ]),
     ("Replication", &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
@@ -158,6 +163,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of ACL tokens."),
         row(Counter, "lictor.acl.replication_failures_total", "", |r| one(r.agent.totals.replication_failures),
             "Number of times that this server, as the leader, failed to copy ACL tokens from the primary datacenter."),
+        row(Gauge, "lictor.acl.replication_failing", "", |r| of_server(r, r.findings.count(status::Kind::Replication)),
+            "1 while this server's ACL replica is frozen or stale, or its replication fails, otherwise 0."),
     ]),
     ("Local services and checks", &[
         row(Gauge, "lictor.services", "", |r| one(r.agent.services),
@@ -281,6 +288,14 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
              `elsewhere` (any other name)."),
     ]),
     ("Certificates", &[
+        row(Gauge, "lictor.tls.expiry_seconds", "certificate", expiries,
+            "Time until a loaded certificate expires, or 0 if it has expired: `agent`, `ca`, or a separate one for \
+             `https`."),
+        row(Gauge, "lictor.tls.refused", "certificate", |r| by(["own", "peer"], [r.findings.inspection.is_refused, r.findings.inspection.refuses_peer]),
+            "1 while connections to another agent fail because of this agent's (`own`) or the `peer`'s certificate, \
+             otherwise 0."),
+        row(Gauge, "lictor.auto_encrypt.failing", "", |r| maybe(r.issued.map(|_| r.findings.count(status::Kind::AutoEncrypt))),
+            "1 if this client agent's last request for a certificate failed, otherwise 0."),
         row(Gauge, "lictor.auto_encrypt.expiry_seconds", "", |r| maybe(r.issued.map(|issued| issued.time_left().as_secs())),
             "Time until this agent's TLS certificate expires, or 0 if the agent has no valid certificate. Reported \
              only by client agents that get their certificate from the servers (`auto_encrypt.tls`)."),
@@ -304,9 +319,11 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "lictor.backup.age_seconds", "", |r| maybe(r.backups.and_then(|backups| backups.age()).map(|age| age.as_secs_f64())),
             "Age of the datacenter's newest scheduled snapshot, whichever server saved it. Only snapshots that passed \
              verification count. The metric is absent until the first such snapshot exists."),
+        row(Gauge, "lictor.backup.overdue", "", |r| maybe(r.backups.map(|backups| backups.is_overdue())),
+            "1 if the newest scheduled snapshot is older than two intervals, otherwise 0."),
         row(Gauge, "lictor.backup.failing", "", |r| maybe(r.backups.map(|backups| backups.is_failing)),
-            "1 if a scheduled snapshot has failed on this server and no server has saved a newer one since, otherwise \
-             0."),
+            "1 if a scheduled snapshot has failed or stalled on this server and no server has saved a newer one \
+             since, otherwise 0."),
         row(Counter, "lictor.backup.attempts_total", "result", |r| by(["saved", "failed"], r.backups.iter().flat_map(|all| [all.saved, all.failed])),
             "Number of scheduled snapshots that this server has attempted, by result: `saved` or `failed`."),
     ]),
@@ -465,6 +482,12 @@ fn snapshots(readings: &Readings<'_>) -> Vec<Series> {
     let totals = readings.agent.raft.map(|_| readings.agent.totals);
     let counts = totals.iter().flat_map(|all| [all.snapshots_taken, all.snapshots_sent, all.snapshots_installed]);
     by(["taken", "sent", "installed"], counts)
+}
+
+fn expiries(readings: &Readings<'_>) -> Vec<Series> {
+    let status::Inspection { certificate, https_certificate, ca, time_of_day, .. } = readings.findings.inspection;
+    let all = [("agent", certificate), ("https", https_certificate), ("ca", ca)].into_iter();
+    each(all.filter_map(|(name, validity)| Some(([name], validity?.not_after.saturating_sub(time_of_day).as_secs()))))
 }
 
 fn dropped(Pool { counters, .. }: &Pool) -> Vec<Series> {

@@ -76,7 +76,7 @@ pub(crate) fn plan(
         suites: rpc_suites.unwrap_or_else(|| suites.clone()),
         https_suites: https_suites.unwrap_or(suites),
         requested_names,
-        issued_lifetime: issued_lifetime(config, &policy)?,
+        issued_lifetime: issued_lifetime(config, &policy, warnings)?,
         policy,
     })
 }
@@ -123,7 +123,11 @@ fn requested_names(
 }
 
 /// Validates a server's `auto_encrypt` settings, and returns the lifetime of the certificates that it issues.
-fn issued_lifetime(config: &PartialConfig, policy: &Policy) -> Result<Option<Duration>, String> {
+fn issued_lifetime(
+    config: &PartialConfig,
+    policy: &Policy,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Duration>, String> {
     let lifetime = config.auto_encrypt_cert_ttl()?;
     if !config.auto_encrypt_allow_tls()? {
         return Ok(None);
@@ -134,9 +138,12 @@ fn issued_lifetime(config: &PartialConfig, policy: &Policy) -> Result<Option<Dur
         );
     }
     if !policy.verify_server_hostname {
-        return Err("auto_encrypt.allow_tls is enabled, so verify_server_hostname must be set: otherwise any client \
-                    agent with an issued certificate could act as a server"
-            .to_owned());
+        // The issuer checks the current policy for each request, so a reload can enable it.
+        warnings.push(
+            "auto_encrypt.allow_tls is enabled, but this server issues no certificates until verify_server_hostname is \
+             set: otherwise any client agent with an issued certificate could act as a server"
+                .to_owned(),
+        );
     }
     Ok(Some(lifetime))
 }

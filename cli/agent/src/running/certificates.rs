@@ -1,7 +1,9 @@
 //! Loads the TLS certificates of a running agent, and replaces them on a reload.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::UNIX_EPOCH;
 
+use lictor_core::status::Inspection;
 use lictor_http::listener::Handshake;
 use lictor_runtime::tls::{Acceptor, Authority, Files, Issued, Material, PeerTls, Policy};
 use tracing::warn;
@@ -19,6 +21,8 @@ pub(crate) struct Certificates {
     https: Option<Acceptor>,
     /// The certificate that the servers issue to this agent, or `None` if `auto_encrypt.tls` is not set.
     pub(crate) issued: Option<Arc<Issued>>,
+    /// The validity periods of the loaded files.
+    periods: Arc<Mutex<Inspection>>,
 }
 
 impl Certificates {
@@ -39,7 +43,18 @@ impl Certificates {
             peers: peers.map_err(|error| error.to_string())?,
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
             issued,
+            periods: Arc::new(Mutex::new(periods(&material, &https_material))),
         })
+    }
+
+    /// Returns the current state of the certificates.
+    pub(crate) fn inspect(&self) -> Inspection {
+        let mut inspection = self.periods.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        inspection.time_of_day = UNIX_EPOCH.elapsed().unwrap_or_default();
+        if let Some(peers) = &self.peers {
+            peers.inspect(&mut inspection);
+        }
+        inspection
     }
 
     /// Opens the certificate authority if `auto_encrypt.allow_tls` is set. This may write to the data directory.
@@ -72,7 +87,9 @@ impl Certificates {
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
         let peers = self.peers.as_ref().map(|peers| peers.prepare(&plan.tls.policy, &material));
         let replace_peers = peers.transpose().map_err(|error| error.to_string())?;
+        let shown = Arc::clone(&self.periods);
         Ok(move || {
+            *shown.lock().unwrap_or_else(PoisonError::into_inner) = periods(&material, &https_material);
             if let Some(replace) = replace_peers {
                 replace();
             }
@@ -92,6 +109,14 @@ impl Certificates {
     pub(crate) fn handshake(&self) -> Option<Handshake> {
         self.https.clone().map(https::handshake)
     }
+}
+
+fn periods(material: &Material, https_material: &Material) -> Inspection {
+    let mut inspection = Inspection::default();
+    inspection.certificate = material.validity();
+    inspection.https_certificate = https_material.validity().filter(|https| Some(*https) != inspection.certificate);
+    inspection.ca = material.ca_validity().into_iter().chain(https_material.ca_validity()).min();
+    inspection
 }
 
 fn log_warning(warning: impl std::fmt::Display) {

@@ -30,8 +30,9 @@ pub(crate) use self::listeners::Addresses;
 use self::listeners::Listeners;
 use crate::audit;
 use crate::backup::Backups;
+use crate::inspector::Inspector;
 use crate::log::{Level, Log, json_line};
-use crate::metrics::Metrics;
+use crate::metrics::{Features, Metrics};
 use crate::pid_file;
 use crate::plan::{Address, Plan, Ports};
 
@@ -74,6 +75,7 @@ pub(crate) struct Running {
     pub(crate) reloads: mpsc::Receiver<ReloadRequest>,
     audit: Option<audit::Writer>,
     backups: Option<Backups>,
+    inspector: Inspector,
 }
 
 impl Running {
@@ -131,14 +133,18 @@ impl Running {
         let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
+        let inspector = start_inspector(runtime.handle(), certificates.clone(), audit_log.clone());
         let metrics = Metrics::start(
             plan.telemetry.clone(),
             plan.data_dir.clone(),
             runtime.handle(),
             Arc::clone(dns.counts()),
-            certificates.issued.clone(),
-            audit_log.clone(),
-            backups.as_ref().map(|backups| backups.statistics.clone()),
+            Features {
+                issued: certificates.issued.clone(),
+                audit: audit_log.clone(),
+                backups: backups.as_ref().map(|backups| backups.statistics.clone()),
+                findings: inspector.findings.clone(),
+            },
         );
         let shown = debug_config.clone();
         let probed = runtime.handle();
@@ -169,6 +175,7 @@ impl Running {
             reloads,
             audit,
             backups,
+            inspector,
         })
     }
 
@@ -179,8 +186,8 @@ impl Running {
 
     /// Shuts the agent down gracefully. If the future is dropped, the agent stops immediately.
     pub(crate) async fn stop(self) {
-        let Self { runtime, http, audit, backups, .. } = self;
-        drop(backups);
+        let Self { runtime, http, audit, backups, inspector, .. } = self;
+        drop((backups, inspector));
         // Shut down the HTTP server and the engine concurrently. The connection of a blocking query closes only after
         // the engine has answered the query, which the engine does as it stops.
         tokio::join!(http.shutdown(SHUTDOWN_GRACE), runtime.shutdown());
@@ -188,6 +195,18 @@ impl Running {
             audit.flush().await;
         }
     }
+}
+
+fn start_inspector(agent: Handle, certificates: Certificates, audit: Option<Arc<audit::AuditLog>>) -> Inspector {
+    Inspector::start(agent, move || {
+        let mut inspection = certificates.inspect();
+        if let Some(health) = audit.as_ref().map(|log| log.health()) {
+            inspection.is_audit_failing = health.failure.is_some();
+            inspection.is_audit_rotation_failing = health.rotation_failure.is_some();
+            inspection.lost_audit_records = health.lost;
+        }
+        inspection
+    })
 }
 
 /// Returns a client that reaches the HTTP API through `connector`, without a socket.

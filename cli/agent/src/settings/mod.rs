@@ -395,7 +395,7 @@ settings! {
         /// Comma-separated list of the allowed cipher suites, such as `TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384`. If the
         /// list contains no TLS 1.3 suite, all TLS 1.3 suites are allowed.
         tls_cipher_suites | "tls.defaults.tls_cipher_suites": String, default "all supported suites", on reload;
-        /// Makes a server issue certificates to client agents. Requires `verify_server_hostname`.
+        /// Makes a server issue certificates to client agents, but only while `verify_server_hostname` is set.
         auto_encrypt_allow_tls as "auto_encrypt.allow_tls": bool = false;
         /// Lifetime of the certificates that a server issues. Client agents renew them before they expire.
         auto_encrypt_cert_ttl as "auto_encrypt.cert_ttl": Duration = Duration::from_hours(72), in CERTIFICATE_LIFETIMES;

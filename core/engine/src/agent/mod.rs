@@ -20,6 +20,7 @@
 //! | `compat.rs` | the methods for drivers that predate packets |
 //! | `mod.rs` | [`Agent::handle`], [`Agent::poll`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
 //! | `batch.rs` | the steps that close a batch |
+//! | `conditions.rs` | the problems that this agent advertises |
 //! | `messages.rs` | messages from other agents |
 //! | `machines.rs` | polls the state machines and performs their actions |
 //! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
@@ -36,6 +37,7 @@ mod batch;
 mod cache;
 mod calls;
 mod compat;
+mod conditions;
 mod context;
 mod file_tasks;
 mod founding;
@@ -269,6 +271,11 @@ impl Agent {
             Incoming::AuditedCall(id, call) => {
                 self.calls.audited.entry(Caller::Client(id)).or_default();
                 self.dispatch(now, Input::Call { id, call: *call }, None);
+            }
+            Incoming::Inspection(inspection) => {
+                self.cx.now = self.cx.now.max(now);
+                self.handle_inspection(&inspection);
+                self.dispatch(now, Input::Timeout, None);
             }
             Incoming::Packet(packet) => self.dispatch(now, Input::Message(packet.envelope), packet.header.as_deref()),
         }

@@ -45,9 +45,18 @@ impl Report {
     /// Adds this backup report to a member's identity, as a gossip tag. The report's failure message is truncated if
     /// the tags would otherwise be too large.
     pub(crate) fn add_to(&self, identity: &mut Identity) {
+        self.add_within(identity, &[CAUSE_BYTES, CAUSE_BYTES / 2, CAUSE_BYTES / 8]);
+    }
+
+    /// Adds the shortest form of this report, which reserves the space that [`add_to`](Self::add_to) needs.
+    pub(crate) fn add_shortest_to(&self, identity: &mut Identity) {
+        self.add_within(identity, &[CAUSE_BYTES / 8]);
+    }
+
+    fn add_within(&self, identity: &mut Identity, limits: &[usize]) {
         let last_good = self.last_good.map(|time| time.as_millis().to_string()).unwrap_or_default();
         let cause = self.failure.as_deref().unwrap_or_default();
-        for limit in [CAUSE_BYTES, CAUSE_BYTES / 2, CAUSE_BYTES / 8] {
+        for &limit in limits {
             let cause = &cause[..cause.floor_char_boundary(limit)];
             identity.tags.insert(TAG.to_owned(), format!("{},{last_good},{cause}", self.interval.as_millis()));
             if identity.check().is_ok() {

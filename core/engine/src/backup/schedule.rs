@@ -23,6 +23,12 @@ const LONGEST_RETRY: Duration = Duration::from_mins(10);
 /// The timeout for saving a snapshot. An attempt that takes longer is reported as a failure.
 const STALL: Duration = Duration::from_mins(15);
 
+/// The bounds of the timeout for listing or deleting files. Between them, the timeout is the snapshot interval.
+const OPERATION_TIMEOUT: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(1));
+
+/// The cause that is reported while a file operation hangs.
+const STALLED: &str = "stalled: backup.directory is slow or does not respond";
+
 /// The current values of a server's monotonic clock and wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
@@ -77,6 +83,8 @@ pub struct Schedule {
     failed_at: Duration,
     /// The start time of the attempt in progress.
     saving: Option<Clocks>,
+    /// The time at which the file operation in progress counts as stalled.
+    stalls_at: Option<Instant>,
 }
 
 impl Schedule {
@@ -96,6 +104,7 @@ impl Schedule {
             backoff: FIRST_RETRY,
             failed_at: Duration::ZERO,
             saving: None,
+            stalls_at: None,
         }
     }
 
@@ -210,11 +219,26 @@ impl Schedule {
         (self.own.failure, self.failed_at) = (Some(cause), clocks.time_of_day);
     }
 
+    /// Notes that the driver has begun to list, save or delete files. An operation that takes too long counts as a
+    /// failure until [`end_operation`](Self::end_operation) is called.
+    pub fn begin_operation(&mut self, clocks: Clocks) {
+        let longest = if self.saving.is_some() { STALL } else { OPERATION_TIMEOUT.1 };
+        self.stalls_at = Some(clocks.now + self.own.interval.clamp(OPERATION_TIMEOUT.0, longest));
+    }
+
+    /// Notes that the file operation has returned.
+    pub fn end_operation(&mut self) {
+        self.stalls_at = None;
+        self.own.failure.take_if(|cause| cause == STALLED);
+    }
+
     /// Returns this server's report if it has changed. Pass it to the agent as
     /// [`Input::Backups`](crate::io::Input::Backups).
     pub fn poll_report(&mut self, clocks: Clocks) -> Option<Report> {
         if self.saving.is_some_and(|started| clocks.now.since(started.now) >= STALL) {
             self.handle_failure(clocks, "the snapshot is still being written after 15 minutes".to_owned());
+        } else if self.stalls_at.is_some_and(|at| at <= clocks.now) {
+            self.handle_failure(clocks, STALLED.to_owned());
         }
         let is_new = self.published.as_ref() != Some(&self.own);
         is_new.then(|| self.published.insert(self.own.clone()).clone())

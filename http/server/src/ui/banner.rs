@@ -6,12 +6,13 @@ use std::time::SystemTime;
 
 use lictor_core::api::agent::{Member, MemberStatus};
 use lictor_core::api::operator::{Health, ServerHealth, Writes};
+use lictor_core::status::describe_writes;
 use maud::{Markup, html};
 
 use super::health::Status;
 use super::place::Page;
 use super::reader::{Reader, Visitor};
-use super::widgets::{count, link, more, name, time};
+use super::widgets::{link, more, name, time};
 
 /// The maximum number of servers that the banner names.
 const NAMED: usize = 3;
@@ -142,23 +143,13 @@ impl Verdict {
             (_, 1) => format!("1 of {servers} servers is not healthy."),
             _ => format!("{unhealthy} of {servers} servers are not healthy."),
         };
-        let tolerance = Some(tolerance).filter(|_| writes == Writes::Working);
-        let (status, consequence) = match (tolerance, unhealthy) {
-            (None, _) => (Status::Critical, "Writes may stall: too few voters are healthy for a quorum.".to_owned()),
-            (Some(0), 0) if servers == 1 => {
-                (Status::Unchecked, "Writes work, but will stop if this server fails.".to_owned())
-            }
-            (Some(0), 0) => (Status::Warning, "Writes work, but will stop if one server fails.".to_owned()),
-            (Some(0), _) => (Status::Critical, "Writes work, but will stop if one more server fails.".to_owned()),
-            (Some(spare), 0) => (
-                Status::Passing,
-                format!("Writes work, and the cluster can tolerate {}.", count(spare, "server failure")),
-            ),
-            (Some(spare), _) => (
-                Status::Warning,
-                format!("Writes work, and the cluster can tolerate {}.", count(spare, "more server failure")),
-            ),
+        let status = match (Some(tolerance).filter(|_| writes == Writes::Working), unhealthy) {
+            (Some(0), 0) if servers == 1 => Status::Unchecked,
+            (None, _) | (Some(0), 1..) => Status::Critical,
+            (Some(1..), 0) => Status::Passing,
+            _ => Status::Warning,
         };
+        let consequence = describe_writes(servers, unhealthy, writes, tolerance);
         Self { status, finding, consequence }
     }
 }

@@ -15,7 +15,7 @@
 //! | `clock` | the wall-clock time at which an index was reached |
 //! | `frame`, `banner` | the layout around each page; the banner that shows whether writes work |
 //! | `sign_in` | the forms that ask for a token |
-//! | `survey` | the failing checks, grouped by cause |
+//! | `survey`, `warnings` | the failing checks, grouped by cause; the problems of the agents themselves |
 //! | `widgets`, `lists`, `health` | components that pages share |
 //! | `overview`, `activity`, `services`, `nodes`, `keys`, `editor`, `locks`, `servers`, `access`, `find` | the pages |
 //! | `send` | responses, including the style sheet and the script |
@@ -45,6 +45,7 @@ mod servers;
 mod services;
 mod sign_in;
 mod survey;
+mod warnings;
 mod widgets;
 
 use std::sync::Arc;
@@ -57,6 +58,7 @@ use warp::http::{HeaderMap, Method, StatusCode};
 use crate::backend::Backend;
 use crate::budgets::Share;
 use crate::client::Client;
+use crate::hooks::Hooks;
 use crate::memory::{WAIT, busy};
 use crate::options::{Options, UiOptions};
 use crate::request_body;
@@ -89,7 +91,7 @@ const FORM_FIELDS: usize = 64 << 10;
 /// The web UI of an agent.
 pub(crate) struct Ui {
     call: Backend,
-
+    hooks: Hooks,
     options: UiOptions,
     datacenter: String,
     has_access_control: bool,
@@ -135,7 +137,7 @@ fn form_size(bytes: usize) -> usize {
 
 impl Ui {
     /// Returns the UI, or `None` if it is disabled. Must be called within a tokio runtime.
-    pub(crate) fn new(call: &Backend, options: &Options) -> Option<Self> {
+    pub(crate) fn new(call: &Backend, options: &Options, hooks: &Hooks) -> Option<Self> {
         let own = options.ui.clone()?;
         let clock = Arc::new(Clock::default());
         // A client agent delays starting the clock until the first request, because thousands of agents may have a UI
@@ -147,7 +149,7 @@ impl Ui {
         let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
         Some(Self {
             call: blocked::restrict(call, &options.restrictions),
-
+            hooks: hooks.clone(),
             options: own,
             datacenter: options.datacenter.clone(),
             has_access_control: options.acl_datacenter.is_some(),

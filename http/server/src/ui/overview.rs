@@ -1,14 +1,15 @@
-//! Renders the overview page: the service and node counts, one row for each cause of failure, and the latest events.
+//! Renders the overview page: the service and node counts, the warnings, the causes of failures, and the latest events.
 
 use lictor_core::causes::{Cause, Fault, Report, Severity, summary};
+use lictor_core::status::{Counts, FILTERED, headline};
 use maud::{Markup, html};
 
-use super::activity;
 use super::health::{self, Onsets, Status};
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::survey::Survey;
 use super::widgets::{Content, Paged, ROWS, count, heading, link, load_error, more, number};
+use super::{activity, warnings};
 
 /// The number of recent events shown on the overview.
 const EVENTS: usize = 6;
@@ -18,22 +19,44 @@ const NAMED: usize = 3;
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     let place = reader.place;
-    let (survey, services, nodes, recent) =
-        tokio::join!(Survey::take(reader, ROWS), reader.services(), reader.nodes(), reader.activity(EVENTS, true));
-    let (survey, services, nodes) = (survey?, services?.len(), nodes?.len());
+    let (survey, services, nodes, recent, (warnings, has_members)) = tokio::join!(
+        Survey::take(reader, ROWS, Counts::includes),
+        reader.services(),
+        reader.nodes(),
+        reader.activity(EVENTS, true),
+        warnings::read(reader),
+    );
+    let warned = html! {
+        @if !warnings.is_empty() {
+            (heading("Cluster warnings", warnings.len()))
+            @if let Some(why) = headline(&warnings) { p { strong { (place.datacenter) " is degraded." } " " (why) } }
+            ul.causes #warnings { @for warning in warnings.iter().take(ROWS) { (warnings::row(warning)) } }
+            (more(warnings.len(), ROWS))
+        }
+    };
+    let (survey, services, nodes) = match survey.and_then(|survey| Ok((survey, services?, nodes?.len()))) {
+        // The warnings need no server, and may explain why none responds.
+        Err(failure) if !failure.is_refusal() && !warnings.is_empty() => {
+            let body = html! { (load_error(&failure)) (warned) };
+            return Ok(Content { status: failure.status(), ..Content::new("Overview", &body) });
+        }
+        read => read?,
+    };
     let report = &survey.report;
+    let counts = Counts::new(services.keys(), report);
     let onsets = recent.as_ref().map(Onsets::of).unwrap_or_default();
     let sees_all = !reader.visitor.ui.has_access_control || recent.as_ref().is_ok_and(|it| it.sees_all_health);
     let paged = Paged::list(place, &report.causes);
     let body = html! {
-        (counts(place, report, services, nodes))
+        (tiles(place, &counts, nodes))
+        @if !sees_all { p.soft { (FILTERED) } }
         (survey.caveat())
+        (warned)
+        @if !warnings.is_empty() && report.causes.is_empty() { h2 { "Health checks" } }
         @if !report.causes.is_empty() {
             (heading("Needs attention", report.causes.len()))
             ul.causes { @for cause in paged.rows { (row(place, report, &onsets, cause)) } }
             (paged.links)
-            @if !sees_all { p.soft { "Your token may not be able to read all nodes and services. Any that it cannot read may be failing \
-                 too." } }
         } @else if reader.is_health_outdated() {
             p.empty { (Status::Unchecked.icon()) " No failures had been recorded when the leader was lost." }
         } @else if sees_all {
@@ -41,7 +64,13 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         } @else {
             p.empty {
                 (Status::Unchecked.icon()) " No checks are failing on the " (count(nodes, "node")) " and "
-                (count(services, "service")) " that your token can read. The health of any others is unknown."
+                (count(counts.services, "service")) " that your token can read."
+            }
+        }
+        @if !has_members {
+            p.soft {
+                "Warnings about certificates, backups and audit logs are not shown, because this agent cannot list the \
+                 members of " (place.datacenter) "."
             }
         }
         h2 { "Recent activity" }
@@ -55,34 +84,25 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
 }
 
 /// Renders the numbers of services and nodes in each state, as links to the filtered lists.
-fn counts(place: &Place, report: &Report, services: usize, nodes: usize) -> Markup {
+fn tiles(place: &Place, counts: &Counts, nodes: usize) -> Markup {
     let part = |page: Page, severity: Severity, count: usize| {
         let (status, to) =
             (Status::of_severity(severity), Place { state: severity.name().to_owned(), ..place.to(page) });
         html! {
-            @if count > 0 {
-                a href=(to) {
-                    span.icon.(status.class()) aria-hidden="true" {} " " (number(count))
-                    @if severity == Severity::Maintenance { " in" } " " (severity.name())
-                }
+            a href=(to) {
+                span.icon.(status.class()) aria-hidden="true" {} " " (number(count)) " " (Counts::words(severity))
             }
         }
     };
-    let nodes_with =
-        |faults: &[Fault]| report.causes.iter().filter(|it| it.is_node() && faults.contains(&it.fault)).count();
     html! {
         div.tiles {
             p {
-                a.total href=(place.to(Page::Services(None))) { (count(services, "service")) }
-                @for severity in [Severity::Down, Severity::Degraded, Severity::Maintenance] {
-                    (part(Page::Services(None), severity, report.services.values().filter(|it| it.severity == severity).count()))
-                }
+                a.total href=(place.to(Page::Services(None))) { (count(counts.services, "service")) }
+                @for &(severity, count) in &counts.service_states { (part(Page::Services(None), severity, count)) }
             }
             p {
                 a.total href=(place.to(Page::Nodes(None))) { (count(nodes, "node")) }
-                (part(Page::Nodes(None), Severity::Down, nodes_with(&[Fault::Dead, Fault::Critical])))
-                (part(Page::Nodes(None), Severity::Degraded, nodes_with(&[Fault::Warning])))
-                (part(Page::Nodes(None), Severity::Maintenance, nodes_with(&[Fault::Maintenance])))
+                @for &(severity, count) in &counts.node_states { (part(Page::Nodes(None), severity, count)) }
             }
         }
     }

@@ -400,7 +400,7 @@ impl<'r> Reader<'r> {
         self.call(request, READ_TIMEOUT).await
     }
 
-    async fn read_optional(&self, request: Request) -> Result<Response, Failure> {
+    pub(super) async fn read_optional(&self, request: Request) -> Result<Response, Failure> {
         self.call(request, SHORT_TIMEOUT).await
     }
 

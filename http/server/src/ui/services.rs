@@ -39,7 +39,7 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
 /// instances are read only if the service appears on this page.
 async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
-    let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0))?;
+    let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0, |_| true))?;
     let mut found = Vec::new();
     for (name, tags) in &names {
         if search.matches(name) || tags.iter().any(|tag| search.matches(tag)) {

@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use lictor_core::api::catalog::Check;
 use lictor_core::api::health::{CRITICAL, UNKNOWN, WARNING};
 use lictor_core::causes::{Findings, Report};
+use lictor_core::status::PARTIAL;
 use maud::{Markup, html};
 
 use super::reader::{Failure, Reader};
@@ -26,8 +27,9 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Reads the failing checks and groups them by cause. Live updates watch the checks and some of the affected
-    /// services for changes. `watched` is the maximum number of services to watch.
-    pub(super) async fn take(reader: &Reader<'_>, watched: usize) -> Result<Self, Failure> {
+    /// services for changes. `watched` is the maximum number of services to watch. A failing node affects only the
+    /// services that `includes` accepts.
+    pub(super) async fn take(reader: &Reader<'_>, watched: usize, includes: fn(&str) -> bool) -> Result<Self, Failure> {
         let mut findings = Findings::new(failing(reader).await?);
         // There are too many lookups to watch with blocking queries. Their results rarely change unless the checks
         // change too.
@@ -37,7 +39,7 @@ impl Survey {
             reads.push(unwatched.node(node));
         }
         for found in try_join_all(reads).await.map_err(|failure| reader.note(failure))?.into_iter().flatten() {
-            for service in &found.services {
+            for service in found.services.iter().filter(|service| includes(&service.name)) {
                 findings.add_instance(&found.node.name, &service.id, &service.name);
             }
         }
@@ -58,10 +60,7 @@ impl Survey {
     pub(super) fn caveat(&self) -> Markup {
         html! {
             @if !self.is_complete {
-                p.notice.warn {
-                    "Too many nodes or services are failing for this page to look up all of them. Some services may \
-                     be in a worse state than shown here. A service's own page is always accurate."
-                }
+                p.notice.warn { (PARTIAL) " A service's own page is always accurate." }
             }
         }
     }

@@ -223,6 +223,11 @@ impl Membership {
         self.own_datacenter.agreed()
     }
 
+    /// Returns the known remote datacenters that have no live server.
+    pub(in crate::agent) fn unreachable_datacenters(&self, cx: &Context) -> Vec<&str> {
+        self.wan.iter().flat_map(|wan| wan.unreachable(cx)).collect()
+    }
+
     /// Chooses the ID of a datacenter that this server founds. That is `fresh`, unless one of the founders has an ID.
     pub(in crate::agent) fn found_datacenter(&mut self, cx: &Context, fresh: Uuid) {
         let founders = self.parsed_tags.server_members(&self.gossip).into_iter();
@@ -270,6 +275,11 @@ impl Membership {
                 identity.tags.remove(&tag);
             }
         }
+        // The next leader's schedule depends on the backup report, so only the report's cause yields to the conditions.
+        if let Some(report) = &self.backups {
+            report.add_shortest_to(&mut identity);
+        }
+        crate::status::advertise(&self.conditions, &mut identity);
         if let Some(report) = &self.backups {
             report.add_to(&mut identity);
         }

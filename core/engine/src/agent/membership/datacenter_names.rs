@@ -200,6 +200,12 @@ impl DatacenterNames {
         self.unmet.iter().any(|name| self.bound.contains_key(name))
     }
 
+    /// Returns the previously known datacenters that have not been seen since a restart at least `time` ago.
+    pub(super) fn unmet_for(&self, now: Instant, time: Duration) -> impl Iterator<Item = &str> {
+        let is_late = now.since(self.started) >= time;
+        self.unmet.iter().filter(move |name| is_late && self.bound.contains_key(*name)).map(String::as_str)
+    }
+
     /// Returns whether a member has been reported for wrongly claiming a datacenter's name.
     pub(super) fn is_reported(&self, member: &Member) -> bool {
         self.reported.contains_key(&member.name)

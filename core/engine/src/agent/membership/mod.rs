@@ -150,6 +150,8 @@ pub(super) struct Membership {
     sent_coordinate: Option<(NodeCoordinate, u32)>,
     /// The status of this server's scheduled snapshots, which the server advertises in its gossip tags.
     backups: Option<crate::backup::Report>,
+    /// The problems that this agent advertises in its gossip tags, most important first.
+    pub(super) conditions: Vec<crate::status::Condition>,
 }
 
 /// Creates the gossip state for the LAN pool, with this agent as the only member.
@@ -202,6 +204,7 @@ impl Membership {
             next_refresh: now,
             sent_coordinate: None,
             backups: None,
+            conditions: Vec::new(),
             gossip,
         }
     }

@@ -383,6 +383,17 @@ impl Wan {
         sorted.into_iter().map(|(_, _, name)| name.to_owned()).collect()
     }
 
+    /// Returns the remote datacenters whose servers have all failed, or have not answered since this server restarted.
+    pub(super) fn unreachable(&self, cx: &Context) -> BTreeSet<&str> {
+        let failed = self.pool().filter(|member| member.status() == Status::Failed);
+        let mut names: BTreeSet<&str> = failed.filter_map(|member| self.names.datacenter_of(member)).collect();
+        if !self.former.is_empty() {
+            names.extend(self.names.unmet_for(cx.now, 2 * CHECK_INTERVAL));
+        }
+        names.retain(|name| *name != cx.config.datacenter && self.servers_of(name).is_empty());
+        names
+    }
+
     /// Returns the coordinates of the live servers, grouped by datacenter.
     pub(super) fn places(&self) -> Vec<Datacenter> {
         let mut places: BTreeMap<&str, Vec<NodeCoordinate>> = BTreeMap::new();

@@ -24,7 +24,7 @@ impl Agent {
     }
 
     /// Returns whether this server relies on a replica that has stopped following the primary datacenter.
-    pub(super) fn has_stale_replica(&self) -> bool {
+    pub(in crate::agent) fn has_stale_replica(&self) -> bool {
         self.relies_on_replica() && self.calls.replica_lag.is_stale(&self.cx.config, self.store.replicated_index())
     }
 
@@ -81,7 +81,7 @@ impl Agent {
     }
 
     /// Returns the status of replication with its effect on local tokens, or `None` if this server is not the leader.
-    pub(super) fn replication_status(&self) -> Option<Replication> {
+    pub(in crate::agent) fn replication_status(&self) -> Option<Replication> {
         let mut status = self.leadership.token_replication(self.cx.now)?;
         if status.source.is_none() && self.relies_on_replica() {
             status.error = Some("the replica is frozen, because the leader has no acl.tokens.replication".to_owned());

@@ -1,0 +1,151 @@
+//! The problems that one agent can have, and their encoding in a gossip tag.
+
+use crate::gossip::{Identity, Tags};
+
+/// The name of the tag. Its value is a comma-separated list. Each item is the letter of a [`Kind`], in uppercase for a
+/// failure, followed by the detail. The encoding is terse because all tags of a member must fit in 512 bytes.
+const TAG: &str = "lictor_warn";
+
+/// The urgency of a problem. The most urgent level sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Level {
+    /// The problem makes the datacenter count as degraded.
+    Failing,
+    /// The problem does not affect the datacenter's verdict.
+    Warning,
+}
+
+impl Level {
+    /// Returns the level's lowercase name.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Failing => "failing",
+            Self::Warning => "warning",
+        }
+    }
+
+    pub(super) const fn failing_if(is_failing: bool) -> Self {
+        if is_failing { Self::Failing } else { Self::Warning }
+    }
+}
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $letter:literal, $name:literal, $subject:literal;)+) => {
+        /// The type of a problem.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Kind {
+            $($(#[$doc])* $kind,)+
+        }
+
+        impl Kind {
+            /// Returns the stable identifier for JSON output.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$kind => $name,)+ }
+            }
+
+            /// Returns the title of the affected feature.
+            #[must_use]
+            pub const fn subject(self) -> &'static str {
+                match self { $(Self::$kind => $subject,)+ }
+            }
+
+            const fn letter(self) -> char {
+                match self { $(Self::$kind => $letter,)+ }
+            }
+
+            const fn of_letter(letter: char) -> Option<Self> {
+                match letter { $($letter => Some(Self::$kind),)+ _ => None }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// The agent has recently refused an agent of another cluster.
+    OtherCluster = 'f', "other-cluster", "Another cluster";
+    /// The certificate for connections between agents expires soon or has expired.
+    CertificateExpiry = 'c', "certificate-expiry", "Certificate";
+    /// The separate certificate for HTTPS expires soon or has expired.
+    HttpsExpiry = 'h', "https-certificate-expiry", "HTTPS certificate";
+    /// The CA certificate expires soon or has expired.
+    CaExpiry = 'a', "ca-expiry", "CA certificate";
+    /// A peer refuses the agent's certificate.
+    CertificateRefused = 'r', "certificate-refused", "Refused certificate";
+    /// The agent refuses a peer's certificate.
+    PeerRefused = 'p', "peer-certificate-refused", "Refused peer";
+    /// No server has answered the last `auto_encrypt` request with a certificate.
+    AutoEncrypt = 'e', "auto-encrypt", "Automatic certificate";
+    /// The ACL replica does not follow the primary datacenter.
+    Replication = 't', "acl-replication", "ACL replication";
+    /// Scheduled snapshots fail.
+    Backup = 'b', "backup", "Backups";
+    /// The newest scheduled snapshot is too old.
+    BackupOverdue = 'o', "backup-overdue", "Overdue backup";
+    /// The audit log cannot be written.
+    Audit = 'u', "audit", "Audit log";
+    /// No server of a remote datacenter is alive.
+    Datacenter = 'd', "datacenter-unreachable", "Remote datacenter";
+    /// The audit log cannot be rotated.
+    AuditRotation = 'g', "audit-rotation", "Audit log rotation";
+    /// The audit log has dropped records.
+    AuditLoss = 'l', "audit-loss", "Lost audit records";
+    /// The servers reject the agent's registrations.
+    CatalogSync = 's', "catalog-sync", "Registrations";
+}
+
+/// A current problem of one agent. The most important conditions sort first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Condition {
+    /// The urgency.
+    pub level: Level,
+    /// The type.
+    pub kind: Kind,
+    /// A certificate's expiry in Unix seconds, a datacenter's name, or an empty string.
+    pub(crate) detail: String,
+}
+
+impl Condition {
+    pub(crate) const fn new(level: Level, kind: Kind) -> Self {
+        Self { level, kind, detail: String::new() }
+    }
+
+    /// Returns the conditions that a member advertises. Skips the kinds of later releases.
+    pub(super) fn of_tags(tags: &Tags) -> impl Iterator<Item = Self> {
+        tags.get(TAG).into_iter().flat_map(|tag| tag.split(',')).filter_map(|item| {
+            let mut chars = item.chars();
+            let letter = chars.next()?;
+            let kind = Kind::of_letter(letter.to_ascii_lowercase())?;
+            Some(Self { level: Level::failing_if(letter.is_ascii_uppercase()), kind, detail: chars.collect() })
+        })
+    }
+
+    fn encode(&self) -> String {
+        let letter = self.kind.letter();
+        let letter = if self.level == Level::Failing { letter.to_ascii_uppercase() } else { letter };
+        format!("{letter}{}", self.detail.replace(',', ""))
+    }
+}
+
+/// Adds sorted conditions to a member's tags. If space is short, drops details and then conditions, starting with the
+/// least important.
+pub(crate) fn advertise(conditions: &[Condition], identity: &mut Identity) {
+    let mut items: Vec<String> = conditions.iter().map(Condition::encode).collect();
+    while !items.is_empty() {
+        identity.tags.insert(TAG.to_owned(), items.join(","));
+        if identity.check().is_ok() {
+            return;
+        }
+        if let Some(item) = items.iter_mut().rfind(|item| item.len() > 1) {
+            item.truncate(1);
+        } else {
+            items.pop();
+        }
+        items.dedup();
+    }
+    identity.tags.remove(TAG);
+}

@@ -1,0 +1,86 @@
+//! The facts that only the driver knows, and the conditions that follow from them.
+
+use super::condition::{Condition, Kind, Level};
+use crate::time::Duration;
+
+/// The remaining validity below which a certificate causes a warning.
+const WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
+
+/// The remaining validity below which a long-lived certificate counts as failing.
+const FAILING_PERIOD: Duration = Duration::from_hours(7 * 24);
+
+/// The validity period of a certificate, in time since 1970. The period that ends first sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Validity {
+    /// The expiry.
+    pub not_after: Duration,
+    not_before: Duration,
+}
+
+impl Validity {
+    /// Creates a period.
+    #[must_use]
+    pub const fn new(not_before: Duration, not_after: Duration) -> Self {
+        Self { not_after, not_before }
+    }
+
+    fn level(self, time_of_day: Duration) -> Option<Level> {
+        let left = self.not_after.saturating_sub(time_of_day);
+        // A short-lived certificate that is renewed on time must not degrade the cluster.
+        let failing = FAILING_PERIOD.min(self.not_after.saturating_sub(self.not_before) / 10);
+        (left <= WARNING_PERIOD).then_some(Level::failing_if(left <= failing))
+    }
+}
+
+/// The state of the parts of an agent that the driver owns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The wall-clock time of the inspection.
+    pub time_of_day: Duration,
+    /// The validity of `cert_file` for connections between agents.
+    pub certificate: Option<Validity>,
+    /// The validity of the certificate for HTTPS, if that is a different one.
+    pub https_certificate: Option<Validity>,
+    /// The validity of the trusted CA.
+    pub ca: Option<Validity>,
+    /// Whether a peer refuses this agent's certificate.
+    pub is_refused: bool,
+    /// Whether this agent refuses a peer's certificate.
+    pub refuses_peer: bool,
+    /// The remaining validity of the `auto_encrypt` certificate, if the last request for a new one failed.
+    pub unrenewed: Option<Duration>,
+    /// Whether the audit log cannot be written.
+    pub is_audit_failing: bool,
+    /// Whether the audit log cannot be rotated.
+    pub is_audit_rotation_failing: bool,
+    /// The number of audit records that were dropped since the start.
+    pub lost_audit_records: u64,
+}
+
+impl Inspection {
+    /// Returns the problems that the inspection shows.
+    #[must_use]
+    pub fn conditions(&self) -> Vec<Condition> {
+        let certificates = [
+            (Kind::CertificateExpiry, self.certificate),
+            (Kind::HttpsExpiry, self.https_certificate),
+            (Kind::CaExpiry, self.ca),
+        ];
+        let expiring = certificates.into_iter().filter_map(|(kind, validity)| {
+            let level = validity?.level(self.time_of_day)?;
+            Some(Condition { level, kind, detail: validity?.not_after.as_secs().to_string() })
+        });
+        let others = [
+            (self.is_refused, Level::Failing, Kind::CertificateRefused),
+            (self.refuses_peer, Level::Failing, Kind::PeerRefused),
+            (self.unrenewed.is_some(), Level::failing_if(self.unrenewed == Some(Duration::ZERO)), Kind::AutoEncrypt),
+            (self.is_audit_failing, Level::Failing, Kind::Audit),
+            (self.is_audit_rotation_failing, Level::Warning, Kind::AuditRotation),
+            (self.lost_audit_records > 0, Level::Warning, Kind::AuditLoss),
+        ];
+        let others = others.into_iter().filter(|(holds, ..)| *holds);
+        expiring.chain(others.map(|(_, level, kind)| Condition::new(level, kind))).collect()
+    }
+}

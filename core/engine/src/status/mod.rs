@@ -1,0 +1,20 @@
+//! The warnings, counts and wording that `lictor status`, the web UI, the log and the metrics share.
+//!
+//! The driver periodically reports an [`Inspection`] of its certificates and its audit log. The agent adds what it
+//! knows itself, and gossips the resulting [`Condition`]s in one tag. [`Observations`] turns the tags of all members
+//! into [`Warning`]s. Any agent can therefore explain a failure that has cut the connections to the servers.
+
+mod backups;
+mod condition;
+mod inspection;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod warnings;
+
+pub use backups::Backups;
+pub(crate) use condition::advertise;
+pub use condition::{Condition, Kind, Level};
+pub use inspection::{Inspection, Validity};
+pub use summary::{Counts, FILTERED, PARTIAL, describe_writes, first_names};
+pub use warnings::{Observations, Warning, headline};

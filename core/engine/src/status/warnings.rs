@@ -1,0 +1,200 @@
+//! Combines the conditions of all agents into one list of warnings, and words them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::backups::Backups;
+use super::condition::{Condition, Kind, Level};
+use super::summary::first_names;
+use crate::backup::{self, Report};
+use crate::gossip::Tags;
+use crate::time::Duration;
+
+/// One problem, which several agents may share.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Warning {
+    /// The urgency.
+    pub level: Level,
+    /// The type.
+    pub kind: Kind,
+    /// The agents that report the problem. The list is empty for a problem of the whole datacenter.
+    pub nodes: Vec<String>,
+    /// The problem, with its cause or remedy. The text may quote other agents, so it must be escaped for display.
+    pub text: String,
+}
+
+/// Returns the sentence that says why the datacenter counts as degraded, or `None` if no warning is a failure.
+#[must_use]
+pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
+    Some(match warnings.iter().find(|warning| warning.level == Level::Failing)?.kind {
+        Kind::OtherCluster => "Agents of another cluster were refused.",
+        Kind::CertificateExpiry | Kind::HttpsExpiry | Kind::CaExpiry => "A certificate must be replaced now.",
+        Kind::CertificateRefused | Kind::PeerRefused => "A certificate is refused.",
+        Kind::AutoEncrypt => "A client agent has no certificate.",
+        Kind::Replication => "ACL replication is failing.",
+        Kind::Backup | Kind::BackupOverdue => "Scheduled snapshots are not being saved.",
+        Kind::Audit | Kind::AuditRotation | Kind::AuditLoss => "An audit log is failing.",
+        Kind::Datacenter => "A datacenter is unreachable.",
+        Kind::CatalogSync => "Registrations are rejected.",
+    })
+}
+
+/// The answers from which warnings are derived. The caller adds whatever its token may read.
+#[derive(Debug, Default)]
+pub struct Observations {
+    time_of_day: Duration,
+    /// The gossiped conditions of live members, each with the member's name.
+    advertised: BTreeSet<(Condition, String)>,
+    /// The warnings whose cause is known. Each replaces the gossiped condition, which has no room for a cause.
+    explained: Vec<Warning>,
+    backups: Option<Backups>,
+}
+
+impl Observations {
+    /// Creates an empty set of observations at a wall-clock time.
+    #[must_use]
+    pub fn new(time_of_day: Duration) -> Self {
+        Self { time_of_day, ..Self::default() }
+    }
+
+    /// Adds a member of the LAN pool, with all of its tags.
+    pub fn add_member(&mut self, name: &str, is_alive: bool, tags: &Tags) {
+        if is_alive {
+            self.advertised.extend(Condition::of_tags(tags).map(|condition| (condition, name.to_owned())));
+        }
+        if let Some(report) = tags.get(backup::TAG).and_then(|tag| Report::parse(tag)) {
+            self.backups.get_or_insert_default().add(name, is_alive, report, self.time_of_day);
+        }
+    }
+
+    /// Adds the `Stats` of `/v1/agent/self`. `name` is the queried agent's name.
+    pub fn add_statistics(&mut self, name: &str, stats: &BTreeMap<String, BTreeMap<String, String>>) {
+        let stat = |section: &str, key: &str| stats.get(section)?.get(key);
+        let mut add =
+            |level, kind, text| self.explained.push(Warning { level, kind, nodes: vec![name.to_owned()], text });
+        for refusal in (1..).map_while(|number| stat("cluster", &format!("refusal_{number}"))) {
+            add(Level::Failing, Kind::OtherCluster, refusal.clone());
+        }
+        if let Some(cause) = stat("audit", "failure") {
+            add(Level::Failing, Kind::Audit, format!("This agent's audit log is failing: {cause}"));
+        }
+        if let Some(cause) = stat("audit", "rotation_failure") {
+            add(Level::Warning, Kind::AuditRotation, format!("This agent's audit log keeps growing: {cause}"));
+        }
+        if let Some(lost) = stat("audit", "lost").filter(|lost| *lost != "0") {
+            let text = format!("Number of records that this agent's audit log has lost since startup: {lost}");
+            add(Level::Warning, Kind::AuditLoss, text);
+        }
+        if let Some(cause) = stat("catalog", "sync_failure") {
+            add(Level::Warning, Kind::CatalogSync, format!("This agent is out of sync with the catalog: {cause}"));
+        }
+    }
+
+    /// Adds the error that the leader reports for ACL replication. `source` is empty if the leader names no datacenter.
+    pub fn add_replication_failure(&mut self, source: &str, cause: &str) {
+        let source =
+            if source.is_empty() { "the primary datacenter".to_owned() } else { format!("datacenter {source}") };
+        let text = format!("This datacenter is failing to replicate ACL tokens from {source}: {cause}");
+        self.explained.push(Warning { level: Level::Failing, kind: Kind::Replication, nodes: Vec::new(), text });
+    }
+
+    /// Returns the state of scheduled snapshots, or `None` if no server saves them.
+    #[must_use]
+    pub const fn backups(&self) -> Option<&Backups> {
+        self.backups.as_ref()
+    }
+
+    /// Returns the warnings, most important first.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        // Agents share a warning if its text is the same for each of them.
+        let mut groups: BTreeMap<(Level, String), (&Condition, Vec<String>)> = BTreeMap::new();
+        for (condition, node) in &self.advertised {
+            let explains = |it: &Warning| it.kind == condition.kind && (it.nodes.is_empty() || it.nodes.contains(node));
+            if !self.explained.iter().any(explains) {
+                let key = (condition.level, condition.describe("", self.time_of_day));
+                groups.entry(key).or_insert_with(|| (condition, Vec::new())).1.push(node.clone());
+            }
+        }
+        let mut groups: Vec<_> = groups.into_values().collect();
+        groups.sort();
+        let mut warnings = self.explained.clone();
+        for (condition, mut nodes) in groups {
+            nodes.sort();
+            let text = condition.describe(&first_names(&nodes), self.time_of_day);
+            warnings.push(Warning { level: condition.level, kind: condition.kind, nodes, text });
+        }
+        if let Some(backups) = &self.backups {
+            for (server, cause) in &backups.failures {
+                let text = format!("Scheduled snapshots are failing on {server}: {cause}");
+                warnings.push(Warning { level: Level::Failing, kind: Kind::Backup, nodes: vec![server.clone()], text });
+            }
+            if let Some(level) = backups.overdue() {
+                let text = Condition::new(level, Kind::BackupOverdue).describe("the leader", self.time_of_day);
+                warnings.push(Warning { level, kind: Kind::BackupOverdue, nodes: Vec::new(), text });
+            }
+        }
+        warnings.sort_by_key(|warning| (warning.level, warning.kind));
+        warnings
+    }
+}
+
+impl Condition {
+    /// Returns the remaining validity of the certificate that this condition is about, if there is one.
+    #[must_use]
+    pub fn time_left(&self, time_of_day: Duration) -> Option<Duration> {
+        let expiry = self.detail.parse().ok().filter(|_| self.kind != Kind::Datacenter)?;
+        Some(Duration::from_secs(expiry).saturating_sub(time_of_day))
+    }
+
+    /// Describes the problem and its remedy. `who` names the agents that have the problem.
+    #[must_use]
+    pub fn describe(&self, who: &str, time_of_day: Duration) -> String {
+        const ASK: &str = "Run `lictor status` there for details.";
+        let expiry = |what: &str, setting: &str| {
+            let when =
+                self.time_left(time_of_day).map_or_else(|| "expires soon or has expired".to_owned(), describe_expiry);
+            format!("The {what} of {who} {when}. Replace {setting} and reload.")
+        };
+        match self.kind {
+            Kind::OtherCluster => format!("An agent of another cluster was refused by {who}. {ASK}"),
+            Kind::CertificateExpiry => expiry("TLS certificate", "cert_file"),
+            Kind::HttpsExpiry => expiry("HTTPS certificate", "tls.https.cert_file"),
+            Kind::CaExpiry => expiry("CA certificate", "ca_file"),
+            Kind::CertificateRefused => {
+                format!("The TLS certificate of {who} is refused by a peer. Check its CA, its names and the clocks.")
+            }
+            Kind::PeerRefused => format!("A peer's TLS certificate is refused by {who}. The log there names the peer."),
+            Kind::AutoEncrypt => format!("No server issues a certificate to {who}. The log there gives the reason."),
+            Kind::Replication => {
+                format!(
+                    "The ACL replica on {who} does not follow the primary datacenter. Check acl.tokens.replication."
+                )
+            }
+            Kind::Backup => format!("Scheduled snapshots are failing on {who}."),
+            Kind::BackupOverdue => format!("The next scheduled snapshot is overdue. Check backup.directory on {who}."),
+            Kind::Audit => format!("The audit log is failing on {who}. {ASK}"),
+            Kind::AuditRotation => format!("The audit log cannot be rotated on {who}. {ASK}"),
+            Kind::AuditLoss => format!("The audit log has lost records on {who}. {ASK}"),
+            Kind::Datacenter => {
+                let name = if self.detail.is_empty() {
+                    "A datacenter".to_owned()
+                } else {
+                    format!("Datacenter {}", self.detail)
+                };
+                format!("{name} is unreachable from {who}. Run `lictor members -wan` there to list its servers.")
+            }
+            Kind::CatalogSync => format!("The servers reject the registrations of {who}. {ASK}"),
+        }
+    }
+}
+
+/// Describes the remaining validity in coarse units, so that the text rarely changes.
+fn describe_expiry(left: Duration) -> String {
+    let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
+    match units.into_iter().find(|(seconds, _)| left.as_secs() >= 2 * seconds) {
+        Some((seconds, unit)) => format!("expires in {} {unit}", left.as_secs() / seconds),
+        None if left.is_zero() => "has expired".to_owned(),
+        None => "expires within 2 minutes".to_owned(),
+    }
+}

@@ -1,0 +1,67 @@
+//! Reads and renders the overview's warnings about certificates, backups, audit logs and other datacenters.
+
+use std::time::UNIX_EPOCH;
+
+use lictor_api::Process as _;
+use lictor_core::api::agent::MemberStatus;
+use lictor_core::api::{Response, acl, agent};
+use lictor_core::status::{Level, Observations, Warning};
+use maud::{Markup, html};
+
+use super::health::Status;
+use super::reader::Reader;
+use super::widgets::clip;
+
+/// The display limit for a warning's text, in bytes.
+const TEXT_BYTES: usize = 1 << 10;
+
+/// Returns the warnings that the token may see, and whether the datacenter's members could be listed. No blocking query
+/// covers this data, so an open page shows changes at its next long poll.
+pub(super) async fn read(reader: &Reader<'_>) -> (Vec<Warning>, bool) {
+    // These calls may be denied or blocked, which must not make the page count as failed.
+    let optional = Reader::new(reader.visitor);
+    let ui = reader.visitor.ui;
+    let mut seen = Observations::new(UNIX_EPOCH.elapsed().unwrap_or_default());
+    let mut has_members = false;
+    if reader.visitor.is_local() {
+        let (members, own) =
+            tokio::join!(optional.members(false), optional.read_optional(agent::Request::AgentInfo.into()));
+        has_members = members.is_ok();
+        for member in members.unwrap_or_default() {
+            seen.add_member(&member.name, member.status == MemberStatus::Alive, &member.tags);
+        }
+        if let Ok(Response::AgentInfo(mut own)) = own {
+            for (name, section) in ui.hooks.statistics() {
+                own.stats.insert(name, serde_json::from_value(section).unwrap_or_default());
+            }
+            seen.add_statistics(&own.member.name, &own.stats);
+        }
+    }
+    if ui.acl_datacenter.as_ref().is_some_and(|primary| *primary != reader.place.datacenter)
+        && let Ok(Response::TokenReplication(status)) = optional.read_optional(acl::Request::Replication.into()).await
+        && let Some(cause) = &status.error
+    {
+        seen.add_replication_failure(status.source.as_deref().unwrap_or_default(), cause);
+    }
+    (seen.warnings(), has_members)
+}
+
+/// Renders a warning as an item of a list of causes.
+pub(super) fn row(warning: &Warning) -> Markup {
+    let (status, word) =
+        if warning.level == Level::Failing { (Status::Critical, "Failing") } else { (Status::Warning, "Warning") };
+    let text = clip(&warning.text, TEXT_BYTES);
+    html! {
+        li.(status.class()) {
+            span.badge.(status.class()) { span.icon.(status.class()) aria-hidden="true" {} " " span.word { (word) } }
+            div.subject { strong { (warning.kind.subject()) } }
+            div.why {
+                p {
+                    @for (position, part) in text.split('`').enumerate() {
+                        @if position % 2 == 1 { code { (part) } } @else { (part) }
+                    }
+                }
+            }
+        }
+    }
+}

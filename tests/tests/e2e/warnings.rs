@@ -1,0 +1,120 @@
+//! Tests that a server's problems show in its metrics, and in `lictor status` and the overview of another agent.
+
+use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
+
+use lictor_tests::agent::Signal;
+use lictor_tests::cluster::{client, joining, server_of};
+use lictor_tests::{Agent, until};
+use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
+use serde_json::{Value, json};
+
+use super::acl::{ROOT, ask, configured};
+use super::audit::{PROMETHEUS, lictor, metric, wait_for_status};
+use super::tls::Authority;
+
+const FAST_WAN: &str = r#"-hcl=gossip_wan { probe_interval = "300ms" probe_timeout = "200ms" suspicion_mult = 2 }"#;
+
+fn start(options: Vec<String>, more: &[&str]) -> Agent {
+    let more = more.iter().chain(&["-ui", PROMETHEUS]).map(|option| (*option).to_owned());
+    Agent::start(&options.into_iter().chain(more).collect::<Vec<_>>())
+}
+
+/// Waits until both `lictor status` and the overview contain `text`.
+fn wait_for_both(agent: &Agent, datacenter: &str, text: &str) {
+    wait_for_status(agent, text);
+    let page = format!("/ui/{datacenter}/overview");
+    until(&format!("the overview says {text:?}"), || agent.get(&page).text().contains(text).then_some(()));
+}
+
+fn wait_for_metric(agent: &Agent, name: &str, value: f64) {
+    until(name, || (metric(agent, name) == Some(value)).then_some(()));
+}
+
+/// Writes a server certificate that was issued a year ago, and is valid for `days` days from then.
+fn issue(authority: &Authority, days: u64) {
+    let read = |name| fs::read_to_string(authority.path(name)).unwrap();
+    let ca_key = KeyPair::from_pem(&read("consul-agent-ca-key.pem")).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&read("consul-agent-ca.pem"), ca_key).unwrap();
+    let mut params = CertificateParams::new(["server.dc1.consul".to_owned()]).unwrap();
+    params.not_before = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap() - Duration::from_hours(24 * 365);
+    params.not_after = params.not_before + Duration::from_hours(24 * days + 1);
+    let key = KeyPair::generate().unwrap();
+    fs::write(authority.path("own.pem"), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+    fs::write(authority.path("own-key.pem"), key.serialize_pem()).unwrap();
+}
+
+#[test]
+fn expiring_and_refused_certificate_shows_until_it_is_replaced() {
+    let authority = Authority::new();
+    let directory = authority.path("");
+    authority.run(&["cert", "create", "-client"]);
+    issue(&authority, 364);
+    let verify = json!({ "verify_incoming": true, "verify_server_hostname": true });
+    let server = start(server_of(1, "s1", &directory), &[&authority.config("s.json", "own", &verify)]);
+    let config = authority.config("c.json", "dc1-client-consul-0", &verify);
+    let other = start(joining(client("c1", &directory), &server), &[&config]);
+    wait_for_metric(&other, r#"lictor_tls_refused{certificate="peer"}"#, 1.0);
+    wait_for_metric(&server, r#"lictor_tls_expiry_seconds{certificate="agent"}"#, 0.0);
+    wait_for_both(&server, "dc1", "The TLS certificate of s1 has expired.");
+    wait_for_both(&server, "dc1", "TLS certificate is refused by c1.");
+    wait_for_status(&server, "dc1: DEGRADED. A certificate must be replaced now.");
+
+    issue(&authority, 385);
+    assert!(lictor(&server, &["validate", &authority.text("s.json")]).1.contains("expires in 20 days"));
+    server.signal(Signal::HUP);
+    wait_for_both(&other, "dc1", "The TLS certificate of s1 expires in 20 days.");
+    wait_for_status(&other, "dc1: HEALTHY");
+    until("the expiry is logged", || server.output().contains("of this agent expires in 20 days").then_some(()));
+}
+
+#[test]
+fn failing_audit_log_and_counts_agree_at_another_agent() {
+    let directory = tempfile::tempdir().unwrap();
+    let logs = directory.path().join("logs");
+    let audit = format!(r#"-hcl=audit {{ enabled = true sink "a" {{ path = "{}/a.json" }} }}"#, logs.display());
+    let server = start(server_of(1, "s1", directory.path()), &[&audit]);
+    server.wait_for_catalog("");
+    let other = start(joining(client("c1", directory.path()), &server), &[]);
+    other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "pay", "Check": {"TTL": "1h"}}"#);
+    for text in ["The audit log is failing on s1.", " 1 down", "1 service"] {
+        wait_for_both(&other, "dc1", text);
+    }
+    wait_for_both(&server, "dc1", "audit log is failing: cannot open");
+    let (is_healthy, shown) = lictor(&other, &["status", "-format=json"]);
+    let shown: Value = serde_json::from_str(&shown).unwrap();
+    assert!(!is_healthy && shown["Warnings"][0]["Kind"] == "audit" && shown["ServiceStates"]["down"] == 1, "{shown}");
+    fs::create_dir(logs).unwrap();
+    wait_for_status(&other, "dc1: HEALTHY");
+}
+
+#[test]
+fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let with_acl = |options, tokens: Value| {
+        let acl = json!({ "enabled": true, "enable_token_replication": true, "tokens": tokens });
+        configured(directory, options, &json!({ "primary_datacenter": "dc1", "acl": acl }))
+    };
+    let wan = ["-serf-wan-port=0", FAST_WAN];
+    let primary = start(with_acl(server_of(1, "p", directory), json!({ "initial_management": ROOT })), &wan);
+    let join = format!("-retry-join-wan=127.0.0.1:{}", primary.get("/v1/agent/members?wan").json()[0]["Port"]);
+    let options = with_acl(server_of(1, "s", directory), json!({ "replication": ROOT }));
+    let secondary = start(options, &[&wan[..], &[&join, "-datacenter=dc2"]].concat());
+    let other = start(with_acl(joining(client("c1", directory), &primary), json!({})), &[]);
+    until("a local token is created", || {
+        (ask(&secondary, ROOT, "PUT", "/v1/acl/token", r#"{"Local": true}"#).status == 200).then_some(())
+    });
+    wait_for_status(&secondary, "dc2: HEALTHY");
+
+    assert_eq!(ask(&secondary, ROOT, "PUT", "/v1/agent/token/replication", r#"{"Token": ""}"#).status, 200);
+    wait_for_both(&secondary, "dc2", "the replica is frozen");
+    wait_for_status(&secondary, "dc2: DEGRADED. ACL replication is failing.");
+    wait_for_metric(&secondary, "lictor_acl_replication_failing", 1.0);
+
+    secondary.end(Signal::KILL);
+    wait_for_both(&other, "dc1", "Datacenter dc2 is unreachable from p.");
+    wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 1.0);
+    assert!(lictor(&primary, &["force-leave", "s.dc2"]).0);
+    wait_for_metric(&primary, "lictor_wan_unreachable_datacenters", 0.0);
+}
