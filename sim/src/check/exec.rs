@@ -6,10 +6,12 @@
 //! - A job is not reported as successful if a targeted agent did not run it.
 //! - A command can write only a bounded amount of output that is neither stored nor received by the user.
 //!
-//! [`intent`] checks which commands may start, [`deadline`] checks timeouts, and [`outages`] checks health-gated
-//! rollouts. [`interference`] covers restores, rollbacks and other clients.
+//! [`intent`] checks which commands may start, [`deadline`] checks timeouts, and [`outages`] and [`gated`] check
+//! health-gated rollouts. [`interference`] covers restores, rollbacks and other clients.
 
+pub(crate) mod buffers;
 pub(crate) mod deadline;
+pub(crate) mod gated;
 pub(crate) mod intent;
 pub(crate) mod interference;
 pub(crate) mod outages;
@@ -370,7 +372,7 @@ impl Jobs {
     }
 
     /// Checks that the summary lists each target once. A target must be marked as succeeded if and only if it reported
-    /// exit code 0.
+    /// exit code 0, unless its service turned unhealthy during a health-gated rollout.
     fn check_results(&self, job: u64, summary: &Summary) -> CheckOutcome {
         let results = summary.results.iter().map(|result| &result.node);
         let listed: Vec<&String> = results.chain(summary.skipped.iter().map(|skipped| &skipped.node)).collect();
@@ -378,10 +380,12 @@ impl Jobs {
             let count = listed.iter().filter(|listed| **listed == node).count();
             require!(count == 1, "exec/summary-complete", [], "the summary lists the target {node} {count} times");
         }
+        let is_gated = self.intents.get(&job).is_some_and(|intent| intent.max_unhealthy.is_some());
         for result in &summary.results {
+            let is_unhealthy = is_gated && result.status == NodeStatus::Unhealthy;
             let code = self.received.get(&Run { job, node: result.node.clone() }).and_then(|received| received.code);
             require!(
-                result.code == code && (result.status == NodeStatus::Succeeded) == (code == Some(0)),
+                result.code == code && (result.status == NodeStatus::Succeeded) == (code == Some(0) && !is_unhealthy),
                 "exec/summary-results",
                 [],
                 "the summary has the result {result:?}, but the node reported the exit code {code:?}"

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::Executors;
 use super::callers::Caller;
 use crate::check::CheckOutcome;
+use crate::check::exec::gated::SERVICE;
 use crate::check::exec::intent::{Intent, PARAMETER, args_of};
 use crate::check::exec::{Run, command_of};
 use crate::kernel::World;
@@ -30,10 +31,6 @@ pub(super) const RESTRICTED: &str = "restart-all";
 const UNDEFINED: &str = "reboot";
 /// The timeout in the definition of [`RESTRICTED`].
 const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The name of the service that rollouts restart. It starts with `many-` because the simulated ACLs require that prefix
-/// for services defined in configuration files.
-const SERVICE: &str = "many-app";
 
 /// The address of the service's health check.
 pub(super) const CHECK_ADDRESS: &str = "exec.app:80";
@@ -75,6 +72,7 @@ counts! {
 pub(super) struct Draft {
     pub(super) command: CommandSpec,
     pub(super) options: Options,
+    pub(super) min_healthy_time: Duration,
     pub(super) intent: Intent,
 }
 
@@ -133,7 +131,7 @@ impl Draft {
     /// Creates a job that runs a shell command with the given options.
     fn shell(job: u64, options: Options) -> Self {
         let intent = Intent { is_for_some_nodes: !options.node.is_empty(), ..Intent::default() };
-        Self { command: command_of(job), options, intent }
+        Self { command: command_of(job), options, min_healthy_time: Duration::ZERO, intent }
     }
 
     /// Randomly adds a timeout, a health gate and a named command to a job.
@@ -157,6 +155,7 @@ impl Draft {
         options.wait_healthy = Some(Duration::from_secs(*rng.pick(&[4, 8])));
         options.max_parallel = *rng.pick(&[None, Some(1), Some(2)]);
         options.max_failures = *rng.pick(&[0, 0, 1, 2]);
+        self.min_healthy_time = Duration::from_millis(*rng.pick(&[0, 0, 0, 1_500]));
         self.intent.max_unhealthy = Some(options.max_parallel.unwrap_or(1) + options.max_failures);
     }
 
@@ -190,6 +189,12 @@ impl Executors {
             Some(_) if has_access_control && rng.one_in(8) => draft.smuggle(),
             Some(_) => draft.add_controls(rng, job, has_access_control),
             None => {}
+        }
+        if let Some(max_unhealthy) = draft.intent.max_unhealthy {
+            self.gated.begin(job, max_unhealthy);
+        }
+        if self.controls.is_some() {
+            self.maybe_crash(world);
         }
         draft
     }

@@ -32,7 +32,9 @@ use serde::{Deserialize, Serialize};
 use super::timers::Timers;
 use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
 use crate::check::exec::Jobs;
+use crate::check::exec::buffers::Collected;
 use crate::check::exec::deadline::Deadline;
+use crate::check::exec::gated::GatedRollouts;
 use crate::check::exec::intent::SOME_NODES;
 use crate::check::exec::interference::{check_keys_removed, is_undisturbed, is_valid_reason, may_be_denied};
 use crate::check::exec::outages::Outages;
@@ -52,9 +54,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The interval between attempts to create the ACL tokens that the simulated users still lack.
 const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The size to which an agent raises a smaller `inbox_bytes`.
-const MIN_INBOX_BYTES: usize = 64 << 10;
 
 /// The maximum number of concurrent jobs.
 const MAX_JOBS: usize = 3;
@@ -166,6 +165,9 @@ pub struct Executors {
     /// still fire before the agent learns that the command has exited.
     deadlines: BTreeMap<(usize, RunId), Deadline>,
     outages: Outages,
+    /// The time until which each host's instance is down for a reason other than a command.
+    crashes: BTreeMap<usize, Instant>,
+    gated: GatedRollouts,
     /// Maps node names to hosts. Includes every name that has ever been in use.
     hosts: BTreeMap<String, usize>,
 }
@@ -318,12 +320,13 @@ impl Workload for Executors {
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, open: OpenCall, answer: Answer) -> CheckOutcome {
         let Some((job, request)) = self.asked.remove(&id) else { return Ok(()) };
         let Answer::Reply(reply) = answer else {
             self.timers.set(world, Duration::from_millis(1), Step::Refused(job, request));
             return Ok(());
         };
+        self.gated.handle_reply(job, &open.call.request, &reply);
         match &reply {
             Ok(Response::Collected(pieces)) => {
                 self.counts.collected += pieces.iter().map(|piece| piece.output.len() as u64).sum::<u64>();
@@ -427,6 +430,8 @@ impl Executors {
             control_counts: ControlCounts::default(),
             deadlines: BTreeMap::new(),
             outages: Outages::default(),
+            crashes: BTreeMap::new(),
+            gated: GatedRollouts::default(),
             hosts: BTreeMap::new(),
         })
     }
@@ -458,7 +463,7 @@ impl Executors {
             return Ok(());
         }
         let job = self.jobs.create();
-        let Draft { command, options, intent } = self.draw_job(world, job, options);
+        let Draft { command, options, min_healthy_time, intent } = self.draw_job(world, job, options);
         log_event!(
             world,
             event_log::Kind::Client,
@@ -469,6 +474,7 @@ impl Executors {
         self.control_counts.forbidden += u64::from(intent.is_forbidden);
         *self.jobs.intent(job) = intent;
         let machine = Coordinator::new(command, options)
+            .and_then(|machine| machine.with_min_healthy_time(min_healthy_time))
             .map_err(|why| violation!("exec/job-accepted", [], "job {job} was rejected: {why}"))?;
         let is_slow = self.rng.one_in(4);
         let executor = Executor {
@@ -510,7 +516,7 @@ impl Executors {
         {
             let host = executor.host;
             match output {
-                Output::Request { id, call } => self.ask_for_job(world, job, host, id, *call),
+                Output::Request { id, call } => self.ask_for_job(world, job, host, id, *call)?,
                 Output::Cancel(id) => self.forget_for_job(world, job, id),
                 Output::Event(event) => self.queue_job_event(world, job, event)?,
             }
@@ -547,6 +553,7 @@ impl Executors {
 
     /// Delivers an event to a job's user, or queues it until the user resumes reading.
     fn queue_job_event(&mut self, world: &mut World, job: u64, event: CoordinatorEvent) -> CheckOutcome {
+        self.gated.handle_event(world.now(), job, &event);
         let Self { rng, open, jobs, .. } = self;
         if let CoordinatorEvent::Session(session) = &event {
             jobs.session_created(job, *session);
@@ -576,10 +583,11 @@ impl Executors {
         Ok(())
     }
 
-    fn ask_for_job(&mut self, world: &mut World, job: u64, host: usize, id: RequestId, mut call: Call) {
+    fn ask_for_job(&mut self, world: &mut World, job: u64, host: usize, id: RequestId, mut call: Call) -> CheckOutcome {
         if let Request::Event(event::Request::Fire(event)) = &call.request
             && event.node_filter.starts_with('^')
         {
+            self.gated.check_batch(world, job, &batch_of(event))?;
             self.jobs.intent(job).started.get_or_insert_default().extend(batch_of(event));
         }
         self.intercept(world, job, &mut call.request);
@@ -588,6 +596,7 @@ impl Executors {
             Some(number) => drop(self.asked.insert(number, (job, id))),
             None => self.timers.set(world, Duration::from_millis(5), Step::Refused(job, id)),
         }
+        Ok(())
     }
 
     fn forget_for_job(&mut self, world: &mut World, job: u64, id: RequestId) {
@@ -634,25 +643,6 @@ impl Executors {
         self.jobs
             .handle_event(job, event, &world.record.model)
             .map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"))
-    }
-}
-
-/// A checker that verifies that each agent's buffered job output stays within the size limit.
-#[derive(Debug)]
-struct Collected;
-
-impl Checker for Collected {
-    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        let Some(agent) = world.agent(host) else { return Ok(()) };
-        let held = agent.collector().holds().max().unwrap_or(0);
-        require!(
-            held <= world.hosts[host].config.exec.inbox_bytes.max(MIN_INBOX_BYTES),
-            "exec/bounded-buffer",
-            [Host(host)],
-            "{} is buffering {held} bytes of a job's output, which exceeds the buffer limit",
-            name(host)
-        );
-        Ok(())
     }
 }
 

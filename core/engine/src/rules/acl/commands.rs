@@ -17,6 +17,17 @@ pub const NAMED_EVENT_PREFIX: &str = "_lictor-run:";
 /// The session name prefix for jobs that run a named command. The command's name follows the prefix.
 pub const NAMED_SESSION_PREFIX: &str = "Remote Exec command ";
 
+/// Returns the key under a job prefix that a health-gated rollout of `service` locks.
+pub(crate) fn rollout_lock(prefix: &str, service: &str) -> String {
+    let separator = if prefix.is_empty() || prefix.ends_with('/') { "" } else { "/" };
+    format!("{prefix}{separator}rollouts/{}/lock", service.to_lowercase())
+}
+
+/// Returns the service's name if `key` is the [`rollout_lock`] under the default prefix, which all rollouts share.
+pub(crate) fn service_of_rollout_lock(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key.strip_prefix(b"_rexec/rollouts/")?.strip_suffix(b"/lock")?).ok()
+}
+
 /// Extracts `NAME` from a key or key prefix that starts with `_rexec/named/NAME/`. Such keys belong to the named
 /// command `NAME`.
 pub(crate) fn command_of_key(key: &[u8]) -> Option<&[u8]> {

@@ -25,7 +25,7 @@ pub enum NodeStatus {
     CouldNotStart,
     /// The agent terminated the command at its timeout.
     TimedOut,
-    /// The command exited with 0, but the service did not become healthy.
+    /// The command exited with 0, but the service did not become healthy or did not stay healthy.
     Unhealthy,
     /// The node takes part in remote execution, but did not acknowledge the job.
     Silent,

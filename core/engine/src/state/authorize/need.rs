@@ -1,7 +1,7 @@
 //! Maps each request to the permission that it needs, and checks that permission for `authorize`.
 
 use super::catalog::{Judge, Verdict, require};
-use super::exec::{command_of_new_session, rule_for_event, rule_for_key, runs_command_of};
+use super::exec::{command_of_new_session, may_lock_rollout, rule_for_event, rule_for_key, runs_command_of};
 use crate::api::acl::Permission;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::{
@@ -40,6 +40,8 @@ pub(crate) enum Need<'a> {
     ReadKey(&'a [u8]),
     /// Permission to write this key.
     WriteKey(&'a [u8]),
+    /// Permission to lock this key with this session, without storing data.
+    LockKey(&'a [u8], &'a str),
     /// Permission to write every key with this prefix.
     WriteKeysBelow(&'a [u8]),
     /// Permission to list the keys with this prefix.
@@ -181,7 +183,8 @@ impl<'a> Need<'a> {
             Self::ReadAgent => require(authority.agent_access(here) >= Access::Read, || rule("agent", here, "read")),
             Self::WriteAgent => require(authority.agent_access(here) >= Access::Write, || rule("agent", here, "write")),
             Self::ReadKey(key) => require(authority.may_read_key(key), || rule("key", key, "read")),
-            Self::WriteKey(key) => require(authority.may_write_key(key), || rule_for_key(key)),
+            Self::LockKey(key, session) if may_lock_rollout(authority, store, key, session) => Ok(()),
+            Self::WriteKey(key) | Self::LockKey(key, _) => require(authority.may_write_key(key), || rule_for_key(key)),
             Self::ListKeys(prefix) => require(authority.may_list_keys(prefix), || rule("key_prefix", prefix, "list")),
             Self::ReadAnyKeyBelow(prefix) => {
                 Need::ListKeys(prefix).check(authority, store, here)?;
@@ -307,6 +310,9 @@ fn of_kv(request: &kv::Request) -> Need<'_> {
         kv::Request::Page { page, .. } => Need::ListKeys(&page.prefix),
         kv::Request::PutWithTtl(put) => Need::WriteKey(&put.key),
         kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. } => Need::ListKeys(prefix),
+        kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Acquire(session) } if value.is_empty() => {
+            Need::LockKey(key, session)
+        }
         // Acquiring and releasing a lock writes the key.
         kv::Request::Put { key, .. } | kv::Request::Delete { key, .. } => Need::WriteKey(key),
         kv::Request::DeleteTree { prefix } => Need::WriteKeysBelow(prefix),

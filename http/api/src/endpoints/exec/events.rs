@@ -123,7 +123,7 @@ fn result_json(result: &NodeResult) -> Value {
 }
 
 fn skipped_json(skipped: &Skipped) -> Value {
-    json!({ "Node": skipped.node, "Reason": skipped.reason.name(), "Detail": skipped.reason.to_string() })
+    json!({ "Node": skipped.node, "Reason": skipped.reason.name(), "Detail": skipped.detail() })
 }
 
 fn seconds(time: Duration) -> f64 {

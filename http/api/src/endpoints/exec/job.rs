@@ -71,6 +71,14 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
     Ok((command, options))
 }
 
+/// Parses the field `MinHealthyTime` of a job, which [`Options`] does not hold. Fails if the time is invalid or negative.
+pub fn read_min_healthy_time(body: &Bytes) -> Result<Duration, Refusal> {
+    let nanos = decoded(body, |fields| fields.nanos("MinHealthyTime"))?;
+    u64::try_from(nanos)
+        .map(Duration::from_nanos)
+        .map_err(|_| Refusal::bad_request("MinHealthyTime must not be negative"))
+}
+
 fn job_fields(fields: &Fields<'_>) -> JobFields {
     let text_or = |name: &str, default: &str| {
         if fields.has(name) { fields.text(name) } else { default.to_owned() }

@@ -5,4 +5,4 @@ mod job;
 pub(crate) mod output;
 
 pub use events::{EventWriter, outcome_json, outcome_name, summary_json};
-pub use job::{describe, read};
+pub use job::{describe, read, read_min_healthy_time};

@@ -101,7 +101,10 @@ impl Observer {
         let datacenter =
             options.datacenter.clone().filter(|_| !matches!(call.request, Request::Agent(_) | Request::Exec(_)));
         same!(RULE, (&call.token, &call.datacenter), (&options.token, &datacenter), "the scope of {purpose:?}");
-        if let Request::Kv(kv::Request::Put { value, .. }) = &call.request {
+        if let Request::Kv(kv::Request::Put { value, .. }) = &call.request
+            && *purpose == Purpose::WriteJob
+        {
+            same!(RULE, self.sent.contains(&Purpose::Lock), options.wait_healthy.is_some(), "the service's lock");
             let job = Spec::decode(value).map(|job| (job.order, job.wait));
             same!(RULE, job, Ok((case.command.clone(), options.wait)), "the job");
         }

@@ -45,6 +45,7 @@ impl Trouble {
             Purpose::Services(String::new()),
             Purpose::FindServer,
             Purpose::CreateSession,
+            Purpose::Lock,
             Purpose::OpenInbox,
             Purpose::WriteJob,
             Purpose::Fire(Vec::new()),
@@ -53,7 +54,7 @@ impl Trouble {
             Purpose::Destroy,
             Purpose::DeleteKeys,
         ];
-        let often = [Purpose::List, Purpose::Read(String::new()), Purpose::Collect];
+        let often = [Purpose::List, Purpose::Read(String::new()), Purpose::Collect, Purpose::Health];
         let (purpose, after) =
             if rng.one_in(2) { (rng.pick(&once).clone(), 0) } else { (rng.pick(&often).clone(), rng.below(4)) };
         let reply = match rng.below(9) {
@@ -139,6 +140,7 @@ impl<'a> Mock<'a> {
     pub(super) fn ready_at(&self, pending: &Pending, is_latest: bool) -> Instant {
         let blocks = match &pending.request {
             Request::Kv(kv::Request::Keys { read, .. }) => read.index == self.index,
+            Request::Health(health::Request::Service { read, .. }) => read.index > Index(0),
             Request::Exec(exec::Request::Collect { wait, .. }) => {
                 is_latest && *wait == Some(BLOCK) && self.pieces.is_empty()
             }
@@ -223,7 +225,7 @@ impl<'a> Mock<'a> {
         let case = self.case;
         match (&pending.forced, &pending.purpose) {
             (Some(Reply::Nothing), Purpose::List) => return Reply::Listing(self.index.prev(), Vec::new()),
-            (Some(Reply::Nothing), Purpose::FindServer | Purpose::WriteJob | Purpose::Read(..)) => {
+            (Some(Reply::Nothing), Purpose::FindServer | Purpose::Lock | Purpose::WriteJob | Purpose::Read(..)) => {
                 return Reply::Nothing;
             }
             (Some(Reply::Nothing) | None, _) => {}
@@ -305,7 +307,9 @@ pub(super) fn render(case: &Case, purpose: &Purpose, reply: &Reply) -> Answer {
     };
     Ok(match (reply, purpose) {
         (&Reply::Error { is_transient }, _) => return Err(RequestError { text: ERROR.to_owned(), is_transient }),
-        (Reply::Unexpected, Purpose::Read(..)) | (Reply::Nothing, Purpose::WriteJob) => Response::Done(false),
+        (Reply::Unexpected, Purpose::Read(..)) | (Reply::Nothing, Purpose::Lock | Purpose::WriteJob) => {
+            Response::Done(false)
+        }
         (Reply::Nothing, Purpose::FindServer) => Response::HealthOf(Read::new(Vec::new())),
         (Reply::Nothing | Reply::Unexpected, _) => Response::KvEntries(Read::new(Vec::new())),
         (Reply::Listing(index, keys), _) => {
@@ -352,6 +356,10 @@ fn result(case: &Case, purpose: &Purpose) -> Response {
         Purpose::Selection => Response::HealthOf(Read::new(
             selected().filter_map(|(name, node)| Some(instance(name, node.tag?))).collect(),
         )),
+        Purpose::Health => Response::HealthOf(Read {
+            meta: ReadMeta { index: Index(1), ..ReadMeta::default() },
+            value: case.nodes.iter().filter_map(|(name, node)| Some(instance(name, node.tag?))).collect(),
+        }),
         Purpose::Services(name) => {
             let own = case.nodes[name].tag.map(|tag| service(SERVICE, tag));
             let services = own.into_iter().chain([service("cache", "blue")]).collect();

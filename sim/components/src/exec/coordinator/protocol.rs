@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lictor_core::api::exec::{Inbox, Piece};
-use lictor_core::api::{Request, agent, catalog, event, exec, health, kv, session};
+use lictor_core::api::{Consistency, Request, agent, catalog, event, exec, health, kv, session};
 use lictor_core::exec::coordinator::NodeStatus;
 use lictor_core::id::{Index, PeerId};
 use lictor_core::time::Duration;
@@ -34,6 +34,9 @@ pub(super) enum Purpose {
     Services(String),
     FindServer,
     CreateSession,
+    Lock,
+    /// A read of the service's health during a rollout.
+    Health,
     OpenInbox,
     WriteJob,
     Fire(Vec<String>),
@@ -93,6 +96,9 @@ impl Purpose {
             Request::Agent(agent::Request::Members { wan: false }) if !case.is_remote() => Self::Members,
             Request::Health(health::Request::State { .. }) if case.is_remote() => Self::Members,
             Request::Health(health::Request::Service { name, .. }) if name == "consul" => Self::FindServer,
+            Request::Health(health::Request::Service { read, .. }) if read.consistency == Consistency::Consistent => {
+                Self::Health
+            }
             Request::Health(health::Request::Service { passing: false, filter, .. })
             | Request::Catalog(catalog::Request::Nodes { filter, .. })
                 if filter.node_meta == case.options.node_meta && case.options.filter.is_empty() =>
@@ -108,6 +114,7 @@ impl Purpose {
             Request::Exec(exec::Request::Collect { .. }) => Self::Collect,
             Request::Exec(exec::Request::Close { .. }) => Self::CloseInbox,
             Request::Kv(kv::Request::Put { key, .. }) if *key == case.key("job") => Self::WriteJob,
+            Request::Kv(kv::Request::Put { key, .. }) if key.ends_with(b"/rollouts/web/lock") => Self::Lock,
             Request::Kv(kv::Request::Keys { prefix, .. }) if *prefix == case.key("") => Self::List,
             Request::Kv(kv::Request::DeleteTree { prefix }) if *prefix == case.key("") => Self::DeleteKeys,
             Request::Kv(kv::Request::Get { key, .. }) => {

@@ -18,6 +18,9 @@ impl Coordinator {
             .filter(|(name, started_at)| now >= self.deadline_of(name, *started_at))
             .map(|(name, _)| name.clone())
             .collect();
+        if !silent.is_empty() {
+            self.refresh_health(now);
+        }
         for node in silent {
             if self.rollout.as_mut().is_some_and(|rollout| rollout.give_up(&node)) {
                 self.notify(CoordinatorEvent::Stopped { node });
@@ -34,13 +37,27 @@ impl Coordinator {
         since + if self.nodes.has_acknowledged(name) { 2 * self.options.wait } else { self.options.wait }
     }
 
+    /// Updates the rollout after a node has reported its exit code.
+    pub(super) fn handle_node_end(&mut self, now: Instant, node: String, success: bool) {
+        let Some(rollout) = &mut self.rollout else { return };
+        if success && let Some(watch) = &mut self.health {
+            watch.guard.handle_success(now, &node, rollout);
+        } else if rollout.handle_end(&node, success) {
+            self.notify(CoordinatorEvent::Stopped { node });
+        }
+        self.refresh_health(now);
+    }
+
+    /// Fills the free slots of a rollout. A health-gated rollout does so only when it has just read the service's health.
     pub(super) fn start_next_nodes(&mut self, now: Instant) {
-        loop {
-            let Some(rollout) = &mut self.rollout else { return };
-            let nodes = rollout.next_batch(now);
-            if nodes.is_empty() {
-                return;
-            }
+        if let (Some(rollout), None) = (&mut self.rollout, &self.health) {
+            let batches = rollout.next_batches(now, |_| true);
+            self.start_batches(now, batches);
+        }
+    }
+
+    pub(super) fn start_batches(&mut self, now: Instant, batches: Vec<Vec<String>>) {
+        for nodes in batches {
             self.quiet_since = now;
             self.fire(nodes);
         }
@@ -64,7 +81,7 @@ impl Coordinator {
         match &self.rollout {
             Some(rollout) => {
                 let silent = rollout.running().map(|(name, started_at)| self.deadline_of(name, started_at)).min();
-                silent.unwrap_or_else(|| self.quiet_end())
+                silent.unwrap_or_else(|| if rollout.is_over() { self.quiet_end() } else { Instant::NEVER })
             }
             None => self.quiet_end(),
         }
@@ -131,6 +148,9 @@ impl Coordinator {
         }
         let stopped = summary.not_started.iter().filter(silent);
         summary.skipped.extend(stopped.map(|node| Skipped::new(node, SkipReason::RolloutStopped)));
+        if let Some(watch) = &self.health {
+            watch.guard.amend(&mut summary);
+        }
         summary.results.sort_by(|a, b| a.node.cmp(&b.node));
         summary.skipped.sort_by(|a, b| a.node.cmp(&b.node));
         let success = summary.is_success() && summary.failures().next().is_none();

@@ -94,14 +94,15 @@ pub enum CoordinatorEvent {
     },
     /// An agent has reported the details of its result. [`Ended`](Self::Ended) follows immediately.
     Reported(NodeResult),
-    /// The command has ended on a node. This is the last event for that node.
+    /// The command has ended on a node. Only [`Stopped`](Self::Stopped) can follow for that node. If its service does
+    /// not stay healthy, the summary lists the node as failed despite the code 0.
     Ended {
         /// The name of the node.
         node: String,
         /// The exit code, which is 0 for success and -1 if the command was killed.
         code: i32,
     },
-    /// The rollout has stopped because a node failed or timed out.
+    /// The rollout has stopped because a node failed, timed out, or turned unhealthy after it had succeeded.
     Stopped {
         /// The name of the node.
         node: String,

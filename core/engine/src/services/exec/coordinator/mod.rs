@@ -10,10 +10,11 @@
 //! 1. Look up the agent's name and datacenter, and the nodes that are expected to respond (`expected.rs`).
 //! 2. Create a session with a TTL and the behaviour `delete`, so that the job's keys are deleted with the session. The
 //!    session belongs to the agent's node, or to a server if the job runs in a remote datacenter. It is renewed until
-//!    the job ends.
+//!    the job ends. A health-gated rollout locks its service with the session (`service_lock.rs`).
 //! 3. Write the job to a key that the session locks, and give the servers a moment to replicate it. If the agent can
 //!    collect output over the direct stream, the job specifies an inbox on that agent (`collecting.rs`).
 //! 4. Fire an event (`announcement.rs`) that announces the job, either to all agents or in batches (`rollout.rs`).
+//!    With a health gate, the health of the whole service decides which nodes start (`health_guard.rs`).
 //! 5. Watch the job's keys, and read and report new ones (`nodes.rs`).
 //! 6. Finish when all expected nodes have finished. If other nodes may still respond, finish after an idle timeout,
 //!    which doubles while any node is known to be running the command.
@@ -27,6 +28,8 @@ mod collecting;
 mod completion;
 mod event;
 mod expected;
+mod health_guard;
+mod health_watch;
 mod lines;
 mod nodes;
 mod options;
@@ -34,6 +37,7 @@ mod requests;
 mod results;
 mod rollout;
 mod selection;
+mod service_lock;
 #[cfg(test)]
 mod tests;
 
@@ -56,11 +60,14 @@ use cleanup::Cleanup;
 use collecting::Collecting;
 pub use event::{Answer, CoordinatorEvent, Outcome, Output, RequestError, RequestId, Summary};
 use expected::{Expected, Lookup, LookupRequest};
+use health_guard::HealthGuard;
+use health_watch::HealthWatch;
 pub use lines::Lines;
 use nodes::{KeyToRead, Nodes};
 pub use options::{Canary, DEFAULT_HEALTH_WAIT, DEFAULT_WAIT, DEFAULT_WAIT_REPL, LONGEST_WAIT, Options, OptionsError};
 pub use results::{NodeResult, SkipReason, Skipped};
 use rollout::{Rollout, exact_match_pattern};
+use service_lock::LockScope;
 
 /// The interval between session renewals.
 const RENEW_INTERVAL: Duration = Duration::from_millis(7500);
@@ -84,7 +91,10 @@ enum Purpose {
     /// Finds a server in the remote datacenter. The session will be attached to that server.
     FindServer,
     CreateSession,
+    /// Locks the service of a health-gated rollout.
+    Lock(LockScope),
     WriteJob,
+    ReadHealth,
     FireEvent(Vec<String>),
     ListKeys,
     /// Reads a key that appeared in a listing. Only a consistent read can prove that the key has been deleted.
@@ -143,6 +153,9 @@ pub struct Coordinator {
     announcement: Option<Announcement>,
     nodes: Nodes,
     rollout: Option<Rollout>,
+    /// The health of the service, if the job is a health-gated rollout.
+    health: Option<HealthWatch>,
+    min_healthy_time: Duration,
     /// The index to block on in the next listing of the job's keys.
     index: Index,
     has_seen_job: bool,
@@ -193,6 +206,8 @@ impl Coordinator {
             announcement: None,
             nodes: Nodes::default(),
             rollout: None,
+            health: None,
+            min_healthy_time: Duration::ZERO,
             index: Index(0),
             has_seen_job: false,
             fired_at: Instant::ZERO,
@@ -205,6 +220,17 @@ impl Coordinator {
         };
         coordinator.request_from_agent(Purpose::AgentInfo, api::agent::Request::AgentInfo);
         Ok(coordinator)
+    }
+
+    /// Sets how long each node of a health-gated rollout must stay healthy before it counts as finished. The default is
+    /// zero. Call this before the first input.
+    ///
+    /// # Errors
+    /// Fails if `time` exceeds [`LONGEST_WAIT`], or if it is positive and [`Options::wait_healthy`] is not set.
+    pub fn with_min_healthy_time(mut self, time: Duration) -> Result<Self, OptionsError> {
+        self.options.check_min_healthy_time(time)?;
+        self.min_healthy_time = time;
+        Ok(self)
     }
 
     /// Returns the next output for the driver. After creating the coordinator and after each input, call this until it
@@ -220,9 +246,13 @@ impl Coordinator {
         let phase = match &self.phase {
             Phase::Discovering | Phase::Preparing => self.renew_at,
             Phase::Replicating(until) => (*until).min(self.renew_at),
-            Phase::Running if self.is_idle_timer_running() => self.renew_at.min(self.next_end()),
+            Phase::Running if self.is_idle_timer_running() => {
+                self.renew_at.min(self.next_end()).min(self.refresh_health_at())
+            }
             // The idle timeout is suspended while the coordinator waits for a response or for the user.
-            Phase::Running => self.renew_at.min(self.keepalive_at().unwrap_or(Instant::NEVER)),
+            Phase::Running => {
+                self.renew_at.min(self.keepalive_at().unwrap_or(Instant::NEVER)).min(self.refresh_health_at())
+            }
             Phase::Cleanup(cleanup) => cleanup.deadline,
             Phase::Done => return Instant::NEVER,
         };
@@ -319,6 +349,8 @@ impl Coordinator {
                 }
             },
             (Purpose::CreateSession, Response::SessionCreated(id)) => self.handle_session_created(now, id),
+            (Purpose::Lock(scope), Response::Done(is_acquired)) => self.handle_lock(now, scope, is_acquired),
+            (Purpose::ReadHealth, Response::HealthOf(read)) => self.handle_health(now, &read),
             (Purpose::WriteJob, Response::Done(true)) => {
                 self.notify(CoordinatorEvent::JobWritten);
                 self.phase = Phase::Replicating(now + self.options.wait_repl);
@@ -362,6 +394,7 @@ impl Coordinator {
             Purpose::Lookup(subject) => return self.lookup.handle_answer(subject, Err(error.clone())),
             // The job works without the direct stream.
             Purpose::OpenInbox => return self.handle_inbox(now, None),
+            Purpose::Lock(scope) if scope.tolerates(error) => return self.submit_job(),
             Purpose::Collect => return self.handle_collecting_error(now, error),
             _ => {}
         }
@@ -369,6 +402,8 @@ impl Coordinator {
             Purpose::AgentInfo => "Error querying Consul agent",
             Purpose::FindServer => "Failed to create session: Failed to find Consul server in remote datacenter",
             Purpose::CreateSession => "Failed to create session",
+            Purpose::Lock(_) => "Failed to lock the service for the rollout",
+            Purpose::ReadHealth => "Failed to read the health of the service",
             Purpose::WriteJob => "Failed to create job file",
             Purpose::FireEvent(_) => "Failed to fire event",
             Purpose::ListKeys => "Failed to list results",
@@ -387,6 +422,10 @@ impl Coordinator {
             Purpose::RenewSession => !error.is_transient,
             Purpose::ListKeys | Purpose::ReadKey(..) => {
                 let since = *self.failing_since.get_or_insert(now);
+                !error.is_transient || now.since(since) >= TIMEOUT
+            }
+            Purpose::ReadHealth => {
+                let since = self.health.as_mut().map_or(now, |watch| watch.handle_error(now));
                 !error.is_transient || now.since(since) >= TIMEOUT
             }
             _ => true,
@@ -469,6 +508,7 @@ impl Coordinator {
             return;
         }
         self.rollout = addresses_nodes.then(|| Rollout::new(nodes.clone(), &self.options));
+        self.health = HealthGuard::new(&nodes, &self.options, self.min_healthy_time).map(HealthWatch::new);
         self.notify(CoordinatorEvent::Expected { nodes, certain: expected.certain });
         self.expected = expected;
     }
@@ -486,7 +526,9 @@ impl Coordinator {
         let nanos = i64::try_from(JOB_SESSION_TTL.as_nanos()).unwrap_or(i64::MAX);
         let ttl = Ttl { text: crate::duration::format(JOB_SESSION_TTL), nanos };
         let behavior = Behavior::Delete.to_string();
-        let key = NewSession { name, node, checks, behavior, ttl, ..NewSession::default() };
+        // A lock delay would hold up the rollout that repairs a failed one.
+        let lock_delay = if self.health.is_some() { Duration::ZERO } else { api::session::DEFAULT_LOCK_DELAY };
+        let key = NewSession { name, node, checks, lock_delay, behavior, ttl, ..NewSession::default() };
         self.request_in_datacenter(Purpose::CreateSession, api::session::Request::Create(key));
     }
 
@@ -495,6 +537,14 @@ impl Coordinator {
         self.notify(CoordinatorEvent::Session(id));
         self.renew_at = now + RENEW_INTERVAL;
         self.path = Some(path);
+        match self.health {
+            Some(_) => self.request_for(Purpose::Lock(LockScope::Prefix)),
+            None => self.submit_job(),
+        }
+    }
+
+    /// Opens the job's inbox if the agent has that feature, and then writes the job.
+    fn submit_job(&mut self) {
         match self.can_collect {
             true => self.request_for(Purpose::OpenInbox),
             false => self.write_job(None),
@@ -573,10 +623,8 @@ impl Coordinator {
                 _ => None,
             };
             self.notify(event);
-            if let Some((node, success)) = ended
-                && self.rollout.as_mut().is_some_and(|rollout| rollout.handle_end(&node, success))
-            {
-                self.notify(CoordinatorEvent::Stopped { node });
+            if let Some((node, success)) = ended {
+                self.handle_node_end(now, node, success);
             }
         }
     }
@@ -585,6 +633,9 @@ impl Coordinator {
     /// and finishes the job if it is complete.
     fn continue_running(&mut self, now: Instant) {
         self.continue_collecting(now);
+        if now >= self.refresh_health_at() {
+            self.refresh_health(now);
+        }
         if self.undelivered > 0 {
             // Do not fetch more output while events are waiting to be shown to the user. The pending requests add only
             // a little output.

@@ -61,6 +61,9 @@ pub struct Options {
     pub timeout: Option<Duration>,
     /// The maximum time to wait for `service_name` to become healthy. Each node starts to wait when its command ends,
     /// and succeeds only if the service becomes healthy in time. With this option, `max_parallel` defaults to 1.
+    ///
+    /// The rollout also locks the service, starts unhealthy nodes first, and fails nodes that do not stay healthy. It
+    /// starts a healthy node only if at most `max_parallel + max_failures` nodes are unavailable afterwards.
     pub wait_healthy: Option<Duration>,
     /// The number of node failures that a rollout tolerates. A failed canary always stops the rollout.
     pub max_failures: usize,
@@ -179,6 +182,17 @@ impl Options {
         self.check_combination(command).map_err(OptionsError::Invalid)
     }
 
+    pub(super) fn check_min_healthy_time(&self, time: Duration) -> Result<(), OptionsError> {
+        if time > LONGEST_WAIT {
+            return Err(OptionsError::TooLong("min-healthy-time"));
+        }
+        if !time.is_zero() && self.wait_healthy.is_none() {
+            let why = "min-healthy-time has no effect without wait-healthy: add wait-healthy";
+            return Err(OptionsError::Invalid(why.to_owned()));
+        }
+        Ok(())
+    }
+
     fn check_combination(&self, command: &CommandSpec) -> Result<(), String> {
         if !self.service.is_empty() && !self.service_name.is_empty() {
             return Err("the options `service` and `service-name` cannot be combined: use one of them".to_owned());
@@ -244,6 +258,11 @@ impl Options {
             tag_filter: if self.service_name.is_empty() { self.tag.clone() } else { String::new() },
             ..Event::default()
         }
+    }
+
+    /// Returns the maximum number of nodes that run the command concurrently.
+    pub(super) fn parallelism(&self) -> usize {
+        self.max_parallel.or(self.wait_healthy.map(|_| 1)).unwrap_or(usize::MAX)
     }
 
     /// Returns whether the job is a rollout, in which the nodes start in batches.

@@ -37,6 +37,11 @@ impl Coordinator {
                 let Some(request) = self.collect_request() else { return };
                 return self.request_from_agent(purpose, request);
             }
+            Purpose::Lock(scope) => scope.request(path, &self.options.service_name).into(),
+            Purpose::ReadHealth => {
+                let Some(watch) = &self.health else { return };
+                watch.request(&self.options.service_name).into()
+            }
             Purpose::RenewSession => api::session::Request::Renew { id }.into(),
             Purpose::DestroySession => api::session::Request::Destroy { id }.into(),
             Purpose::DeleteKeys => api::kv::Request::DeleteTree { prefix: path.root().into() }.into(),

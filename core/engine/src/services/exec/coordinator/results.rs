@@ -5,6 +5,9 @@ use std::fmt;
 use crate::services::exec::report::NodeStatus;
 use crate::time::Duration;
 
+/// The maximum number of nodes that the explanation of a skipped node names.
+const MAX_BLAMED: usize = 8;
+
 /// The result of a job on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,13 +48,29 @@ pub struct Skipped {
     pub node: String,
     /// The reason why the node was skipped.
     pub reason: SkipReason,
+    /// The text that follows the reason in [`detail`](Self::detail).
+    suffix: String,
 }
 
 impl Skipped {
     /// Creates the record of a skipped node.
     #[must_use]
     pub fn new(node: impl Into<String>, reason: SkipReason) -> Self {
-        Self { node: node.into(), reason }
+        Self { node: node.into(), reason, suffix: String::new() }
+    }
+
+    /// Returns the explanation for users, which names the nodes that blocked a rollout.
+    #[must_use]
+    pub fn detail(&self) -> String {
+        format!("{}{}", self.reason, self.suffix)
+    }
+
+    /// Records that these unavailable nodes kept the node from starting.
+    pub(super) fn blame(&mut self, nodes: &[String]) {
+        let (named, rest) = nodes.split_at(nodes.len().min(MAX_BLAMED));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        self.reason = SkipReason::TooManyUnhealthy;
+        self.suffix = format!(" ({}{more}): repair or deregister them, or raise max-failures", named.join(", "));
     }
 }
 
@@ -73,6 +92,8 @@ pub enum SkipReason {
     NoAnswer,
     /// The rollout stopped before it reached the node.
     RolloutStopped,
+    /// Starting the node would have exceeded the rollout's bound on unhealthy nodes.
+    TooManyUnhealthy,
 }
 
 impl SkipReason {
@@ -87,6 +108,7 @@ impl SkipReason {
             Self::NoAgent => "no agent",
             Self::NoAnswer => "no answer",
             Self::RolloutStopped => "rollout stopped",
+            Self::TooManyUnhealthy => "too many unhealthy",
         }
     }
 }
@@ -101,6 +123,7 @@ impl fmt::Display for SkipReason {
             Self::NoAgent => "the node has no agent in the cluster",
             Self::NoAnswer => "the agent did not respond: it may have remote exec disabled, or may have no ACL token",
             Self::RolloutStopped => "the rollout stopped before it reached this node",
+            Self::TooManyUnhealthy => "too many nodes of the service are unhealthy or have failed",
         })
     }
 }

@@ -18,12 +18,17 @@ pub(super) struct Rollout {
     running: BTreeMap<String, Instant>,
     /// The nodes that timed out and were counted as failed. Their commands may still be running.
     timed_out: BTreeSet<String>,
+    /// The nodes whose commands have succeeded, but that keep their slots until their health is confirmed.
+    held: BTreeSet<String>,
+    /// The nodes whose failures have been counted.
+    failed: BTreeSet<String>,
     /// The maximum number of nodes that run the command concurrently.
     parallel: usize,
     /// The number of canaries that have yet to succeed. The other nodes start only when this number is zero.
     canaries: usize,
     /// The number of canaries that have not been started.
     canaries_waiting: usize,
+    started_canaries: BTreeSet<String>,
     /// The number of additional failures that the rollout can still tolerate.
     tolerated_failures: usize,
     stopped: bool,
@@ -35,35 +40,48 @@ impl Rollout {
         let waiting: VecDeque<String> = nodes.into_iter().collect();
         let canaries = options.canary.map_or(0, |canary: Canary| canary.of(waiting.len()));
         Self {
-            parallel: options.max_parallel.or(options.wait_healthy.map(|_| 1)).unwrap_or(usize::MAX),
+            parallel: options.parallelism(),
             canaries,
             canaries_waiting: canaries,
             waiting,
             running: BTreeMap::new(),
             timed_out: BTreeSet::new(),
+            held: BTreeSet::new(),
+            failed: BTreeSet::new(),
+            started_canaries: BTreeSet::new(),
             tolerated_failures: options.max_failures,
             stopped: false,
             max_name_bytes: NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len()),
         }
     }
 
-    /// Returns the next batch of nodes to start. A batch has only as many nodes as fit in one event, so call this until
-    /// it returns an empty list.
-    pub(super) fn next_batch(&mut self, now: Instant) -> Vec<String> {
+    /// Orders the waiting nodes by `rank`, and then by name.
+    pub(super) fn prioritize<R: Ord>(&mut self, rank: impl Fn(&str) -> R) {
+        self.waiting.make_contiguous().sort_by_cached_key(|name| (rank(name), name.clone()));
+    }
+
+    /// Starts waiting nodes until the slots are full or `admit` refuses a node. Returns one batch for each event.
+    pub(super) fn next_batches(&mut self, now: Instant, mut admit: impl FnMut(&str) -> bool) -> Vec<Vec<String>> {
+        std::iter::repeat_with(|| self.next_batch(now, &mut admit)).take_while(|batch| !batch.is_empty()).collect()
+    }
+
+    /// Starts at most as many nodes as fit in one event.
+    fn next_batch(&mut self, now: Instant, mut admit: impl FnMut(&str) -> bool) -> Vec<String> {
         if self.stopped {
             return Vec::new();
         }
-        let free = self.parallel.saturating_sub(self.running.len());
+        let free = self.parallel.saturating_sub(self.running.len() + self.held.len());
         let allowed = if self.canaries > 0 { free.min(self.canaries_waiting) } else { free };
         let (mut names, mut bytes) = (Vec::new(), 0);
         while names.len() < allowed {
             let Some(name) = self.waiting.front() else { break };
             bytes += quoted(name).len() + 1;
-            if bytes > self.max_name_bytes && !names.is_empty() {
+            if (bytes > self.max_name_bytes && !names.is_empty()) || !admit(name) {
                 break;
             }
             names.extend(self.waiting.pop_front());
         }
+        self.started_canaries.extend(names.iter().take(self.canaries_waiting).cloned());
         self.canaries_waiting = self.canaries_waiting.saturating_sub(names.len());
         self.running.extend(names.iter().map(|name| (name.clone(), now)));
         names
@@ -99,18 +117,33 @@ impl Rollout {
         }
     }
 
+    /// Keeps the slot of a node whose command has ended, until [`handle_end`](Self::handle_end) or [`fail`](Self::fail).
+    pub(super) fn hold(&mut self, name: &str) {
+        self.running.remove(name);
+        self.held.insert(name.to_owned());
+    }
+
     /// Records that the command ended on a node. Returns whether this stops the rollout.
     pub(super) fn handle_end(&mut self, name: &str, success: bool) -> bool {
         let is_counted = self.timed_out.remove(name);
-        if self.running.remove(name).is_none() || is_counted {
+        let had_slot = self.running.remove(name).is_some() || self.held.remove(name);
+        if !had_slot || is_counted {
             return false;
         }
         if success {
             self.canaries = self.canaries.saturating_sub(1);
             return false;
         }
-        // Until all canaries have succeeded, only canaries run, and their failures are never tolerated.
-        if self.canaries == 0 && self.tolerated_failures > 0 {
+        self.fail(name)
+    }
+
+    /// Counts the failure of a node that is not running, at most once. Returns whether this stops the rollout.
+    pub(super) fn fail(&mut self, name: &str) -> bool {
+        self.held.remove(name);
+        if !self.failed.insert(name.to_owned()) {
+            return false;
+        }
+        if !self.started_canaries.contains(name) && self.tolerated_failures > 0 {
             self.tolerated_failures -= 1;
             return false;
         }
@@ -119,9 +152,23 @@ impl Rollout {
         stops_others
     }
 
+    /// Starts no more nodes.
+    pub(super) const fn stop(&mut self) {
+        self.stopped = true;
+    }
+
+    fn is_idle(&self) -> bool {
+        self.running.is_empty() && self.held.is_empty()
+    }
+
+    /// Returns whether nodes are waiting to start although all slots are free.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_idle() && !self.is_over()
+    }
+
     /// Returns whether no node is running and no more will start.
     pub(super) fn is_over(&self) -> bool {
-        self.running.is_empty() && (self.stopped || self.waiting.is_empty())
+        self.is_idle() && (self.stopped || self.waiting.is_empty())
     }
 
     /// Returns the nodes that have not been started.
@@ -168,13 +215,13 @@ mod tests {
     #[test]
     fn rollout_respects_its_limit_and_stops_on_failure() {
         let mut rollout = rollout(5, Some(2), None);
-        assert_eq!(rollout.next_batch(Instant::ZERO), ["node-000", "node-001"]);
-        assert!(rollout.next_batch(Instant::ZERO).is_empty());
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true), ["node-000", "node-001"]);
+        assert!(rollout.next_batch(Instant::ZERO, |_| true).is_empty());
         assert!(!rollout.handle_end("node-001", true));
-        assert_eq!(rollout.next_batch(Instant::ZERO), ["node-002"]);
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true), ["node-002"]);
         assert!(!rollout.handle_end("node-001", false), "it has ended already");
         assert!(rollout.handle_end("node-000", false), "a failure stops");
-        assert!(rollout.next_batch(Instant::ZERO).is_empty() && !rollout.is_over());
+        assert!(rollout.next_batch(Instant::ZERO, |_| true).is_empty() && !rollout.is_over());
         rollout.handle_end("node-002", true);
         assert!(rollout.is_over());
         assert_eq!(rollout.not_started(), ["node-003", "node-004"]);
@@ -185,23 +232,23 @@ mod tests {
         let options =
             Options { wait_healthy: Some(crate::time::Duration::from_secs(1)), max_failures: 1, ..Options::default() };
         let mut rollout = Rollout::new(names(4), &options);
-        assert_eq!(rollout.next_batch(Instant::ZERO), ["node-000"], "a health gate takes one node at a time");
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true), ["node-000"], "a health gate takes one node at a time");
         assert!(!rollout.handle_end("node-000", false));
-        assert_eq!(rollout.next_batch(Instant::ZERO), ["node-001"]);
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true), ["node-001"]);
         assert!(rollout.handle_end("node-001", false) && rollout.is_over());
         let mut rollout = Rollout::new(names(4), &Options { canary: Some(Canary::Nodes(1)), ..options });
-        rollout.next_batch(Instant::ZERO);
+        rollout.next_batch(Instant::ZERO, |_| true);
         assert!(rollout.handle_end("node-000", false));
     }
 
     #[test]
     fn canaries_go_first() {
         let mut rollout = rollout(5, Some(3), Some(Canary::Percent(40)));
-        assert_eq!(rollout.next_batch(Instant::ZERO).len(), 2);
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true).len(), 2);
         rollout.handle_end("node-000", true);
-        assert!(rollout.next_batch(Instant::ZERO).is_empty(), "one is still at work");
+        assert!(rollout.next_batch(Instant::ZERO, |_| true).is_empty(), "one is still at work");
         rollout.handle_end("node-001", true);
-        assert_eq!(rollout.next_batch(Instant::ZERO).len(), 3);
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true).len(), 3);
     }
 
     #[test]
@@ -209,7 +256,7 @@ mod tests {
         let mut rollout = rollout(100, None, None);
         let (mut started_at, mut events) = (Vec::new(), 0);
         loop {
-            let names = rollout.next_batch(Instant::ZERO);
+            let names = rollout.next_batch(Instant::ZERO, |_| true);
             if names.is_empty() {
                 break;
             }
@@ -225,8 +272,8 @@ mod tests {
     fn long_name_gets_a_separate_event() {
         let long = "x".repeat(500);
         let mut rollout = Rollout::new([long.clone(), "y".to_owned()], &Options::default());
-        assert_eq!(rollout.next_batch(Instant::ZERO), [long]);
-        assert_eq!(rollout.next_batch(Instant::ZERO), ["y"]);
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true), [long]);
+        assert_eq!(rollout.next_batch(Instant::ZERO, |_| true), ["y"]);
     }
 
     proptest! {
