@@ -44,6 +44,11 @@ impl LockDelays {
             }
         }
         self.observed = store.visible_index();
+        self.drop_ended(now, store);
+    }
+
+    /// Drops the earliest due timers, as long as the store no longer has their delays.
+    fn drop_ended(&mut self, now: Instant, store: &Store) {
         while let Some((until, delay)) = self.due.first().copied()
             && until <= now
             && !store.has_delay(delay)
@@ -72,6 +77,8 @@ impl LockDelays {
     /// Returns the next command for removing expired lock delays, if one is due. The leader sends these commands one at
     /// a time, because a session may have held a very large number of keys.
     pub(crate) fn poll_command(&mut self, now: Instant, store: &Store) -> Option<Command> {
+        // A timer without a delay must not count as a failed attempt, which would postpone the next command.
+        self.drop_ended(now, store);
         if self.poll_timeout().is_none_or(|due| now < due) {
             return None;
         }
@@ -189,5 +196,16 @@ mod tests {
             panic!("none is over")
         };
         assert_eq!(keys.len(), 20);
+    }
+
+    #[test]
+    fn timer_of_a_replaced_delay_does_not_postpone_the_next_removal() {
+        let (mut store, _) = delayed(1);
+        let mut delays = LockDelays::default();
+        delays.observe(Instant::ZERO, &store);
+        delay_again(&mut store, 1);
+        delays.observe(Instant::from_millis(1_000), &store);
+        assert_eq!(delays.poll_command(Instant::from_millis(15_000), &store), None);
+        assert!(delays.poll_command(Instant::from_millis(16_000), &store).is_some());
     }
 }
