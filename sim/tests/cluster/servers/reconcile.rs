@@ -99,6 +99,20 @@ fn wiped_server_replaces_its_old_id() {
 /// Checks that a wiped server can return at its old address with a new name and ID. The leader must add it as soon as
 /// the old member is marked as failed, without waiting for the next full reconciliation.
 #[test]
+fn wiped_server_that_moves_at_once_is_found_at_its_new_address() {
+    let mut cluster = three_servers(1);
+    cluster.run(SECOND * 5);
+    let (leader, wiped) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.wipe(wiped);
+    cluster.start(expecting_server(wiped, 3));
+    let moved = cluster.move_host(wiped);
+    cluster.join(wiped, leader);
+    cluster.wait_for("the leader uses the new address", SECOND * 20, |cluster| {
+        cluster.leading_agent().raft().members().address(peer_id(wiped)).is_some_and(|known| known.ip() == moved.ip())
+    });
+}
+
+#[test]
 fn renamed_server_takes_over_its_address() {
     let mut cluster = three_servers(1);
     let wiped = cluster.follower();

@@ -196,9 +196,7 @@ impl Reconcile {
             }
             if command.is_none() && change.is_none() {
                 self.reaped.remove(&name);
-                // Keep checking a member that is leaving. If it becomes alive again, it may have to be added to raft,
-                // and gossip reports no event for that transition.
-                if cx.gossip.member(&name).is_some_and(|member| member.status() == Status::Leaving) {
+                if cx.gossip.member(&name).is_some_and(|member| may_need_change_later(member, cx)) {
                     self.due.insert(name);
                 }
                 continue;
@@ -317,6 +315,19 @@ impl Reconcile {
 
 fn servers<'a>(cx: ReconcileContext<'a>) -> impl Iterator<Item = ServerInfo> + 'a {
     ServerInfo::all(cx.gossip, &cx.config.datacenter)
+}
+
+/// Returns whether a member may come to need a membership change without any event from gossip. A leaving member can
+/// become alive again, and a server that has just moved still counts as responsive at its old address.
+fn may_need_change_later(member: &Member, cx: ReconcileContext<'_>) -> bool {
+    let has_moved = |server: ServerInfo| {
+        cx.raft.members.address(server.id).is_some_and(|known| known != server.address) && is_responsive(server.id, cx)
+    };
+    match member.status() {
+        Status::Leaving => true,
+        Status::Alive => ServerInfo::of(member, &cx.config.datacenter).is_some_and(has_moved),
+        Status::Left | Status::Failed => false,
+    }
 }
 
 /// Returns whether a server's log rules out its membership. A server from before a recovery decides that itself.
