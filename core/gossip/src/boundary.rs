@@ -183,7 +183,7 @@ impl Gossip {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Identity, Options, Transmit};
+    use crate::{Encryption, Identity, Key, KeyOperation, Keyring, Options, Transmit};
     use lictor_base::rng::Rng;
 
     fn address(n: u16) -> SocketAddr {
@@ -240,5 +240,24 @@ mod tests {
         run(&mut all, 300);
         assert_eq!(all[4].poll_refusal().unwrap().tags["pool"], "b");
         assert_eq!(all.each_ref().map(Gossip::live), [3, 3, 2, 2, 3]);
+    }
+
+    #[test]
+    fn keyring_change_does_not_reach_another_pool_at_a_reused_address() {
+        let key = |byte| Key::new(&[byte; 16]).unwrap();
+        let encrypted = |n: u16, pool| {
+            let mut gossip = member(n, true);
+            let keyring = Keyring::new([key(1)]).unwrap();
+            gossip.encrypt(Encryption { keyring, verify_incoming: true, verify_outgoing: true }, [n as u8; 32]);
+            enter(&mut gossip, pool);
+            gossip
+        };
+        let mut all = [1, 2, 3].map(|n| encrypted(n, "a"));
+        all[0].join(Instant::ZERO, [address(2), address(3)]);
+        run(&mut all, 5);
+        all[2] = encrypted(3, "b");
+        all[0].query_keys(all[0].now, KeyOperation::Install(key(2))).unwrap();
+        run(&mut all, 2);
+        assert_eq!(all.each_ref().map(|gossip| gossip.encryption().unwrap().keyring.keys().len()), [2, 2, 1]);
     }
 }

@@ -138,6 +138,7 @@ impl Gossip {
     pub(super) fn send_secret(&mut self, to: SocketAddr, by_stream: bool, message: &Message) {
         let limit = if by_stream { MAX_STREAM_BYTES } else { self.options.datagram_bytes };
         let mut packer = self.sealer.packer(limit, true);
+        self.boundary.label(&mut packer, to);
         if !packer.push(&packet::encode(message)) {
             self.counters.overflowed += 1;
             return;
