@@ -84,7 +84,9 @@ impl Results {
 /// Runs the `test` command and returns its exit code.
 pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
-    fs::create_dir_all(&args.output).map_err(|why| format!("cannot create {}: {why}", args.output.display()))?;
+    for folder in args.junit.iter().filter_map(|path| path.parent()).chain([args.output.as_path()]) {
+        fs::create_dir_all(folder).map_err(|why| format!("cannot create {}: {why}", folder.display()))?;
+    }
     if let Some(path) = &args.junit {
         // Fail before the runs start if the file cannot be written.
         write(path, "")?;

@@ -30,7 +30,7 @@ fn program_output_is_escaped_in_every_report() {
         return;
     }
     let script = r#"while curl -sf -X PUT -d "$0" {addr}/v1/kv/%3Cscript%3E; do sleep 0.2; done; printf '\n\033[2J\001\377%s\n' "$0"; exit 1"#;
-    let options = ["--copies=1", "--json", "--junit=report.xml", "--", "sh", "-c", script, MARKUP];
+    let options = ["--copies=1", "--json", "--junit=new/report.xml", "--", "sh", "-c", script, MARKUP];
     let failed = start_plan(r#"{ "election-errors": "all" }"#, &options).finish();
     let json: Value = serde_json::from_str(&failed.expect(1, "gave-up").out).unwrap();
     assert_eq!((&json["verdict"], &json["runs"][0]["rule"]), (&"failed".into(), &"gave-up".into()));
@@ -38,7 +38,7 @@ fn program_output_is_escaped_in_every_report() {
     assert_eq!(json["failure"]["story"].as_array().unwrap().last().unwrap(), &shown);
     let page = failed.read("replay-0.html");
     assert!(!page.contains("<script") && page.contains("&lt;script&gt;alert(1)"), "{page}");
-    let parse = "import xml.etree.ElementTree as x; print(x.parse('report.xml').find('*/testcase/failure').text)";
+    let parse = "import xml.etree.ElementTree as x; print(x.parse('new/report.xml').find('*/testcase/failure').text)";
     let parsed =
         Command::new("python3").args(["-X", "utf8", "-c", parse]).current_dir(&failed.folder).output().unwrap();
     assert!(String::from_utf8_lossy(&parsed.stdout).contains(&shown), "{parsed:?}");
