@@ -178,3 +178,13 @@ fn tokens(text: &str) -> Vec<Range<usize>> {
     }
     found
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_with_an_at_sign_is_masked_completely() {
+        assert_eq!(redact("GET http://app:p@ss@db/a@b", &[]), "GET http://app:***@db/a@b");
+    }
+}

@@ -67,8 +67,8 @@ fn leader_accepts_writes_after_its_disk_was_full_in_a_new_segment() {
 }
 
 /// Writes until the followers' disks are full, or only one of them. Then restarts the leader and a full follower without
-/// the third server, and reads a key.
-fn read_after_restart_with_full_disk(are_both_full: bool) -> Reply {
+/// the third server.
+fn restarted_with_full_disk(are_both_full: bool) -> Cluster {
     let mut cluster = servers_with_small_segments(3);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     cluster.put("a", "1").unwrap();
@@ -81,18 +81,30 @@ fn read_after_restart_with_full_disk(are_both_full: bool) -> Reply {
     cluster.power_on(leader);
     cluster.power_on(follower);
     cluster.run(SECOND * 10);
+    cluster
+}
+
+fn read_at_follower(cluster: &mut Cluster) -> Reply {
+    let (follower, _) = cluster.agents().find(|(_, agent)| !agent.raft().is_leader()).unwrap();
     cluster.ask(follower, get("a", Consistency::Consistent))
 }
 
 #[test]
 fn new_leader_with_a_committed_log_serves_reads_despite_full_disks() {
-    assert_eq!(value(&read_after_restart_with_full_disk(false)).as_deref(), Some("1"));
+    assert_eq!(value(&read_at_follower(&mut restarted_with_full_disk(false))).as_deref(), Some("1"));
 }
 
 #[test]
 fn new_leader_with_undecided_entries_names_the_full_disks() {
-    let error = read_after_restart_with_full_disk(true).unwrap_err();
+    let error = read_at_follower(&mut restarted_with_full_disk(true)).unwrap_err();
     assert!(matches!(error, Error::CannotCommit { is_in_log: false, .. }), "{error}");
+}
+
+#[test]
+fn new_leader_with_undecided_entries_steps_aside_for_a_quorum_of_full_followers() {
+    let mut cluster = restarted_with_full_disk(true);
+    cluster.power_on((1..=3).find(|host| !cluster.is_running(*host)).unwrap());
+    cluster.wait_for("reads work again", SECOND * 60, |cluster| read_at_follower(cluster).is_ok());
 }
 
 #[test]

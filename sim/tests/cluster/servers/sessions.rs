@@ -121,6 +121,22 @@ fn new_leader_restarts_session_timers() {
 }
 
 #[test]
+fn session_timers_wait_until_a_new_leader_can_serve_renewals() {
+    let mut cluster = three_servers(4);
+    let id = begin(&mut cluster, 1, wanted(Duration::ZERO));
+    cluster.run(SECOND);
+    cluster.power_off(cluster.leader().unwrap());
+    assert!(cluster.run_until(SECOND * 10, |cluster| cluster.agents().any(|(_, agent)| agent.raft().is_leader())));
+    // The new leader's first entry takes 15 of the session's 20 seconds to commit.
+    let (follower, _) = cluster.agents().find(|(_, agent)| !agent.raft().is_leader()).unwrap();
+    cluster.delay_disk(follower, SECOND * 15);
+    cluster.run(SECOND);
+    cluster.delay_disk(follower, Duration::ZERO);
+    cluster.run(SECOND * 25);
+    assert!(renew(&mut cluster, follower, id).is_ok());
+}
+
+#[test]
 fn deposed_leader_does_not_renew_sessions() {
     let mut cluster = three_servers(5);
     let id = begin(&mut cluster, 1, wanted(Duration::ZERO));

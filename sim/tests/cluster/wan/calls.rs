@@ -76,6 +76,40 @@ fn blocked_query_wakes_across_datacenters() {
 }
 
 #[test]
+fn wait_time_gets_its_jitter_only_once_across_datacenters() {
+    let mut cluster = joined_datacenters(2, |_| {});
+    assert_eq!(cluster.put_at(14, "k", "1"), DONE);
+    let Ok(Response::KvEntries(read)) = cluster.ask_in(4, "dc2", get("k", Consistency::Default)) else { panic!() };
+    let read = ReadOptions { index: read.meta.index, wait: Some(SECOND * 32), ..ReadOptions::default() };
+    let query = kv::Request::Get { key: "k".into(), read };
+    let calls: Vec<CallId> = (0..20).map(|_| cluster.call_in(4, "dc2", query.clone())).collect();
+    cluster.run(SECOND * 34 + SECOND / 10);
+    for call in calls {
+        assert_eq!(value(&cluster.take_reply(call).expect("the wait time is over").1).as_deref(), Some("1"));
+    }
+}
+
+#[test]
+fn restarted_server_does_not_pass_on_a_write_again() {
+    let mut cluster = joined_datacenters(2, |_| {});
+    cluster.record_messages();
+    assert_eq!(cluster.ask_in(4, "dc2", put("k", "1")), DONE);
+    let is_write = |body: &Body| matches!(body, Body::Forward(it) if it.call.request == put("k", "1").into());
+    let mut sent = cluster.take_messages().into_iter().map(|(_, envelope)| envelope);
+    let envelope = sent.rfind(|it| it.from == peer_id(4) && is_write(&it.body)).unwrap();
+    assert_eq!(cluster.put_at(14, "k", "2"), DONE);
+
+    let server = (1..=3).find(|n| peer_id(*n) == envelope.to).unwrap();
+    cluster.restart(server);
+    cluster.wait_for("the server reaches dc2", SECOND * 30, |cluster| {
+        cluster.ask_in(server, "dc2", get("k", Consistency::Default)).is_ok()
+    });
+    cluster.input(server, Input::Message(envelope));
+    cluster.run(SECOND * 2);
+    assert_eq!(value(&cluster.ask(14, get("k", Consistency::Default))).as_deref(), Some("2"));
+}
+
+#[test]
 fn unreachable_datacenter_is_reported_in_time() {
     let mut cluster = joined_datacenters(3, |_| {});
     assert_eq!(cluster.put_at(14, "k", "1"), DONE);

@@ -311,4 +311,10 @@ mod tests {
     fn datacenter_id_format_matches_version_1() {
         state_file::assert_same::<DatacenterId>(include_str!("../../../samples/state-1/datacenter.txt"));
     }
+
+    #[test]
+    fn exactly_one_of_two_proposed_ids_yields() {
+        let [one, other] = [1, 2].map(|n| DatacenterId { id: Uuid::from_u128(n), is_agreed: false });
+        assert_ne!(one.yields_to(other), other.yields_to(one));
+    }
 }
