@@ -75,6 +75,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         }
         "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
         "mistakes" => counts.push(("mistakes", stats.group("mistakes"))),
+        "bootstrap" => counts.push(("bootstrap", stats.group("bootstrap"))),
         "dns" => counts.push(("resolvers", stats.group("resolvers"))),
         "names" => counts.push(("names", stats.group("names"))),
         "txn" => counts.extend(groups(&["transactions", "service watchers"])),

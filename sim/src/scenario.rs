@@ -340,7 +340,7 @@ fn draw_client(rng: &mut Rng, servers: usize, deletes_trees: bool) -> ClientPlan
         put: 30,
         cas: rng.below(20) as u32,
         delete: rng.below(10) as u32,
-        delete_tree: u32::from(rng.one_in(3) && deletes_trees),
+        delete_tree: 5 * u32::from(rng.one_in(3) && deletes_trees),
         get: 30,
         list: rng.below(15) as u32,
         watch: rng.below(10) as u32,

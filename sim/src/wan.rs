@@ -6,7 +6,7 @@
 //! have converged and their servers see each other.
 //!
 //! Some runs add a `Newcomer`: a server that claims the name of an existing datacenter. All other datacenters already
-//! know the real datacenter by then. No server may ever send a request to the newcomer, regardless of faults.
+//! know the real datacenter by then. No server may send a request to the newcomer, unless it has just lost its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -222,6 +222,18 @@ impl Datacenters {
     fn deliver_to_newcomer(&mut self, from: usize, parcel: Parcel) -> CheckOutcome {
         let at = self.now + self.rng.micros(self.latency());
         let Some(newcomer) = &mut self.newcomer else { return Ok(()) };
+        // To a wiped server, both datacenters join at once, until its peers have told it the original's ID.
+        let mut empty_starts = self.worlds[from].servers().filter_map(|(_, host)| host.started_empty);
+        let is_learning = |at: Instant| at <= self.now && self.now.since(at) < AFTERMATH;
+        require!(
+            !matches!(parcel, Parcel::Message { .. })
+                || tally::exempts("wan/newcomer-gets-no-requests", empty_starts.any(is_learning)),
+            "wan/newcomer-gets-no-requests",
+            [Datacenter(from)],
+            "a server of {} sent a request to {}, which falsely claims to belong to an existing datacenter",
+            datacenter_name(from),
+            newcomer.identity().0
+        );
         let received = match parcel {
             Parcel::Gossip { from, transmit: Transmit::Datagram { bytes, .. }, .. } => {
                 Received::Datagram { from, bytes }
@@ -230,16 +242,9 @@ impl Datacenters {
             Parcel::Unreachable { to, .. } => {
                 Received::Unreachable { to, reason: "no host is listening at that address".to_owned() }
             }
-            Parcel::Message { .. } => {
-                let (name, _) = newcomer.identity();
-                return Err(with_datacenter(
-                    from,
-                    &format!(
-                        "a server sent a request to {name}, which falsely claims to belong to an existing datacenter"
-                    ),
-                ));
+            Parcel::Message { .. } | Parcel::Call { .. } | Parcel::Hangup { .. } | Parcel::Answer { .. } => {
+                return Ok(());
             }
-            Parcel::Call { .. } | Parcel::Hangup { .. } | Parcel::Answer { .. } => return Ok(()),
         };
         newcomer.receive(at, Input::Wan(received));
         Ok(())
@@ -392,14 +397,12 @@ impl Datacenters {
 
     /// Checks that no agent still holds a blocking query after all clients have stopped.
     fn check_calls(&self) -> CheckOutcome {
-        if tally::exempts("wan/queries-released", self.worlds.iter().any(World::may_have_watchers)) {
-            return Ok(());
-        }
+        let may_have_watchers = self.worlds.iter().any(World::may_have_watchers);
         for (number, world) in self.worlds.iter().enumerate() {
             for (host, agent) in world.agents() {
                 let (blocked, _) = agent.open_calls();
                 require!(
-                    blocked == 0,
+                    blocked == 0 || tally::exempts("wan/queries-released", may_have_watchers),
                     "wan/queries-released",
                     [Host(host), Datacenter(number)],
                     "{} in {} still has {blocked} pending blocking queries",

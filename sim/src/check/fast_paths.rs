@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use lictor_core::agent::Agent;
 use lictor_core::api::Error;
-use lictor_core::id::{CallId, Index};
+use lictor_core::id::{CallId, Index, PeerId};
 use lictor_core::io::{Notice, PoolEvent};
-use lictor_core::raft::{MessageKind, Options};
+use lictor_core::raft::{Message, MessageKind, Options};
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::event_log::name;
 use crate::fault::Severity;
+use crate::fault::disks::FullDisk;
 use crate::fault::network::{LONGEST_MILD_MS, Partition};
 use crate::kernel::{Answer, OpenCall, World};
 use crate::plan::Plan;
@@ -25,6 +26,9 @@ use crate::require;
 /// How many times in a row a leader may backtrack by a single entry. A leader backtracks to find the last entry that
 /// matches a follower's log. With the follower's hints, it should need only one step per conflicting term.
 const MAX_SINGLE_STEPS: u32 = 20;
+
+/// How many times in a row a leader may send the same heartbeat to a follower.
+const MAX_EQUAL_HEARTBEATS: u32 = 10;
 
 /// How long a leader may keep its role while it cannot write to disk, measured in election timeouts. The limit applies
 /// only if another server can write and could take over.
@@ -49,6 +53,8 @@ pub(crate) struct FastPaths {
     /// The leader's progress in finding where each follower's log matches its own. Each value holds the last index that
     /// the follower rejected, and how many times in a row the leader has backed up by only one entry.
     refused: BTreeMap<usize, (Index, u32)>,
+    /// The last heartbeat that was sent to each follower, and how many times in a row it was sent.
+    heartbeats: BTreeMap<PeerId, (Message, u32)>,
 }
 
 impl FastPaths {
@@ -70,6 +76,7 @@ impl FastPaths {
             led: None,
             unwritable_since: None,
             refused: BTreeMap::new(),
+            heartbeats: BTreeMap::new(),
         }
     }
 
@@ -95,6 +102,20 @@ impl FastPaths {
         Ok(())
     }
 
+    /// Checks that a leader does not keep telling a follower what the follower already knows.
+    fn check_heartbeat(&mut self, server: usize, to: PeerId, heartbeat: &Message) -> CheckOutcome {
+        let count = self.heartbeats.get(&to).filter(|(last, _)| last == heartbeat).map_or(1, |(_, count)| count + 1);
+        require!(
+            count <= MAX_EQUAL_HEARTBEATS,
+            "fast-path/no-repeated-heartbeat",
+            [Server(server)],
+            "{} sent the same heartbeat {count} times in a row: {heartbeat}",
+            name(server)
+        );
+        self.heartbeats.insert(to, (heartbeat.clone(), count));
+        Ok(())
+    }
+
     fn follow_leader(&mut self, world: &World) {
         let leader = world.leader();
         if leader != self.led.map(|(host, _)| host) {
@@ -104,7 +125,8 @@ impl FastPaths {
 
     /// Checks that a leader with a full disk transfers leadership to a server that can write.
     fn check_leader_can_write(&mut self, world: &World) -> CheckOutcome {
-        let leader = world.leader().and_then(|host| world.hosts[host].agent.as_ref());
+        let can_transfer = self.severity <= Severity::Mild || world.sole_fault(FullDisk::KIND.name).is_some();
+        let leader = can_transfer.then(|| world.agent(world.leader()?)).flatten();
         let Some(leader) = leader.filter(|agent| agent.raft().is_unfit_to_lead()) else {
             self.unwritable_since = None;
             return Ok(());
@@ -132,11 +154,11 @@ impl FastPaths {
 
 impl Checker for FastPaths {
     fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+        self.check_leader_can_write(world)?;
         if self.severity > Severity::Mild {
             return Ok(());
         }
         self.follow_leader(world);
-        self.check_leader_can_write(world)?;
         self.check_succession(world)
     }
 
@@ -144,6 +166,9 @@ impl Checker for FastPaths {
     /// time.
     fn handle_message(&mut self, _: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
+        if matches!(message.kind, MessageKind::Heartbeat { .. }) {
+            return self.check_heartbeat(server, envelope.to, message);
+        }
         let MessageKind::Rejected { prev, .. } = message.kind else { return Ok(()) };
         let (last, steps) = self.refused.get(&server).copied().unwrap_or_default();
         let steps = match last.0.checked_sub(prev.0) {

@@ -342,10 +342,7 @@ impl Checker for Keyrings {
             }
             other => matches!(other, Notice::Left),
         };
-        // A second cluster with the same datacenter ID adds members whose keyrings are unknown.
-        let has_stranger =
-            matches!(notice, Notice::Pool(PoolEvent::Joined { .. })) && world.border.neighbor().is_some();
-        if has_departed || has_stranger {
+        if has_departed {
             world.record.shared.lock::<Ledger>().handle_departure(world.now());
         }
         Ok(())
@@ -393,6 +390,10 @@ impl Checker for Keyrings {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         let mut ledger = world.record.shared.lock::<Ledger>();
+        // A second cluster with the same datacenter ID shares the pool, and its members' keyrings are unknown.
+        if world.border.neighbor().is_some_and(|neighbor| neighbor.hosts[0].config.datacenter_id.is_some()) {
+            ledger.handle_departure(world.now());
+        }
         ledger.observe(world.now(), &Pool::Lan(world.hosts[host].config.datacenter.clone()), agent.gossip())?;
         agent.wan().map_or(Ok(()), |wan| ledger.observe(world.now(), &Pool::Wan, wan))
     }

@@ -52,11 +52,11 @@ impl Keys {
             tally::exempts("watch/read-answered", call.remote.is_some() || is_joining)
         };
         let calls = world.open_calls().filter(|_| world.now() > since);
-        let mut waiting = calls.filter_map(|(_, call)| call.op.filter(|_| !is_exempt(call)));
-        let checked = waiting.try_for_each(|id| {
+        let mut waiting = calls.filter_map(|(_, call)| Some((call.op?, call)));
+        let checked = waiting.try_for_each(|(id, call)| {
             let (op, model) = (&world.record.history[id], &world.record.model);
             watch::still_open_without_faults(op, world.now(), since, bound(op.invoked), model, committed)
-                .map_err(|why| (id, why))
+                .or_else(|why| if is_exempt(call) { Ok(()) } else { Err((id, why)) })
         });
         drop(waiting);
         checked.map_err(|(id, why)| {

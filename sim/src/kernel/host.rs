@@ -72,6 +72,8 @@ pub(crate) struct Host {
     pub(crate) paused_until: Instant,
     /// End of the current stall, during which the agent's thread does not run.
     pub(crate) stalled_until: Instant,
+    /// The time of the first start after the disk was last wiped. It is `NEVER` until that start.
+    pub(crate) started_empty: Option<Instant>,
     /// Disk slowdown factor for log writes.
     pub(crate) disk_factor: u32,
     /// Disk slowdown factor for file tasks.
@@ -237,6 +239,7 @@ impl Host {
             idle_steps: (Instant::ZERO, 0),
             paused_until: Instant::ZERO,
             stalled_until: Instant::ZERO,
+            started_empty: None,
             disk_factor: 1,
             job_factor: 1,
             refuses: false,
@@ -397,6 +400,7 @@ impl Host {
     /// Replaces the disk with an empty one. The host becomes a new server, which must join the cluster.
     pub(crate) fn wipe(&mut self, server: usize) {
         self.disk.wipe();
+        self.started_empty = Some(Instant::NEVER);
         self.writes.clear();
         self.recovered = None;
         self.is_setting_log_aside = false;

@@ -52,6 +52,7 @@ impl World {
             }
         }
         self.log_start(host);
+        self.hosts[host].started_empty = self.hosts[host].started_empty.map(|at| at.min(now));
         let Host { has_harmless_damage, warnings, .. } = &self.hosts[host];
         // Warnings about files that an operator created are expected. Unlike the runtime, the simulated disk also
         // passes the ACL bootstrap reset file to recovery.

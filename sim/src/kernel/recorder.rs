@@ -457,15 +457,18 @@ mod tests {
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/plans/slow-clock.json")).unwrap();
         // A longer lease and impatient writers leave time for a write that the old leader misses.
         let mut plan: Plan = serde_json::from_str(&file.replace("-700000", "-800000")).unwrap();
-        // With this seed, the reader is connected to the old leader during the partition.
-        plan.seed = 8;
         plan.clients.iter_mut().for_each(|client| client.timeout_ms = (50, 100));
-        let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
-        let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
-        // Remove the lease checker, which would end the run before any client sees a stale read.
-        world.checkers.iter_mut().for_each(|checker| drop(checker.take_if(|checker| checker.name() == "Leases")));
-        world.begin().unwrap();
-        let why = std::iter::from_fn(|| world.next().map(|_| world.step())).find_map(Result::err).unwrap();
+        let run = |seed| {
+            plan.seed = seed;
+            let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
+            let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
+            // Remove the lease checker, which would end the run before any client sees a stale read.
+            world.checkers.iter_mut().for_each(|checker| drop(checker.take_if(|checker| checker.name() == "Leases")));
+            world.begin().unwrap();
+            let why = std::iter::from_fn(|| world.next().map(|_| world.step())).find_map(Result::err)?;
+            Some((world, why))
+        };
+        let (mut world, why) = (0..20).find_map(run).expect("some seed has a stale read");
         assert!(why.contains("clients had already seen index"), "{why}");
         let index = why.split_once("already seen index ").unwrap().1.split(' ').next().unwrap();
         let marked: Vec<Event> =

@@ -138,9 +138,7 @@ impl Administrator {
             (Response::AgentInfo(info), Some(agent::Request::Reconfigure(reloaded))) => {
                 info.config.node_meta == reloaded.node_meta
             }
-            (Response::Leader(leader), _) => {
-                leader.iter().all(is_server) || exempts("admin/reads-own-writes", world.mistakes.made.exchanges > 0)
-            }
+            (Response::Leader(leader), _) => leader.iter().all(is_server),
             (Response::Datacenters(names), _) => names.first() == Some(own),
             (Response::Snapshot(read), _) => {
                 let mut decoder = Decoder::new();

@@ -232,7 +232,8 @@ impl Clients {
     fn start_burst(&mut self, world: &mut World, host: usize) {
         for client in 0..self.connections.len() {
             let connection = &mut self.connections[client];
-            if matches!(connection.state, State::Pausing(_)) {
+            let may_use_host = connection.habits.switches_percent > 0 || connection.host == host;
+            if may_use_host && matches!(connection.state, State::Pausing(_)) {
                 connection.host = host;
                 connection.burst = self.client.rng(world).between(1, BURST);
                 self.pause(world, client);

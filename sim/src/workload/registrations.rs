@@ -1,6 +1,6 @@
 //! Simulates clients that register services with checks, update the checks, set maintenance mode, fire user events, and
-//! list the received events. At the end of a run, each agent must have every registration that it acknowledged. No
-//! agent may receive an event twice.
+//! list the received events. After a restart and at the end of a run, each agent must have every registration that it
+//! acknowledged. No agent may receive an event twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,6 +99,8 @@ pub struct RegistrationClients {
     known: Vec<BTreeMap<String, BTreeSet<Option<i64>>>>,
     /// For each agent, the possible values of its maintenance mode.
     maintained: Vec<BTreeSet<bool>>,
+    /// The agents whose registrations have not been checked since they started.
+    restarted: BTreeSet<usize>,
     /// The events that each agent has received.
     received: Vec<ReceivedEvents>,
     /// The time at which the final events were fired.
@@ -129,6 +131,7 @@ impl RegistrationClients {
             maintained: vec![BTreeSet::from([false]); hosts],
             received: vec![ReceivedEvents::default(); hosts],
             last_fired: None,
+            restarted: BTreeSet::new(),
             late: 0,
             indexes: Indexes::default(),
             retagged: None,
@@ -185,6 +188,9 @@ impl Traffic for RegistrationClients {
             _ => {}
         }
         *(if is_done { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
+        if is_done && self.restarted.remove(&call.host) {
+            self.registrations_persist(world, call.host)?;
+        }
         if let Some(agent) = world.agent(call.host).filter(|_| turn.rng.one_in(4)) {
             self.indexes.never_go_back(agent.store(), &world.hosts[0].config.name, &SERVICE_NAMES)?;
         }
@@ -247,7 +253,7 @@ impl Workload for RegistrationClients {
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         match change {
             HostChange::Started => self.list_events(world, host, 0),
-            HostChange::Stopped => {}
+            HostChange::Stopped => drop(self.restarted.insert(host)),
             HostChange::Wiped => {
                 self.known[host].clear();
                 self.maintained[host] = BTreeSet::from([false]);
@@ -260,7 +266,7 @@ impl Workload for RegistrationClients {
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         self.last_events_reach_all(world)?;
         self.changed_tags_persist(world)?;
-        self.registrations_persist(world)
+        (0..world.host_count()).try_for_each(|host| self.registrations_persist(world, host))
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
@@ -349,9 +355,9 @@ impl RegistrationClients {
         Ok(())
     }
 
-    /// Checks that no agent has lost an acknowledged change to its services or its maintenance mode.
-    fn registrations_persist(&self, world: &World) -> CheckOutcome {
-        for (host, agent) in world.agents() {
+    /// Checks that an agent has lost no acknowledged change to its services or its maintenance mode.
+    fn registrations_persist(&self, world: &World, host: usize) -> CheckOutcome {
+        if let Some(agent) = world.agent(host) {
             check_acknowledged(agent.local(), &self.known[host])
                 .map_err(|why| violation!("registration/persists", [Host(host)], "{} {why}", name(host)))?;
             let is_maintained = agent.local().checks().any(|check| check.id == NODE_MAINTENANCE);

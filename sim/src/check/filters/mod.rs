@@ -29,6 +29,10 @@ use crate::require;
 use crate::tally::exempts;
 use rows::{Row, normalized, result, rows_of};
 
+/// The time that a secondary datacenter may need to resolve a token. A query blocks only afterwards, so until then any
+/// change makes its index outdated.
+const TOKEN_LOOKUP: Duration = Duration::from_millis(1_200);
+
 /// The checker, with the queries that are blocked on a server's own store.
 #[derive(Debug, Default)]
 pub(crate) struct Filters {
@@ -140,7 +144,8 @@ fn check_wake(world: &World, call: &OpenCall, index: Index, was_current: bool) -
         require!(
             model.restored_in(from, model.applied())
                 || model.states(from, model.applied()).rev().any(|it| result(it, request).as_ref() != Some(&known))
-                || is_interrupted("filter/no-hidden-wake-up"),
+                || is_interrupted("filter/no-hidden-wake-up")
+                || exempts("filter/no-hidden-wake-up", world.plan.is_secondary() && took < TOKEN_LOOKUP),
             "filter/no-hidden-wake-up",
             [],
             "the query returned early, after {took:?}, although its filtered result had not changed"

@@ -230,9 +230,12 @@ fn needs_no_entry(state: &State, request: &Request, reply: &Reply) -> bool {
 }
 
 /// Returns false if an entry's stamp for key history names another token than the caller's.
-fn has_author(step: &Step, call: &OpenCall) -> bool {
+fn has_author(world: &World, step: &Step, call: &OpenCall) -> bool {
     let (Some(accessor), Some(secret)) = (step.stamp.accessor, &call.call.token) else { return true };
-    secret.is_empty() || step.state.acl.tokens.values().all(|token| token.accessor() != accessor || token.id == *secret)
+    // A legacy token's accessor is derived from its log index, so the same accessor can name another token in the primary.
+    let mut tokens =
+        step.state.acl.tokens.values().filter(|token| token.details.is_some() || !world.plan.is_secondary());
+    secret.is_empty() || tokens.all(|token| token.accessor() != accessor || token.id == *secret)
 }
 
 /// Returns whether a reply is a successful transaction's outcome with some results left out, as a token may require.
@@ -248,7 +251,7 @@ fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcom
     let model = &world.record.model;
     let steps = model.steps(call.floor, model.applied());
     let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];
-    let entries = || steps.iter().filter(|step| expected.matches(step) && has_author(step, call));
+    let entries = || steps.iter().filter(|step| expected.matches(step) && has_author(world, step, call));
     let fits = |expected: &Reply| {
         is_expected(world, call, reply, expected) || !sees_everything(world, call) && is_filtered(reply, expected)
     };

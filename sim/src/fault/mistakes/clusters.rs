@@ -2,6 +2,7 @@
 #![expect(unreachable_pub, reason = "`fault!` defines public types")]
 
 use lictor_core::api::agent::Request;
+use lictor_core::gossip::{Member, Status};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
@@ -134,8 +135,14 @@ impl Fault for SecondFounding {
     }
 }
 
-/// Configures all agents of both clusters with the first cluster's datacenter ID.
+/// Configures all agents of both clusters with the first cluster's datacenter ID. Does nothing while an agent
+/// misses one of its servers, because that agent could take the second cluster for a rebuild.
 fn share_datacenter_id(world: &mut World, neighbor: &mut World) {
+    let is_alive = |member: &Member| member.status() == Status::Alive;
+    let is_seen = |name: &str| world.agents().all(|(_, agent)| agent.gossip().member(name).is_some_and(is_alive));
+    if !world.servers().all(|(_, host)| host.left_for_good || is_seen(&host.config.name)) {
+        return;
+    }
     let id = world.agents().find_map(|(_, agent)| agent.view().identity().datacenter_id);
     world.hosts.iter_mut().chain(&mut neighbor.hosts).for_each(|host| host.config.datacenter_id = id);
 }

@@ -90,8 +90,10 @@ pub(super) struct Server {
     pub(super) configurations: Vec<IndexedConfiguration>,
     /// The index up to which the log is on disk.
     pub(super) durable: Index,
-    /// The disk writes in flight. Each write is paired with the log index that it makes durable.
-    pub(super) writes: VecDeque<(WriteSeq, Index)>,
+    /// The disk writes in flight. Each write is paired with the log index and the term that it makes durable.
+    pub(super) writes: VecDeque<(WriteSeq, Index, Term)>,
+    /// The highest term that a completed write has covered.
+    pub(super) durable_term: Term,
     /// The highest term in which the server has voted or acknowledged entries. This term must survive a crash.
     pub(super) promised: Term,
     /// The term and candidate of the last vote that the server sent. This vote must survive a crash.
@@ -125,7 +127,7 @@ impl Server {
         self.log.truncate(length);
         self.configurations.retain(|(at, _)| *at <= end);
         self.durable = self.durable.min(end);
-        for (_, covers) in &mut self.writes {
+        for (_, covers, _) in &mut self.writes {
             *covers = (*covers).min(end);
         }
     }
@@ -137,7 +139,7 @@ impl Server {
         self.log = agreed.to_vec();
         self.configurations = configurations.iter().filter(|(at, _)| *at <= end).cloned().collect();
         self.durable = end;
-        for (_, covers) in &mut self.writes {
+        for (_, covers, _) in &mut self.writes {
             *covers = end;
         }
     }

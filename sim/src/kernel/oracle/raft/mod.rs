@@ -548,27 +548,28 @@ impl Watcher {
     /// Records the start of a disk write that covers the server's current log.
     pub(crate) fn writing(&mut self, number: usize, seq: WriteSeq) {
         let server = &mut self.servers[number];
-        server.writes.push_back((seq, Index(server.log.len() as u64)));
+        server.writes.push_back((seq, Index(server.log.len() as u64), server.term));
     }
 
     /// Limits what the writes up to `seq` cover to the log `on_disk`, if the next write claims the same entries. A server
     /// releases held-back writes together, and only the last of them covers its whole log.
     pub(crate) fn correct_held(&mut self, number: usize, seq: WriteSeq, on_disk: impl FnOnce() -> Option<Index>) {
         let writes = &mut self.servers[number].writes;
-        let done = writes.partition_point(|(write, _)| *write <= seq);
+        let done = writes.partition_point(|(write, ..)| *write <= seq);
         if (1..writes.len()).contains(&done)
             && writes[done - 1].1 == writes[done].1
             && let Some(end) = on_disk()
         {
-            writes.range_mut(..done).for_each(|(_, covers)| *covers = end.min(*covers));
+            writes.range_mut(..done).for_each(|(_, covers, _)| *covers = end.min(*covers));
         }
     }
 
     /// Records that all of a server's writes up to `seq` are durable.
     pub(crate) fn wrote(&mut self, number: usize, seq: WriteSeq) {
         let server = &mut self.servers[number];
-        while let Some((_, covers)) = server.writes.pop_front_if(|(write, _)| *write <= seq) {
+        while let Some((_, covers, term)) = server.writes.pop_front_if(|(write, ..)| *write <= seq) {
             server.durable = server.durable.max(covers);
+            server.durable_term = server.durable_term.max(term);
         }
     }
 
@@ -578,7 +579,17 @@ impl Watcher {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
         match message.kind {
             MessageKind::VoteReply { granted: true } => self.voted(number, server_of(envelope.to), message.term),
-            MessageKind::Vote { .. } => self.voted(number, number, message.term),
+            MessageKind::Vote { .. } => {
+                require!(
+                    message.term <= self.servers[number].durable_term,
+                    "raft/durable-before-candidacy",
+                    [Server(number), Term(message.term), Disk],
+                    "{} asked for votes in term {} before that term was durable",
+                    name(number),
+                    message.term
+                );
+                self.voted(number, number, message.term)
+            }
             MessageKind::Appended { matched } => {
                 let server = &mut self.servers[number];
                 server.promised = server.promised.max(message.term);
