@@ -87,7 +87,7 @@ settings! {
         enable_syslog: bool = false, "-syslog";
         /// Facility of syslog messages, such as `DAEMON` or `LOCAL0` to `LOCAL7` (case-insensitive).
         syslog_facility: String = "LOCAL0".into();
-        /// Unix datagram socket of the syslog daemon.
+        /// Unix datagram or stream socket of the syslog daemon.
         syslog_socket: String = "/dev/log".into();
     }
     "Audit log" {
@@ -169,7 +169,7 @@ settings! {
     }
     "Addresses" {
         /// IP address on which the agent listens for other agents.
-        bind_addr: AddressTemplate, default "0.0.0.0, or 127.0.0.1 with `-dev`", "-bind=<address>";
+        bind_addr: AddressTemplate, default "0.0.0.0; `::` with an IPv6 `advertise_addr`; 127.0.0.1 with `-dev`", "-bind=<address>";
         /// IP address that other agents use to reach this agent. Set it if other agents cannot use `bind_addr`, for
         /// example because of NAT.
         advertise_addr: AddressTemplate, default "`bind_addr`, or, if that is 0.0.0.0, the address of the interface \
@@ -210,7 +210,7 @@ settings! {
     "HTTP" {
         /// Serves the web UI at `/ui/`.
         ui as "ui_config.enabled" | "ui": bool, default "false, or true with `-dev`", "-ui";
-        /// Host names that web browsers may use to reach the API, in addition to `localhost` and the node name. The
+        /// Host names that web browsers may use to reach the API, besides `localhost` and the agent's own names. The
         /// agent rejects browser requests for other host names, to prevent DNS rebinding.
         http_allowed_hosts: Vec<String>;
         /// Path prefixes to block, such as `/v1/acl`. Every request for a blocked path gets status 403.
@@ -395,7 +395,7 @@ settings! {
         /// Comma-separated list of the allowed cipher suites, such as `TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384`. If the
         /// list contains no TLS 1.3 suite, all TLS 1.3 suites are allowed.
         tls_cipher_suites | "tls.defaults.tls_cipher_suites": String, default "all supported suites", on reload;
-        /// Makes a server issue certificates to client agents. Requires `verify_server_hostname`.
+        /// Makes a server issue certificates to client agents, but only while `verify_server_hostname` is set.
         auto_encrypt_allow_tls as "auto_encrypt.allow_tls": bool = false;
         /// Lifetime of the certificates that a server issues. Client agents renew them before they expire.
         auto_encrypt_cert_ttl as "auto_encrypt.cert_ttl": Duration = Duration::from_hours(72), in CERTIFICATE_LIFETIMES;
