@@ -77,7 +77,12 @@ impl Edit {
             // The parser only produces events, so it neither recurses nor expands aliases.
             let error = saphyr_parser::Parser::new_from_str(without_bom(&self.text)).find_map(Result::err)?;
             let at = error.marker();
-            return Some(format!("not valid YAML: {} at line {} column {}", error.info(), at.line(), at.col() + 1));
+            let place = if at.line() > self.text.lines().count() {
+                "the end".to_owned()
+            } else {
+                format!("line {} column {}", at.line(), at.col() + 1)
+            };
+            return Some(format!("not valid YAML: {} at {place}", error.info()));
         }
         self.expects_json(key)
             .then(|| check_json(&self.text).err())

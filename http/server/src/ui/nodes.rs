@@ -56,9 +56,7 @@ struct Servers {
 
 impl Servers {
     async fn read(reader: &Reader<'_>) -> Self {
-        // The leader has no blocking query, so the page watches the activity to learn of elections.
-        let (_, instances, leader) =
-            tokio::join!(reader.activity(1, false), reader.instances(SERVER_SERVICE), reader.leader());
+        let (instances, leader) = tokio::join!(reader.instances(SERVER_SERVICE), reader.watched_leader());
         Self { instances: instances.unwrap_or_default(), leader: leader.ok().flatten() }
     }
 

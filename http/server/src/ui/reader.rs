@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use lictor_core::api::activity::{Activity, Event};
+use lictor_core::api::activity::Activity;
 use lictor_core::api::agent::Member;
 use lictor_core::api::catalog::{Check, Filter, Node, NodeServices};
 use lictor_core::api::kv::{Entries, Entry, Key};
@@ -140,14 +140,16 @@ impl fmt::Display for Failure {
     }
 }
 
+/// A test of whether a response still matches the rendered page.
+type IsUnchanged = Box<dyn Fn(&Response) -> bool + Send + Sync>;
+
 /// The data sources from which a page was rendered.
 #[derive(Default)]
 pub(super) struct Sources {
     /// The blocking queries for live updates. Each query waits for the result of an earlier read to change.
     queries: Vec<Call>,
-    /// A call that fetches the newest activity event, and the call's last result. Live updates poll with this call,
-    /// which is much cheaper than rendering the page again.
-    newest_event: Option<(Call, Option<Event>)>,
+    /// The calls that live updates poll, which is much cheaper than rendering the page again.
+    probes: Vec<(Call, IsUnchanged)>,
     /// Whether the page shows data that has no blocking query and must be polled.
     is_polled: bool,
     /// Whether a call has failed for a reason that is unrelated to the token.
@@ -164,13 +166,13 @@ impl Sources {
             return sleep(POLL).await;
         }
         let mut queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
-        if let Some((call, seen)) = self.newest_event {
+        for (call, is_unchanged) in self.probes {
             let backend = Arc::clone(&ui.call);
             queries.push(Box::pin(async move {
                 loop {
                     sleep(POLL).await;
                     match backend(call.clone()).await {
-                        Ok(Response::Activity(activity)) if activity.events.first() == seen.as_ref() => {}
+                        Ok(response) if is_unchanged(&response) => {}
                         reply => return reply,
                     }
                 }
@@ -358,8 +360,9 @@ impl<'r> Reader<'r> {
         let mut activity: Activity =
             take!(unrecorded.read_optional(request(events, with_failing)), Response::Activity(it) => *it)?;
         if events > 0 {
-            self.sources().newest_event =
-                Some((self.visitor.call(request(1, false)), activity.events.first().cloned()));
+            let seen = activity.events.first().cloned();
+            let is_unchanged = move |response: &Response| matches!(response, Response::Activity(now) if now.events.first() == seen.as_ref());
+            self.sources().probes.push((self.visitor.call(request(1, false)), Box::new(is_unchanged)));
         }
         activity.events.retain(|event| !self.visitor.ui.restrictions.blocks_activity(event));
         Ok(activity)
@@ -376,6 +379,14 @@ impl<'r> Reader<'r> {
 
     pub(super) async fn leader(&self) -> Result<Option<SocketAddr>, Failure> {
         take!(self.read_optional(status::Request::Leader.into()), Response::Leader(leader) => leader)
+    }
+
+    /// Returns the leader, and updates the page when the leader changes.
+    pub(super) async fn watched_leader(&self) -> Result<Option<SocketAddr>, Failure> {
+        let leader = self.leader().await?;
+        let is_unchanged = move |response: &Response| *response == Response::Leader(leader);
+        self.sources().probes.push((self.visitor.call(status::Request::Leader.into()), Box::new(is_unchanged)));
+        Ok(leader)
     }
 
     pub(super) async fn voters(&self) -> Result<Vec<SocketAddr>, Failure> {

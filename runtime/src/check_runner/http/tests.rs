@@ -496,7 +496,7 @@ async fn download_decompresses_gzip_within_the_limit() {
     for (limit, expected) in [(1000, Some(1000)), (999, None)] {
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            stream.readable().await.unwrap();
+            assert_ne!(stream.read(&mut [0; 1024]).await.unwrap(), 0);
             stream.write_all(&response).await.unwrap();
             stream.shutdown().await.unwrap();
             stream
