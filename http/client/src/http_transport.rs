@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::clock::Clock;
 use crate::transport::{Body, BoxError, BoxFuture, Transport, TransportError};
 
 /// The default number of idle connections that are kept.
@@ -40,7 +41,7 @@ pub struct HttpTransport {
     host: Arc<str>,
     connect: Arc<Connect>,
     pool: Pool,
-    origin: Instant,
+    clock: Clock,
 }
 
 /// The cause of a [`TransportError`] from an [`HttpTransport`].
@@ -115,7 +116,7 @@ impl HttpTransport {
             let connecting = connect();
             Box::pin(async { Ok(Box::new(connecting.await?) as Box<dyn Stream>) })
         };
-        Self { host: host.into(), connect: Arc::new(connect), pool: Pool::new(MAX_IDLE), origin: Instant::now() }
+        Self { host: host.into(), connect: Arc::new(connect), pool: Pool::new(MAX_IDLE), clock: Clock::start() }
     }
 
     /// Sets how many idle connections are kept for reuse. The default is 8. With 0, each request opens a new
@@ -210,11 +211,11 @@ impl Transport for HttpTransport {
     }
 
     fn now(&self) -> Duration {
-        self.origin.elapsed()
+        self.clock.now()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(duration))
+        Box::pin(self.clock.sleep_until(self.now().saturating_add(duration)))
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {

@@ -40,6 +40,8 @@
 
 pub mod changes;
 mod client;
+#[cfg(feature = "hyper")]
+mod clock;
 pub mod endpoints;
 mod error;
 #[cfg(feature = "hyper")]

@@ -31,7 +31,8 @@ pub trait Transport: Send + Sync + 'static {
         })
     }
 
-    /// Returns the time since an arbitrary, fixed origin. The time never decreases.
+    /// Returns the time since an arbitrary, fixed origin. The time never decreases. It should include time
+    /// during which the machine was suspended, or a lock holder notices the loss of its lock late.
     fn now(&self) -> Duration;
 
     /// Returns a future that completes once `duration` has passed.

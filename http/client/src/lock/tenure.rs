@@ -134,8 +134,17 @@ impl Lease {
         if let Some(delay) = options.lock_delay {
             session = session.lock_delay(delay);
         }
-        let sent = client.now();
-        let id = client.sessions().create(&session).await.map_err(LockError::Session)?;
+        let mut retries = Retries::new(&client, options.retries);
+        let (sent, id) = loop {
+            let sent = client.now();
+            match client.sessions().create(&session).await {
+                Ok(id) => break (sent, id),
+                // If the failed request did create a session, that session holds nothing and expires.
+                Err(error) if error.status().is_some() => retries.after(LockError::Session(error)).await?,
+                // This is the lock's first request, so report a wrong address immediately.
+                Err(error) => return Err(LockError::Session(error)),
+            }
+        };
         let mut lease = Self { client, id, ttl: options.ttl, expiry: Expiry::default(), due: sent };
         lease.renewed(sent);
         Ok(lease)

@@ -140,3 +140,12 @@ async fn locks_can_be_held_in_spawned_tasks() {
     });
     assert_eq!(task.await.unwrap().unwrap_err().to_string(), "failed to create session: refused");
 }
+
+#[tokio::test(start_paused = true)]
+async fn creation_of_the_session_is_retried_after_a_transient_status() {
+    for (code, failures, expected) in [(500, 3, (true, 4)), (500, 4, (false, 4)), (403, 1, (false, 1))] {
+        let refusals = (0..failures).map(|_| ("session/create", status(code, 0, "refused")));
+        let (script, client) = Script::start(refusals.chain(acquired([held_by(Some("me"))])));
+        assert_eq!((client.lock("l").acquire().await.is_ok(), script.log("create").len()), expected, "{code}");
+    }
+}
