@@ -115,6 +115,7 @@ impl Client {
         rpc: Option<String>,
     ) -> Result<Self, Error> {
         let Options { agent, datacenter, stale } = options;
+        options::check_tenancy(&variable)?;
         let tls = agent.tls(&variable)?;
         let Agent { http_addr, token, token_file, .. } = agent;
         let address = non_empty(http_addr).or_else(|| variable("CONSUL_HTTP_ADDR"));
@@ -456,5 +457,14 @@ mod tests {
         assert_eq!(error.message("x"), format!("Error connecting to Lictor agent: {dial}"));
         assert!(error.http_message("x").starts_with(&format!("Error querying Lictor agent: {expected}")));
         assert!(matches!(client.check_connection(), Err(Error::Dial { .. })));
+    }
+
+    #[test]
+    fn namespace_or_partition_in_the_environment_is_refused() {
+        for name in ["CONSUL_NAMESPACE", "CONSUL_PARTITION"] {
+            client(Options::default(), &[(name, "default")]);
+            let refused = Client::with_environment(Options::default(), |it| (it == name).then(|| "team".to_owned()));
+            assert!(refused.unwrap_err().to_string().starts_with(name));
+        }
     }
 }

@@ -265,6 +265,11 @@ impl Driver {
                             let _ = auditor.send(attribution);
                         }
                     }
+                    Outgoing::HistoryDiscarded(prefix, index) => tracing::warn!(
+                        "kv: discarded the history of the prefix {:?}, because the write at index {index} changed too \
+                         many keys to record. Only a snapshot can restore the earlier versions",
+                        String::from_utf8_lossy(&prefix)
+                    ),
                     Outgoing::Identity(event) => tracing::warn!("cluster: {event}"),
                     _ => {}
                 }

@@ -89,6 +89,19 @@ pub(super) fn switch(variable: impl Fn(&str) -> Option<String>, name: &str) -> R
     read.ok_or_else(|| Error::Unsupported(format!("{name} must be true or false, not \"{value}\"")))
 }
 
+/// Fails if the environment selects a namespace or partition. Ignoring it would make a command change other data than
+/// the user intends.
+pub(super) fn check_tenancy(variable: impl Fn(&str) -> Option<String>) -> Result<(), Error> {
+    for name in ["CONSUL_NAMESPACE", "CONSUL_PARTITION"] {
+        if let Some(value) = variable(name).filter(|value| value != "default") {
+            return Err(Error::Unsupported(format!(
+                "{name} is {value:?}, but Lictor has no namespaces or partitions: unset the variable"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Options of commands that query the cluster.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Options {

@@ -1,7 +1,7 @@
 //! The HTTP transport of the commands. It connects to a [`Target`] and reports failures in the wording of Go's HTTP
 //! client.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,6 +134,10 @@ impl Context {
     fn wrap(self, refusal: Refusal, exchange: Exchange<'_>) -> Exchange<'_> {
         Box::pin(async move {
             let response = refusal.record(exchange.await.map_err(|error| self.reword(error))?);
+            // `to_str` rejects control characters.
+            for warning in response.headers().get_all("x-lictor-warning").iter().filter_map(|it| it.to_str().ok()) {
+                let _ = writeln!(io::stderr(), "Warning: {warning}");
+            }
             Ok(response.map(|body| Body::from_stream(body.into_stream().map_err(move |error| self.reword(error)))))
         })
     }

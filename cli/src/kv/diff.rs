@@ -7,11 +7,12 @@ use api_client::types::{Entry, KeyDiff, KeyDifference};
 use similar::TextDiff;
 
 use super::CommandError;
+use super::moment::Moment;
 use super::selection::Selection;
 use crate::client::{self, Client};
 use crate::format::Format;
+use crate::hint;
 use crate::line::one_line;
-use crate::{flags, hint};
 
 /// The timeout of the diff algorithm. After the timeout, the algorithm returns a diff that is correct but not minimal.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,12 +25,13 @@ pub(crate) struct Args {
     client: client::Options,
     #[command(flatten)]
     format: Format,
-    /// Index of the first state. Without -from, the command shows the latest change.
-    #[arg(long, value_name = "index", value_parser = flags::number::<u64>)]
-    from: Option<u64>,
-    /// Index of the second state. The default is the current state.
-    #[arg(long, value_name = "index", value_parser = flags::number::<u64>)]
-    to: Option<u64>,
+    /// First state: an index, an RFC 3339 time, or an age such as 10m.
+    /// Without -from, the command shows the latest change.
+    #[arg(long, value_name = "index|time|age", value_parser = Moment::parse)]
+    from: Option<Moment>,
+    /// Second state, in the same forms as -from. The default is the current state.
+    #[arg(long, value_name = "index|time|age", value_parser = Moment::parse)]
+    to: Option<Moment>,
     /// Compare all keys with the prefix.
     #[arg(long)]
     recurse: bool,
@@ -45,7 +47,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let failed = keys.failure("Cannot compare the versions of");
     let client = Client::new(args.client).map_err(&failed)?;
     let (from, to) = match args.from {
-        Some(from) => (from, args.to),
+        Some(from) => (from.resolve(&client, &keys)?, args.to.map(|to| to.resolve(&client, &keys)).transpose()?),
         None => {
             let history = client.call(|api| keys.history(api).versions(Some(1))).map_err(&failed)?;
             match history.versions.first().filter(|latest| latest.index > history.since) {

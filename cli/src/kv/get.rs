@@ -6,12 +6,13 @@ use api_client::types::Entry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::moment::Moment;
 use super::selection::Selection;
 use super::{CommandError, folder, hint_if_empty, only_key};
 use crate::client::{self, Client};
 use crate::format::{Format, print_json, printable_bytes};
+use crate::hint;
 use crate::line::one_line;
-use crate::{flags, hint};
 
 /// Prints a key's value, or all entries or keys with a prefix
 #[derive(Debug, clap::Args)]
@@ -21,9 +22,9 @@ pub(crate) struct Args {
     client: client::Options,
     #[command(flatten)]
     format: Format,
-    /// Read the keys as they were at this index. History must be enabled for them.
-    #[arg(long, value_name = "index", value_parser = flags::number::<u64>)]
-    at: Option<u64>,
+    /// Read the keys as they were at this index, RFC 3339 time, or age such as 10m. History must be enabled for them.
+    #[arg(long, value_name = "index|time|age", value_parser = Moment::parse)]
+    at: Option<Moment>,
     /// Print values in base64, as the agent sends them.
     #[arg(long)]
     base64: bool,
@@ -51,9 +52,9 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let form = PrintOptions { base64: args.base64, detailed: args.detailed, recurse: args.recurse };
     let client = Client::new(args.client).map_err(failed)?;
     let unread = |error: client::Error| failed(error.without_text());
-    let printed = if let Some(index) = args.at {
+    let printed = if let Some(moment) = args.at {
         let keys = Selection { name: key, is_prefix: args.keys || args.recurse };
-        let entries = entries_at(&client, &keys, index)?;
+        let entries = entries_at(&client, &keys, moment.resolve(&client, &keys)?)?;
         if args.keys {
             let names = keys_up_to_separator(&entries, &keys.name, &args.separator);
             print_as(&args.format, &names, || print_keys(&names))

@@ -50,8 +50,8 @@ pub(crate) struct Args {
     /// With -enable, how long a version is kept after it was replaced. The default is 720h.
     #[arg(long, value_name = "duration", value_parser = age, help_heading = SETTINGS)]
     max_age: Option<Duration>,
-    /// With -enable, the maximum total size of the earlier versions under the prefix. The default is 67108864 (64 MiB).
-    #[arg(long, value_name = "bytes", value_parser = bytes, help_heading = SETTINGS)]
+    /// With -enable, the maximum total size of the earlier versions under the prefix. The default is 64MiB.
+    #[arg(long, value_name = "size", value_parser = bytes, help_heading = SETTINGS)]
     max_bytes: Option<u64>,
     /// Key or prefix. The prefix / stands for all keys.
     key: Vec<String>,
@@ -63,8 +63,26 @@ fn age(text: &str) -> Result<Duration, String> {
     duration::parse_positive(text).flatten().ok_or_else(|| "use a positive duration such as 90m or 720h".to_owned())
 }
 
+/// Parses a size. `KB`, `MB` and `GB` are powers of 1000. `KiB` or `K`, and so on, are powers of 1024.
 fn bytes(text: &str) -> Result<u64, String> {
-    flags::number(text).map_err(|_| "use a number of bytes without a unit, from 1024 to 1073741824".to_owned())
+    let with_unit = || {
+        let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+        let factor: u64 = match &*unit.to_ascii_lowercase() {
+            "b" => 1,
+            "kb" => 1_000,
+            "mb" => 1_000_000,
+            "gb" => 1_000_000_000,
+            "k" | "ki" | "kib" => 1 << 10,
+            "m" | "mi" | "mib" => 1 << 20,
+            "g" | "gi" | "gib" => 1 << 30,
+            _ => return None,
+        };
+        let number = number.trim();
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let scaled = format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(factor)?;
+        Some(scaled / 10_u64.checked_pow(fraction.len().try_into().ok()?)?)
+    };
+    flags::number(text).ok().or_else(with_unit).ok_or_else(|| "use a size such as 65536, 500KB or 64MiB".to_owned())
 }
 
 impl Args {
@@ -248,5 +266,15 @@ mod tests {
         assert_eq!(preview(b"a\n\x1b[2J"), r#""a\n\x1b[2J""#);
         assert_eq!(preview(b"\xff\0"), "(binary, 2 bytes)");
         assert_eq!(preview("\u{e4}".repeat(41).as_bytes()), format!("\"{}\"... (82 bytes)", "\u{e4}".repeat(40)));
+    }
+
+    #[test]
+    fn sizes_may_have_units() {
+        for (text, size) in [("4096", 4096), ("0x1b", 27), ("64MiB", 64 << 20), ("2 kb", 2000), ("0.5G", 1 << 29)] {
+            assert_eq!(bytes(text), Ok(size), "{text}");
+        }
+        for text in ["", "MiB", "-1K", "1.5", "1,5M", "1XB", "99999999999999GiB"] {
+            assert!(bytes(text).is_err(), "{text}");
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! `lictor kv import`: stores exported entries.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use api_client::Op;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use lictor_http::kv_export;
 
 use super::{CommandError, normalized, put};
@@ -13,6 +14,12 @@ use crate::line::one_line;
 
 /// The maximum size of the imported data, in bytes.
 const MAX_INPUT_BYTES: u64 = 1 << 30;
+
+/// The first and the longest delay before a write is repeated.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+
+/// The total delay for one key after which the import fails.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Imports entries that were exported with lictor kv export
 #[derive(Debug, clap::Args)]
@@ -45,17 +52,43 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     if entries.is_empty() {
         hint::hint("Nothing was imported: the list of entries is empty.");
     }
+    let notice = std::sync::Once::new();
+    let pause = |delay| {
+        notice
+            .call_once(|| hint::hint("The agent is busy or limits the rate of writes. The import waits and retries."));
+        std::thread::sleep(delay);
+    };
     for entry in entries {
         let value = entry.decoded_value().map_err(|error| {
             CommandError::error(format!("base 64 decoding value for key {}: {error}", one_line(&entry.key)))
         })?;
         let key = entry.key_below(&normalized(&args.prefix));
-        let written = store(&client, &key, entry.flags, &value);
+        let written = retry_while_busy(|| store(&client, &key, entry.flags, &value), pause);
         let key = one_line(&key);
         written.map_err(|error| CommandError::error(format!("Failed writing data for key {key}: {error}")))?;
         say!("Imported: {key}");
     }
     Ok(())
+}
+
+/// Repeats `write` while the agent rejects it because of a rate limit or overload, for at most [`RETRY_TIMEOUT`].
+fn retry_while_busy(
+    mut write: impl FnMut() -> Result<(), client::Error>,
+    mut pause: impl FnMut(Duration),
+) -> Result<(), client::Error> {
+    let (mut delay, longest) = BACKOFF;
+    let mut waited = Duration::ZERO;
+    loop {
+        match write() {
+            Err(client::Error::Status {
+                status: StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE,
+                ..
+            }) if waited < RETRY_TIMEOUT => pause(delay),
+            result => return result,
+        }
+        waited += delay;
+        delay = longest.min(delay * 2);
+    }
 }
 
 /// Stores an entry without normalizing its key. A key such as `a//b` cannot be expressed in a URL, so it is written
@@ -67,4 +100,22 @@ fn store(client: &Client, key: &str, flags: u64, value: &[u8]) -> Result<(), cli
     // Use the untyped request, because it reports a rollback as an error that contains the agent's response.
     let request = client.api().request(Method::PUT, "txn").json(&[Op::set(key, value).flags(flags)]);
     client.call(|_| async { request.send().await?.ok() }).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rate_limits_are_retried_and_not_forever() {
+        for (status, failures, expected) in
+            [(429, 8, (true, 3)), (503, 8, (true, 3)), (403, 1, (false, 0)), (429, 999, (false, 60))]
+        {
+            let status = StatusCode::from_u16(status).unwrap();
+            let mut errors = (0..failures).map(|_| client::Error::Status { status, text: String::new() });
+            let mut waited = Duration::ZERO;
+            let result = retry_while_busy(|| errors.next().map_or(Ok(()), Err), |delay| waited += delay);
+            assert_eq!((result.is_ok(), waited.as_secs()), expected, "{status}");
+        }
+    }
 }

@@ -6,6 +6,7 @@ mod export;
 mod get;
 mod history;
 mod import;
+mod moment;
 pub(crate) mod put;
 mod rollback;
 mod selection;

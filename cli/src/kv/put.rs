@@ -42,9 +42,9 @@ pub(crate) struct Args {
     /// Store the value only if the key does not exist yet.
     #[arg(long, conflicts_with_all = ["acquire", "cas", "release"])]
     if_absent: bool,
-    /// Modify index for -cas.
-    #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u64>)]
-    modify_index: u64,
+    /// Modify index for -cas. With 0, the value is stored only if the key does not exist.
+    #[arg(long, value_name = "number", value_parser = flags::number::<u64>)]
+    modify_index: Option<u64>,
     /// Release the lock on the key. The session given by -session must hold the lock.
     #[arg(long)]
     release: bool,
@@ -66,7 +66,7 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     if (args.acquire || args.release) && args.session.is_empty() {
         return Err(CommandError::error("Missing -session (required with -acquire and -release)"));
     }
-    if args.cas && args.modify_index == 0 {
+    if args.cas && args.modify_index.is_none() {
         hint::hint("To write a key only if it does not exist yet, use -if-absent.");
         return Err(CommandError("Must specify -modify-index with -cas!".to_owned()));
     }
@@ -82,7 +82,7 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     let key = super::normalized(&key);
     let put = client.api().kv().put(&key, value);
     let put = match (args.cas, args.acquire, args.release) {
-        (true, ..) => put.cas(args.modify_index),
+        (true, ..) => put.cas(args.modify_index.unwrap_or_default()),
         (false, true, _) => put.acquire(&args.session),
         (false, false, true) => put.release(&args.session),
         (false, false, false) if args.if_absent => put.cas(0),

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use api_client::types::{KeyDiff, RollbackOutcome};
 use lictor_core::api::history::{MAX_ROLLBACK_BYTES, MAX_ROLLBACK_KEYS};
 
+use super::moment::Moment;
 use super::selection::Selection;
 use super::{CommandError, diff};
 use crate::client::{self, Client};
@@ -20,9 +21,10 @@ pub(crate) struct Args {
     client: client::Options,
     #[command(flatten)]
     format: Format,
-    /// Index to return to. Keys that did not exist at this index are deleted. Required.
-    #[arg(long, value_name = "index", value_parser = flags::number::<u64>)]
-    to: Option<u64>,
+    /// State to return to: an index, an RFC 3339 time, or an age such as 10m.
+    /// Keys that did not exist then are deleted. Required.
+    #[arg(long, value_name = "index|time|age", value_parser = Moment::parse)]
+    to: Option<Moment>,
     /// Print what the rollback would change, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -41,7 +43,7 @@ pub(crate) struct Args {
 
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let keys = Selection::to_change(args.key, args.recurse)?;
-    let Some(to) = args.to else {
+    let Some(moment) = args.to else {
         return Err(CommandError::error(
             "Missing -to=INDEX. To find an index to roll back to, run \"lictor kv history\"",
         ));
@@ -56,9 +58,10 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     }
     let failed = keys.failure("Did not roll back");
     let client = Client::new(args.client).map_err(&failed)?;
+    let to = moment.resolve(&client, &keys)?;
     let changes_since = || client.call(|api| keys.history(api).diff(to, None)).map_err(&failed);
     if args.dry_run {
-        return dry_run(&client, &keys, changes_since()?, &args.format);
+        return dry_run(&client, &keys, changes_since()?, moment, &args.format);
     }
     let cas = match args.modify_index {
         Some(index) => index,
@@ -91,7 +94,13 @@ fn unknown_outcome(keys: &Selection, error: &client::Error) -> CommandError {
 
 /// Prints the changes that the rollback would make. These are the reverse of the changes since the target index. Fails
 /// if the agent would reject the rollback as too large.
-fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &Format) -> Result<(), CommandError> {
+fn dry_run(
+    client: &Client,
+    keys: &Selection,
+    mut changes: KeyDiff,
+    to: Moment,
+    format: &Format,
+) -> Result<(), CommandError> {
     std::mem::swap(&mut changes.from, &mut changes.to);
     for difference in &mut changes.differences {
         std::mem::swap(&mut difference.before, &mut difference.after);
@@ -108,10 +117,12 @@ fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &For
         )));
     }
     let written = written.count();
+    // An age would select a later state by the time the user repeats the command.
+    let target = if matches!(to, Moment::Time(_)) { format!(", and use -to={}", changes.to) } else { String::new() };
     format.print(&changes, |changes| {
         format!(
             "{}{}Dry run: {written} to write, {} to delete. To apply exactly these changes, replace -dry-run with -cas \
-             -modify-index={}\n",
+             -modify-index={}{target}\n",
             diff::unified(changes),
             held_locks(changes),
             count - written,

@@ -53,6 +53,7 @@ mod watchers;
 pub use audit::{AuditSink, AuditedBackend};
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
+pub use lictor_api::timestamp;
 // These items are re-exported for compatibility, because earlier releases exposed them from this crate.
 pub use lictor_api::{TlsSettings, definition, go_json as parse, kv_export, path, reference};
 pub use lictor_archive as archive;

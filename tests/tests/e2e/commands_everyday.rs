@@ -122,6 +122,9 @@ fn commands_that_show_something_print_json() {
         assert!((status, &*output) == (1, "") && !errors.is_empty(), "{args}: {output}");
     }
     assert_eq!(line(&agent, "kv put -if-absent new").0, 0);
+    for status in [0, 1] {
+        assert_eq!(line(&agent, "kv put -cas -modify-index=0 newer").0, status);
+    }
 }
 
 #[test]

@@ -233,3 +233,36 @@ fn an_agent_without_history_is_detected() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains("does not support key history"), "{errors}");
 }
+
+#[test]
+fn times_and_ages_select_versions() {
+    let agent = dev();
+    enable(&agent, "-max-bytes=1MiB -max-versions=50 app/");
+    let first = put(&agent, "app/k", "good");
+    let history = json_of(&agent, "history", "app/k");
+    let time = history["Versions"][0]["Time"].as_str().unwrap();
+    (0..40).for_each(|_| agent.put("/v1/kv/app/k", b"bad"));
+    assert_eq!(ok(&agent, &format!("get -at={time} app/k")), "good\n");
+    assert!(ok(&agent, &format!("diff -from={time} -to=1ns app/k")).ends_with("-good\n+bad\n"));
+    assert_fails(&agent, "rollback -recurse -to=1h app/", "oldest retained state");
+    assert!(ok(&agent, &format!("rollback -dry-run -to={time} app/k")).ends_with(&format!("-to={first}\n")));
+    assert!(ok(&agent, &format!("rollback -recurse -to={time} app/")).contains(&format!("index {first}: 1 written")));
+}
+
+#[test]
+fn deletion_that_discards_history_warns_the_user_and_the_operator() {
+    let agent = dev();
+    for batch in 0..784 {
+        let set = |number| format!(r#"{{"KV":{{"Verb":"set","Key":"app/{batch}/{number}"}}}}"#);
+        let body = format!("[{}]", (0..128).map(set).collect::<Vec<_>>().join(","));
+        assert_eq!(agent.ask("PUT", "/v1/txn", body.as_bytes()).status, 200);
+    }
+    enable(&agent, "app/");
+    ok(&agent, "delete -recurse app/0/1");
+    let (status, output, errors) = kv(&agent, "delete -recurse app/");
+    assert!(
+        status == 0 && output.starts_with("Success!") && errors.starts_with("Warning: too many"),
+        "{output}{errors}"
+    );
+    until("the loss is logged", || agent.output().contains("discarded the history of the prefix").then_some(()));
+}

@@ -35,6 +35,7 @@ pub(crate) fn parse(text: &str) -> Result<Content, String> {
     if text.trim_start().starts_with('{') {
         return parse_json(text).map_err(|error| error.to_string());
     }
+    lictor_core::hcl::check_line_ends(text).map_err(|error| error.to_string())?;
     lictor_core::hcl::read_config(text).map(Content::of).map_err(|error| error.to_string())
 }
 

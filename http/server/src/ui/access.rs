@@ -275,7 +275,14 @@ fn policy(place: &Place, policy: &Policy) -> Content {
     );
     Content::new(
         &policy.name,
-        &html! { (described(policy.id, &policy.description, &valid)) (buttons(place, Records::Policies, policy.id)) (rules(&policy.rules.text)) },
+        &html! {
+            (described(policy.id, &policy.description, &valid))
+            (buttons(place, Records::Policies, policy.id))
+            @if let Some(warning) = lictor_core::acl::Policy::warning(&policy.rules.text, policy.rules.syntax) {
+                p.notice.warn { "Warning: " (warning) "." }
+            }
+            (rules(&policy.rules.text))
+        },
     )
 }
 

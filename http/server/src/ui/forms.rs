@@ -147,6 +147,7 @@ pub(super) fn confirmation(what: &[u8]) -> Option<&'static str> {
         b"deleted" => "The key was deleted.",
         b"restored" => "The key was rolled back.",
         b"emptied" => "The folder was deleted.",
+        b"discarded" => "The folder was deleted. It had too many keys to record, so the prefix lost its history.",
         b"imported" => "The keys were imported.",
         b"ended" => "The session has ended.",
         b"paused" => "Maintenance has started.",

@@ -37,7 +37,7 @@ impl Tokens {
             let syntax = if syntax == 1 { Syntax::CONSUL_TOKEN } else { Syntax::for_policy(&rules) };
             Rules::parse_as(&rules, syntax)
                 .map_err(|why| Error::State(format!("the ACL policy {name:?} is invalid: {why}")))?;
-            if Rules::check_words_as(&rules, syntax).is_err() {
+            if Rules::check_words_as(&rules, syntax).is_err() || Rules::warning(&rules, syntax).is_some() {
                 left_out.count("unsupported rules in ACL policies");
             }
             let rules = RuleSet { text: rules, syntax, datacenters };

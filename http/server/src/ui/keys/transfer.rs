@@ -332,7 +332,11 @@ pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Sub
         Ok(entries) if digest(&entries) == seen => {
             let parent = visitor.place.to(Page::Folder(folder_of(&folder.slice(..folder.len() - 1))));
             let request = kv::Request::DeleteTree { prefix: folder.clone() };
-            forms::change(visitor, request.into(), forms::done(&parent, "emptied"), what).await
+            match visitor.send(request.into()).await {
+                Ok(Response::History(_)) => forms::done(&parent, "discarded"),
+                Ok(_) => forms::done(&parent, "emptied"),
+                Err(failure) => forms::failed(what, &failure),
+            }
         }
         Ok(_) => forms::failed(what, &conflict("someone else changed the folder. Check its keys and try again")),
         Err(failure) => forms::failed(what, &failure),
