@@ -20,8 +20,17 @@ const SCRIPT_BYTES: u64 = 16 << 20;
 
 /// The `lictor exec` options that restrict what a job does. If a user mistakenly puts one after the remote command, it
 /// becomes an argument of that command, and the job runs without the restriction.
-const SAFEGUARDS: [&str; 8] =
-    ["-dry-run", "--dry-run", "-filter", "-max-failures", "-node-meta", "-service-name", "-timeout", "-wait-healthy"];
+const SAFEGUARDS: [&str; 9] = [
+    "-dry-run",
+    "--dry-run",
+    "-filter",
+    "-max-failures",
+    "-min-healthy-time",
+    "-node-meta",
+    "-service-name",
+    "-timeout",
+    "-wait-healthy",
+];
 
 /// Runs a command on many nodes
 #[derive(Debug, clap::Args)]
@@ -95,12 +104,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "number", help_heading = "Rollout")]
     canary: Option<String>,
     /// Count a node as finished only when the checks of the service pass again. Requires -service-name. Implies
-    /// -max-parallel=1 unless that option is given.
+    /// -max-parallel=1 unless that option is given. Unhealthy nodes go first. A healthy node starts only if at most
+    /// -max-parallel plus -max-failures nodes of the service are unhealthy afterwards.
     #[arg(long, help_heading = "Rollout")]
     wait_healthy: bool,
     /// Time that each node has to become healthy with -wait-healthy. [default: 2m]
     #[arg(long, value_name = "time", help_heading = "Rollout")]
     health_timeout: Option<String>,
+    /// Time that each node must stay healthy with -wait-healthy before the next node starts. [default: 0s]
+    #[arg(long, value_name = "time", help_heading = "Rollout")]
+    min_healthy_time: Option<String>,
     /// Number of failed nodes that a rollout tolerates. After one more failure, no further nodes start. [default: 0]
     #[arg(long, value_name = "number", help_heading = "Rollout")]
     max_failures: Option<String>,
@@ -147,7 +160,12 @@ impl Args {
     pub(super) fn coordinator(&self) -> Result<Coordinator, Refused> {
         self.check_combinations()?;
         let options = self.options()?;
-        Ok(Coordinator::new(self.command(read_script)?, options)?)
+        let min_healthy_time =
+            parsed("min-healthy-time", self.min_healthy_time.as_deref(), "a duration such as 30s", |text| {
+                u64::try_from(duration::parse_nanos(text)?).ok().map(Duration::from_nanos)
+            })?;
+        let coordinator = Coordinator::new(self.command(read_script)?, options)?;
+        Ok(coordinator.with_min_healthy_time(min_healthy_time.unwrap_or_default())?)
     }
 
     /// Returns whether to print the job's summary even if standard error is redirected. This is true for jobs with
@@ -367,6 +385,9 @@ mod tests {
             ("--name=x a", "a named command takes no arguments"),
             ("--name=x --param=a=1 --param=a=2", "a is given twice"),
             ("--param=a=1 a", "add -name"),
+            ("--min-healthy-time=1s a", "add wait-healthy"),
+            ("--min-healthy-time=-1s a", "a duration such as"),
+            ("--min-healthy-time=25h a", "must not exceed 24h"),
             ("--health-timeout=1s a", "add -wait-healthy"),
             ("--max-failures=0 a", "add -max-parallel"),
             ("--max-failures=1 --canary=1 a", "add -max-parallel"),

@@ -4,7 +4,7 @@
 //! parse it. The progress bar, the summary and hints go to standard error.
 //!
 //! If standard error is redirected and the job uses no Lictor-specific options, standard error lists only the
-//! unresponsive nodes. With `-verbose`, the notes on standard error are formatted as log lines.
+//! unresponsive nodes and the commands that could not start. With `-verbose`, these notes are formatted as log lines.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -200,22 +200,21 @@ impl Printer {
                 self.format_notes(vec![expected_nodes(nodes, *certain)])
             }
             CoordinatorEvent::Stopped { node } if self.verbose || self.summarizes => {
-                let cause = match self.record.results.get(node).map(|result| result.status) {
-                    Some(NodeStatus::Unhealthy) => "the service did not become healthy",
-                    Some(NodeStatus::Unfinished) | None => "the agent did not respond",
+                let cause = match self.record.results.get(node).map(|result| (result.status, result.code)) {
+                    Some((NodeStatus::Unhealthy, Some(0))) => "the service did not stay healthy",
+                    Some((NodeStatus::Unhealthy, _)) => "the service did not become healthy",
+                    Some((NodeStatus::Unfinished, _)) | None => "the agent did not respond",
                     Some(_) => "the command failed",
                 };
                 self.format_notes(vec![format!(
                     "not starting the command on any more nodes, because {cause} on node {node}"
                 )])
             }
-            // Report the reason only if the agent rejected the job. That is the only case in which the result has no
-            // run time. If the program itself failed to start, omit the reason, because redirected output must match
-            // Consul's.
-            CoordinatorEvent::Reported(result)
-                if !self.summarizes && result.status == NodeStatus::CouldNotStart && result.took.is_none() =>
-            {
-                self.format_notes(vec![format!("{}: {}", result.node, describe(result))])
+            CoordinatorEvent::Reported(result) if !self.summarizes && result.status == NodeStatus::CouldNotStart => {
+                let note = format!("{}: {}", result.node, describe(result));
+                // Only a rejected job has no run time. A program can also fail to start under Consul, so that reason is a
+                // log line, and the other lines still match Consul's.
+                if result.took.is_none() { self.format_notes(vec![note]) } else { vec![log_line("ERR", &note)] }
             }
             _ => Vec::new(),
         }
@@ -224,7 +223,7 @@ impl Printer {
     /// Prefixes each note with `!`. With `-verbose`, formats each note as a log line instead.
     fn format_notes(&self, notes: Vec<String>) -> Vec<String> {
         match self.verbose {
-            true => notes.into_iter().map(|note| log_line(&note)).collect(),
+            true => notes.into_iter().map(|note| log_line("INFO", &note)).collect(),
             false => notes.into_iter().map(|note| format!("! {note}")).collect(),
         }
     }
@@ -408,10 +407,10 @@ fn shortened(names: &[&str]) -> String {
 }
 
 /// Formats a note like a line of the agent's log.
-fn log_line(note: &str) -> String {
+fn log_line(level: &str, note: &str) -> String {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let now = now.trim_end_matches('Z').replace('T', " ").replace('-', "/");
-    format!("{now} [INFO] exec: {note}")
+    format!("{now} [{level}] exec: {note}")
 }
 
 /// Writes `out` to standard output and `notes` to standard error. Errors on standard error are ignored.
@@ -514,7 +513,7 @@ mod tests {
             notes,
             ["acknowledged but did not finish: a, b", "never acknowledged: c", "remote exec disabled: d"]
         );
-        let line = log_line(&notes[0]);
+        let line = log_line("INFO", &notes[0]);
         assert!(
             line.ends_with(" [INFO] exec: acknowledged but did not finish: a, b") && line.starts_with("20"),
             "{line}"

@@ -61,6 +61,12 @@ impl Record {
                     result.code = Some(*code);
                 }
             }
+            CoordinatorEvent::Stopped { node } => {
+                // A node that has succeeded stops a rollout only by turning unhealthy.
+                if let Some(result) = self.results.get_mut(node).filter(|it| it.status == NodeStatus::Succeeded) {
+                    result.status = NodeStatus::Unhealthy;
+                }
+            }
             CoordinatorEvent::Finished(summary) => {
                 self.results = summary.results.iter().map(|result| (result.node.clone(), result.clone())).collect();
                 self.skipped.clone_from(&summary.skipped);

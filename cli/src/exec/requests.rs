@@ -77,13 +77,7 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             Response::NodeServices(query(client.catalog().node(name), read, |node| node.map(node_services)).await?)
         }
         Request::Health(health::Request::State { state, read, .. }) => {
-            let check = |check: types::Check| catalog::Check {
-                node: check.node,
-                id: check.id,
-                status: check.status,
-                ..Default::default()
-            };
-            let checks = |checks: Vec<_>| checks.into_iter().map(check).map(Arc::new).collect();
+            let checks = |checks: Vec<_>| checks.into_iter().map(check).collect();
             Response::Checks(query(client.health().state(&state.to_string()), read, checks).await?)
         }
         Request::Health(health::Request::Service { .. }) | Request::Catalog(catalog::Request::Nodes { .. }) => {
@@ -223,6 +217,9 @@ fn new_session(session: &session::NewSession) -> NewSession {
     if session.behavior == "delete" {
         new = new.delete_keys();
     }
+    if session.lock_delay != session::DEFAULT_LOCK_DELAY {
+        new = new.lock_delay(session.lock_delay);
+    }
     if let Some(node) = &session.node {
         new = new.node(node);
     }
@@ -263,8 +260,13 @@ fn service(types::Service { id, service: name, tags, .. }: types::Service) -> Ar
     Arc::new(catalog::Service { id, name, tags: Some(tags), ..Default::default() })
 }
 
+fn check(types::Check { node, id, status, service_id, .. }: types::Check) -> Arc<catalog::Check> {
+    Arc::new(catalog::Check { node, id, status, service_id, ..Default::default() })
+}
+
 fn instance(instance: types::ServiceHealth) -> health::Instance {
-    health::Instance { node: node(instance.node), service: service(instance.service), checks: Vec::new() }
+    let checks = instance.checks.into_iter().map(check).collect();
+    health::Instance { node: node(instance.node), service: service(instance.service), checks }
 }
 
 fn node_services(found: types::NodeServices) -> catalog::NodeServices {

@@ -57,7 +57,7 @@ pub(super) fn document(record: &Record, outcome: Outcome) -> Value {
             "Truncated": output.is_truncated,
         })
     };
-    let skipped = |Skipped { node, reason, .. }: &Skipped| json!({ "Node": node, "Reason": reason.name(), "Detail": reason.to_string() });
+    let skipped = |it: &Skipped| json!({ "Node": it.node, "Reason": it.reason.name(), "Detail": it.detail() });
     json!({
         "ID": record.id.map(|id| id.to_string()),
         "Outcome": outcome_json(outcome)["Outcome"],

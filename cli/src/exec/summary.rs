@@ -27,7 +27,7 @@ pub(super) fn of_dry_run(record: &Record) -> Vec<String> {
 
 /// Returns one line for each reason why nodes were skipped.
 pub(super) fn skipped_nodes(record: &Record) -> Vec<String> {
-    by_reason("skipped", record.skipped.iter().map(|skipped| (skipped.reason.to_string(), skipped.node.as_str())))
+    by_reason("skipped", record.skipped.iter().map(|skipped| (skipped.detail(), skipped.node.as_str())))
 }
 
 fn by_reason<'a>(label: &str, nodes: impl Iterator<Item = (String, &'a str)>) -> Vec<String> {
@@ -65,7 +65,10 @@ pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
 /// Returns a hint on how to retry the job. The hint contains a `-node` option that selects the nodes where the command
 /// has not succeeded yet.
 fn retry_hint(record: &Record) -> Option<String> {
-    let not_started = record.skipped.iter().filter(|skipped| skipped.reason == SkipReason::RolloutStopped);
+    let not_started = record
+        .skipped
+        .iter()
+        .filter(|skipped| matches!(skipped.reason, SkipReason::RolloutStopped | SkipReason::TooManyUnhealthy));
     let nodes: Vec<&String> =
         record.failures().map(|result| &result.node).chain(not_started.map(|skipped| &skipped.node)).collect();
     // Allow only shell-safe names: users paste the hint into a shell, and node names are untrusted.

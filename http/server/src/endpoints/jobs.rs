@@ -86,7 +86,7 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     crate::audit::note(|entry| entry.note_job(&command, &options));
     jobs.restrictions.check_job(&command, &options).map_err(Refusal::into_response)?;
     let description = exec::describe(&command, &options);
-    let coordinator = coordinator(command, options).map_err(Refusal::into_response)?;
+    let coordinator = coordinator(command, options, &body).map_err(Refusal::into_response)?;
     let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
     let (decided, mut verdict) = oneshot::channel();
     let (ended, call) = (Arc::clone(&jobs.ended), Arc::clone(&exchange.context.call));
@@ -146,8 +146,11 @@ fn last_lines(error: &Error) -> Bytes {
         .into()
 }
 
-fn coordinator(command: CommandSpec, options: Options) -> Result<Coordinator, Refusal> {
-    Coordinator::new(command, options).map_err(|error| Refusal::bad_request(error.to_string()))
+fn coordinator(command: CommandSpec, options: Options, body: &Bytes) -> Result<Coordinator, Refusal> {
+    let min_healthy_time = exec::read_min_healthy_time(body)?;
+    Coordinator::new(command, options)
+        .and_then(|coordinator| coordinator.with_min_healthy_time(min_healthy_time))
+        .map_err(|error| Refusal::bad_request(error.to_string()))
 }
 
 /// Runs a job to completion and returns its description for the list of finished jobs. Sends the verdict about

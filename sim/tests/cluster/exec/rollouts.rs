@@ -1,6 +1,8 @@
 //! Tests of node selection by service and metadata, dry runs, and rollouts that wait for health checks.
 
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
+use lictor_core::api::kv;
+use lictor_core::exec::coordinator::Canary;
 use lictor_core::io::CheckResult;
 
 use super::*;
@@ -131,4 +133,163 @@ fn service_without_checks_is_not_restarted() {
     assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
     assert!(job.summary().results[0].reason.contains("has no health check"), "{:?}", job.summary());
     assert!(!has_started(&cluster));
+}
+
+/// Expects the command to start on `host`, and lets it succeed.
+#[track_caller]
+fn succeed(job: &mut Job, cluster: &mut Cluster, host: u64) {
+    let run = job.next_start(cluster);
+    assert_eq!(run.0, host);
+    exit(cluster, run, 0);
+    update(cluster, host, "passing");
+}
+
+#[test]
+fn finished_node_that_turns_unhealthy_counts_as_a_failure() {
+    for (max_failures, canary, continues) in [(0, None, false), (1, Some(Canary::Nodes(1)), false), (1, None, true)] {
+        let mut cluster = with_web(6);
+        let mut job = Job::new(shell(), Options { canary, ..gated(max_failures) });
+        succeed(&mut job, &mut cluster, 7);
+        let second = job.next_start(&mut cluster);
+        // The node recovers before the next step, as in a crash loop.
+        update(&mut cluster, 7, "critical");
+        job.assert_nothing_starts(&mut cluster, SECOND * 2);
+        update(&mut cluster, 7, "passing");
+        exit(&mut cluster, second, 0);
+        update(&mut cluster, 8, "passing");
+        if continues {
+            succeed(&mut job, &mut cluster, 9);
+        }
+        assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+        assert_eq!(job.statuses()[..2], [("n7", NodeStatus::Unhealthy), ("n8", NodeStatus::Succeeded)]);
+        assert!(!job.summary().is_success() && !has_started(&cluster));
+    }
+}
+
+#[test]
+fn unhealthy_nodes_go_first_even_beyond_the_bound() {
+    let mut cluster = with_web(7);
+    update(&mut cluster, 8, "warning");
+    update(&mut cluster, 9, "critical");
+    let mut job = Job::new(shell(), gated(0));
+    for host in [9, 8, 7] {
+        succeed(&mut job, &mut cluster, host);
+    }
+    assert_eq!(job.finish(&mut cluster), Outcome::Success);
+}
+
+#[test]
+fn unhealthy_node_outside_the_targets_counts_against_the_bound() {
+    let mut cluster = with_web(8);
+    update(&mut cluster, 9, "critical");
+    let only_first = |max_failures| Job::new(shell(), Options { node: "n7".to_owned(), ..gated(max_failures) });
+    let mut job = only_first(0);
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    assert_eq!(job.skipped(), [("n7", "too many unhealthy")]);
+    assert!(job.summary().skipped[0].detail().contains("(n9)") && !has_started(&cluster));
+
+    let mut job = only_first(1);
+    succeed(&mut job, &mut cluster, 7);
+    assert_eq!(job.finish(&mut cluster), Outcome::Success);
+
+    let mut job = only_first(0);
+    job.assert_nothing_starts(&mut cluster, SECOND * 5);
+    update(&mut cluster, 9, "passing");
+    succeed(&mut job, &mut cluster, 7);
+    assert_eq!(job.finish(&mut cluster), Outcome::Success);
+}
+
+#[test]
+fn dead_agent_counts_against_the_bound() {
+    let mut cluster = with_web(9);
+    cluster.kill(9);
+    cluster.run(SECOND * 40);
+    let mut job = Job::new(shell(), gated(0));
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    assert_eq!(job.skipped(), [("n7", "too many unhealthy"), ("n8", "too many unhealthy"), ("n9", "down")]);
+}
+
+#[test]
+fn node_check_that_was_already_failing_does_not_fail_the_node() {
+    let mut cluster = with_web(10);
+    let disk = CheckDefinition {
+        id: "disk".to_owned(),
+        name: "disk".to_owned(),
+        status: "warning".to_owned(),
+        token: ROOT.to_owned(),
+        ..ttl_check()
+    };
+    cluster.ask_as(9, ROOT, agent::Request::RegisterCheck(Box::new(disk))).unwrap();
+    let mut job = Job::new(shell(), gated(1));
+    for host in [9, 7, 8] {
+        succeed(&mut job, &mut cluster, host);
+    }
+    assert_eq!(job.finish(&mut cluster), Outcome::Success);
+}
+
+#[test]
+fn every_node_must_stay_healthy_for_the_minimum_time() {
+    let mut cluster = with_web(11);
+    let mut job = Job::new(shell(), gated(0));
+    job.coordinator = job.coordinator.with_min_healthy_time(SECOND * 25).unwrap();
+    for host in NODES {
+        succeed(&mut job, &mut cluster, host);
+        job.assert_nothing_starts(&mut cluster, SECOND * 23);
+    }
+    update(&mut cluster, 9, "critical");
+    assert_eq!((job.finish(&mut cluster), job.summary().succeeded()), (Outcome::Unsuccessful, 2));
+}
+
+#[test]
+fn rollouts_with_unrelated_tokens_exclude_each_other_until_the_session_ends() {
+    let mut cluster = with_web(12);
+    let mut caller = |rules: &[&str]| {
+        let rules: Vec<String> = rules.iter().map(|rule| format!("{rule} {{ policy = \"write\" }}")).collect();
+        Options { token: Some(token(&mut cluster, &rules.join("\n"))), ..gated(0) }
+    };
+    let deployer = caller(&[r#"command "deploy""#]);
+    let reboot = CommandSpec::Named { name: "reboot".to_owned(), params: [].into() };
+    let shell_user = caller(&[r#"key_prefix "jobs""#, r#"event "_rexec""#, r#"session_prefix """#]);
+    let rivals = [
+        (deploy("2"), deployer.clone()),
+        (reboot, caller(&[r#"command "reboot""#])),
+        (shell(), Options { prefix: "jobs".to_owned(), ..shell_user }),
+        (shell(), Options { service_name: "WEB".to_owned(), ..gated(0) }),
+    ];
+    Job::new(deploy("1"), deployer.clone()).next_start(&mut cluster);
+    for (command, options) in rivals {
+        let mut rival = Job::new(command, options);
+        assert_eq!(rival.finish(&mut cluster), Outcome::Failed);
+        assert!(format!("{:?}", rival.events).contains("another rollout"), "{:?}", rival.events);
+    }
+    // The first coordinator is gone, and has not cleaned up.
+    cluster.run(SECOND * 31);
+    Job::new(deploy("2"), deployer).next_start(&mut cluster);
+}
+
+#[test]
+fn command_rule_grants_only_the_acquisition_of_a_readable_service() {
+    let mut cluster = with_web(13);
+    let secret = token(&mut cluster, "command \"deploy\" { policy = \"write\" }\nservice \"db\" { policy = \"deny\" }");
+    let reader = token(&mut cluster, "");
+    let mut job = Job::new(deploy("1"), Options { token: Some(secret.clone()), ..gated(0) });
+    job.next_start(&mut cluster);
+    let session = job.events.iter().find_map(|event| match event {
+        CoordinatorEvent::Session(id) => Some(id.to_string()),
+        _ => None,
+    });
+    let session = session.unwrap();
+    let acquire = || kv::PutMode::Acquire(session.clone());
+    for (secret, service, value, mode, is_allowed) in [
+        (&secret, "web", "", acquire(), true),
+        (&reader, "web", "", acquire(), false),
+        (&secret, "db", "", acquire(), false),
+        (&secret, "web", "data", acquire(), false),
+        (&secret, "web", "", kv::PutMode::Set, false),
+        (&secret, "web", "", kv::PutMode::Release(session.clone()), false),
+    ] {
+        let key = format!("_rexec/rollouts/{service}/lock").into();
+        let put = kv::Request::Put { key, value: value.into(), flags: 0, mode };
+        assert_eq!(cluster.ask_as(1, secret, put.clone()).is_ok(), is_allowed, "{put:?}");
+    }
 }

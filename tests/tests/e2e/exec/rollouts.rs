@@ -57,6 +57,7 @@ fn jobs_select_their_targets_and_report_each_node() {
     selectors_limit_the_job(&agents[3]);
     identical_results_are_grouped(&agents[1]);
     timeout_ends_the_command(&agents[2]);
+    missing_program_is_explained(&agents[0]);
     wait_for_cleanup(&agents[0]);
 }
 
@@ -98,6 +99,11 @@ fn identical_results_are_grouped(agent: &Agent) {
     assert!(err(&output).starts_with(summary) && err(&output).ends_with("-node='^(b)$'\n"), "{output:?}");
 }
 
+fn missing_program_is_explained(agent: &Agent) {
+    let output = exec(agent, &["-wait=20s", "-node=^a$", "-shell=false", "/no/such"]);
+    assert!(err(&output).contains("a: could not start: ") && err(&output).contains("no such file"), "{output:?}");
+}
+
 fn timeout_ends_the_command(agent: &Agent) {
     // The timeout leaves a busy machine enough time to print the process ID.
     let job = document(agent, &["-node=^a$", "-timeout=4s", "echo $$; exec sleep 300"]);
@@ -135,5 +141,17 @@ fn rolling_restart_waits_for_each_node_to_become_healthy() {
     assert_eq!(column(&job["Results"], "Status"), json!(["unhealthy", "unhealthy"]), "{job}");
     assert_eq!((&job["Outcome"], column(&job["Skipped"], "Node")), (&json!("unsuccessful"), json!(["c"])), "{job}");
     assert!(up_file(directory, "c").exists());
+
+    // A rollout repairs the outage, but does not touch the last healthy instance before that.
+    wait_for_check(&agents[0], "b", "up", "warning");
+    let job = document(&agents[3], &[&gated[..], &["-health-timeout=1ms", "-node=c", &restart]].concat());
+    assert_eq!(column(&job["Skipped"], "Reason"), json!(["too many unhealthy"]), "{job}");
+    let repair = json!({
+        "Command": format!("touch {}/$LICTOR_NODE_NAME.up", directory.display()), "Wait": "20s",
+        "ServiceName": "web", "Node": "b", "WaitHealthy": true, "MinHealthyTime": "2s",
+    });
+    let began = std::time::Instant::now();
+    assert_eq!(agents[3].ask("PUT", "/v1/exec", repair.to_string().as_bytes()).status, 200);
+    assert!(up_file(directory, "b").exists() && began.elapsed().as_secs() >= 2);
     wait_for_cleanup(&agents[0]);
 }
