@@ -229,6 +229,12 @@ impl ServerRouter {
         self.list.retain_mut(|known| {
             let found = live.iter().find(|server| server.id == known.id);
             gone.extend(found.is_none().then_some(known.id));
+            // If the leader is the only server, no other server can report its new address.
+            if let (Some(leader), Some(server)) = (&mut self.leader, found)
+                && (leader.id, leader.address) == (known.id, known.address)
+            {
+                leader.address = server.address;
+            }
             found.inspect(|server| known.address = server.address).is_some()
         });
         for server in live {
@@ -458,6 +464,15 @@ mod tests {
         assert!(due >= Instant::ZERO + SHUFFLE_AFTER && due < Instant::ZERO + SHUFFLE_AFTER * 3 / 2);
         servers.plan_shuffle(Instant::ZERO, 192_000);
         assert_eq!(servers.next_shuffle, Some(Instant::from_millis(1_000_000)));
+    }
+
+    #[test]
+    fn leader_follows_its_gossip_address() {
+        let mut servers = ServerRouter::new(Rng::seeded(1));
+        servers.replace(&[server(1)]);
+        assert!(servers.learn_leader(server(1).id, leading(1, 4)));
+        servers.replace(&[ServerInfo { address: server(2).address, ..server(1) }]);
+        assert_eq!(servers.address(server(1).id), Some(server(2).address));
     }
 
     #[test]
