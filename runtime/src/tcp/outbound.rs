@@ -357,7 +357,7 @@ async fn keep_connected(link: &Link) {
                     last_refusal = Some(why);
                 }
                 Failure::Refused(why) | Failure::Certificate(_, why) => {
-                    tracing::debug!("no connection to peer {address}: {why}")
+                    tracing::debug!("no connection to peer {address}: {why}");
                 }
                 Failure::Lost(error) => tracing::debug!("no connection to peer {address}: {error}"),
             }

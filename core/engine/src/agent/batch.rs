@@ -235,7 +235,7 @@ impl Agent {
                 // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
                 Caller::Client(id) => self.cx.output(Output::Reply { id, reply: reply.map_err(Error::without_cause) }),
                 Caller::Internal(id) => {
-                    self.calls.internal.handle_reply(id, Answer::write_response(&reply).map_or(reply, Ok))
+                    self.calls.internal.handle_reply(id, Answer::write_response(&reply).map_or(reply, Ok));
                 }
                 Caller::Peer { peer, address, origin, id, knows, .. } => {
                     let outcome = ForwardOutcome::Reply(resend::fit(reply, knows));
