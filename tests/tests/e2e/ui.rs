@@ -296,8 +296,11 @@ fn status_at(agent: &Agent, host: &str, request: &str, headers: &str) -> u16 {
 fn browsers_may_use_only_the_dns_names_of_this_agent() {
     let agent = Agent::start(&["-dev", "-node=S1", r#"-hcl=alt_domain = "corp.test.""#]);
     agent.wait_for_catalog("");
-    agent.put("/v1/agent/service/register", br#"{"Name": "alias", "Address": "elsewhere.test"}"#);
-    agent.put("/v1/agent/service/register", br#"{"Name": "ui", "Tags": ["blue"]}"#);
+    assert_eq!(
+        agent.ask("PUT", "/v1/agent/service/register", br#"{"Name": "alias", "Address": "elsewhere.test"}"#).status,
+        200
+    );
+    assert_eq!(agent.ask("PUT", "/v1/agent/service/register", br#"{"Name": "ui", "Tags": ["blue"]}"#).status, 200);
     write(
         &agent,
         "/v1/catalog/register",
@@ -336,11 +339,16 @@ fn browsers_may_use_only_the_dns_names_of_this_agent() {
 fn host_names_reveal_no_service_that_dns_hides() {
     let agent = Agent::start(&["-dev", GUARDED]);
     agent.wait_for_catalog(ROOT);
-    agent.put(&format!("/v1/agent/service/register?token={ROOT}"), br#"{"Name": "ui"}"#);
+    assert_eq!(agent.ask("PUT", &format!("/v1/agent/service/register?token={ROOT}"), br#"{"Name": "ui"}"#).status, 200);
     until("the service", || agent.get(&format!("/v1/catalog/services?token={ROOT}")).json().get("ui").map(drop));
     let status = |host| status_at(&agent, host, "GET /ui/lictor.js", "");
     assert_eq!(["consul.service.consul", "ui.service.consul"].map(status), [200, 403]);
-    agent.put(&format!("/v1/agent/token/dns?token={ROOT}"), json!({ "Token": ROOT }).to_string().as_bytes());
+    assert_eq!(
+        agent
+            .ask("PUT", &format!("/v1/agent/token/dns?token={ROOT}"), json!({ "Token": ROOT }).to_string().as_bytes())
+            .status,
+        200
+    );
     until("the DNS token applies", || (status("ui.service.consul") == 200).then_some(()));
 }
 
@@ -379,7 +387,7 @@ fn node_pages_mark_the_servers_and_the_leader() {
 #[test]
 fn dev_agent_prints_the_url_and_nothing_about_stored_data() {
     let agent = dev();
-    agent.put("/v1/agent/reload", b"");
+    assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
     let output = until("the reload", || Some(agent.output()).filter(|output| output.contains("reloaded")));
     assert!(output.contains(&format!("http://{}/ui/\n", agent.address())), "{output}");
     assert!(!output.contains("earlier releases"), "{output}");
