@@ -98,7 +98,7 @@ fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
     };
     let wan = ["-serf-wan-port=0", FAST_WAN];
     let primary = start(with_acl(server_of(1, "p", directory), json!({ "initial_management": ROOT })), &wan);
-    let join = format!("-retry-join-wan=127.0.0.1:{}", primary.get("/v1/agent/members?wan").json()[0]["Port"]);
+    let join = format!("-retry-join-wan=127.0.0.1:{}", primary.get("/v1/agent/members?wan=1").json()[0]["Port"]);
     let options = with_acl(server_of(1, "s", directory), json!({ "replication": ROOT }));
     let secondary = start(options, &[&wan[..], &[&join, "-datacenter=dc2"]].concat());
     let other = start(with_acl(joining(client("c1", directory), &primary), json!({})), &[]);
