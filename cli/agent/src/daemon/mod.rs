@@ -408,7 +408,7 @@ fn banner(plan: &Plan, running: &Running) -> String {
             format!("{}, RPC-TLS: {}, TLS-Incoming: {}", running.has_keyring, tls.verify_outgoing, tls.verify_incoming),
         ),
     ];
-    let rows: String = rows.iter().map(|(name, value)| format!("{name:>18}: {value}\n")).collect();
-    let ui = ui_url(plan, running).map_or_else(String::new, |url| format!("==> The web UI is at {url}\n"));
-    format!("==> {} agent running!\n{rows}\n{ui}==> Log data will now stream in as it occurs:\n", product())
+    let rows = rows.into_iter().chain(ui_url(plan, running).map(|url| ("Web UI", url)));
+    let rows: String = rows.map(|(name, value)| format!("{name:>18}: {value}\n")).collect();
+    format!("==> {} agent running!\n{rows}\n==> Log data will now stream in as it occurs:\n", product())
 }
