@@ -8,12 +8,16 @@ use super::record::{Record, describe, grouped};
 const HINT_NODES: usize = 20;
 
 /// Returns the number of nodes that succeeded, failed or were skipped, followed by the names of the failed and skipped
-/// nodes.
+/// nodes, and of the targets that an aborted job did not reach.
 pub(super) fn of_job(record: &Record) -> Vec<String> {
     let (succeeded, failed, skipped) = (record.succeeded(), record.failures().count(), record.skipped.len());
     let mut lines = vec![format!("{succeeded} succeeded, {failed} failed, {skipped} skipped")];
     lines.extend(by_reason("failed", record.failures().map(|result| (describe(result), result.node.as_str()))));
     lines.extend(skipped_nodes(record));
+    if record.took.is_none() {
+        let open = record.targets.iter().flatten().filter(|node| !record.results.contains_key(*node));
+        lines.extend(by_reason("pending", open.map(|node| ("the job ended early".to_owned(), node.as_str()))));
+    }
     lines
 }
 
@@ -107,5 +111,12 @@ mod tests {
         assert!(hints(&record, "^web$")[1].contains("-service-name"));
         record.skipped.push(Skipped::new("a", SkipReason::Disabled));
         assert!(matches!(&hints(&record, "")[..], [hint] if hint.contains("disable_remote_exec = false")));
+    }
+
+    #[test]
+    fn aborted_job_names_the_targets_without_a_result() {
+        let mut record = Record::of(&[("a", "", 0)]);
+        record.targets = Some(["a", "b", "c"].map(str::to_owned).to_vec());
+        assert_eq!(of_job(&record)[1..], ["  pending  b, c: the job ended early"]);
     }
 }
