@@ -241,6 +241,22 @@ fn every_node_must_stay_healthy_for_the_minimum_time() {
 }
 
 #[test]
+fn minimum_healthy_time_waits_for_the_catalog_after_an_outage() {
+    for status in ["passing", "critical"] {
+        let mut cluster = with_web(11);
+        let mut job = Job::new(shell(), gated(0));
+        job.coordinator = job.coordinator.with_min_healthy_time(SECOND * 3).unwrap();
+        succeed(&mut job, &mut cluster, 7);
+        job.assert_nothing_starts(&mut cluster, SECOND * 2);
+        cluster.pause(1, SECOND * 2);
+        job.assert_nothing_starts(&mut cluster, SECOND * 4);
+        update(&mut cluster, 7, status);
+        let continues = job.run_until(&mut cluster, SECOND * 5, |_, cluster| has_started(cluster));
+        assert_eq!(continues, status == "passing", "{:?}", job.events);
+    }
+}
+
+#[test]
 fn rollouts_with_unrelated_tokens_exclude_each_other_until_the_session_ends() {
     let mut cluster = with_web(12);
     let mut caller = |rules: &[&str]| {

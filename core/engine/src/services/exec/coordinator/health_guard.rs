@@ -22,6 +22,9 @@ use crate::time::{Duration, Instant};
 /// the common interval of ten seconds.
 const RECOVERY_WAIT: Duration = Duration::from_secs(15);
 
+/// The time that agents need to bring the catalog up to date after an outage of the servers.
+const CATCH_UP: Duration = Duration::from_secs(5);
+
 /// The health of the service on one node. Nodes start in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
@@ -115,6 +118,16 @@ impl HealthGuard {
         if let Some(stage @ Stage::Started) = self.targets.get_mut(node) {
             *stage = Stage::Proving(now + self.min_healthy_time);
             rollout.hold(node);
+        }
+    }
+
+    /// Extends the minimum healthy times until the catalog shows the checks that failed during an outage.
+    pub(super) fn handle_outage_end(&mut self, now: Instant) {
+        // Without a minimum time, the agent's own report is the proof.
+        for stage in self.targets.values_mut().filter(|_| !self.min_healthy_time.is_zero()) {
+            if let Stage::Proving(until) = stage {
+                *until = (*until).max(now + CATCH_UP);
+            }
         }
     }
 

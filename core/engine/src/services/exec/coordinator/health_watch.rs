@@ -7,7 +7,10 @@ use super::health_guard::HealthGuard;
 use super::{Coordinator, CoordinatorEvent, LISTING_WAIT, Output, Purpose, RETRY_INTERVAL};
 use crate::api::{Consistency, Read, ReadOptions, catalog, health};
 use crate::id::Index;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
+
+/// The duration from which a read indicates an outage. Agents hold a read while they have no leader, without an error.
+const SLOW_READ: Duration = Duration::from_millis(250);
 
 /// The state of the query for a service's health.
 #[derive(Debug)]
@@ -20,11 +23,23 @@ pub(super) struct HealthWatch {
     /// The index on which the next query blocks.
     index: Index,
     failing_since: Option<Instant>,
+    /// Whether no query has succeeded since `refreshed_at`.
+    is_refreshing: bool,
+    /// Whether the previous refresh was slow.
+    was_slow: bool,
 }
 
 impl HealthWatch {
     pub(super) const fn new(guard: HealthGuard) -> Self {
-        Self { guard, refresh_at: Instant::ZERO, refreshed_at: Instant::ZERO, index: Index(0), failing_since: None }
+        Self {
+            guard,
+            refresh_at: Instant::ZERO,
+            refreshed_at: Instant::ZERO,
+            index: Index(0),
+            failing_since: None,
+            is_refreshing: false,
+            was_slow: false,
+        }
     }
 
     /// Returns the next query. It is consistent even with the option `stale`, because an old result could allow an outage.
@@ -36,6 +51,17 @@ impl HealthWatch {
         };
         let filter = catalog::Filter::default();
         health::Request::Service { name: service.to_owned(), tag: None, passing: false, filter, read }
+    }
+
+    /// Records a successful query. Returns whether the servers seem to have been unavailable until now. Only the first of
+    /// several slow reads counts, so that a rollout over a slow link still ends.
+    fn handle_success(&mut self, now: Instant, index: Index) -> bool {
+        let was_slow = self.was_slow;
+        if std::mem::take(&mut self.is_refreshing) {
+            self.was_slow = now.since(self.refreshed_at) >= SLOW_READ;
+        }
+        self.index = index;
+        self.failing_since.take().is_some() || self.was_slow && !was_slow
     }
 
     /// Records a failed query. Returns the time at which the failures began.
@@ -51,6 +77,7 @@ impl Coordinator {
         let Some(watch) = &mut self.health else { return };
         watch.refresh_at = Instant::NEVER;
         watch.refreshed_at = now;
+        watch.is_refreshing = true;
         watch.index = Index(0);
         self.retries.retain(|(_, purpose)| *purpose != Purpose::ReadHealth);
         for (id, _) in self.pending.extract_if(.., |_, purpose| *purpose == Purpose::ReadHealth) {
@@ -67,11 +94,12 @@ impl Coordinator {
     /// Judges the finished nodes, and starts the nodes that the service can spare.
     pub(super) fn handle_health(&mut self, now: Instant, read: &Read<Vec<health::Instance>>) {
         let (Some(watch), Some(rollout)) = (&mut self.health, &mut self.rollout) else { return };
+        if watch.handle_success(now, read.meta.index) {
+            watch.guard.handle_outage_end(now);
+        }
         let stopped_by = watch.guard.review(watch.refreshed_at, &read.value, rollout);
         let batches = watch.guard.admit(now, &read.value, rollout);
         watch.refresh_at = watch.guard.next_decision();
-        watch.index = read.meta.index;
-        watch.failing_since = None;
         // The pause limits the cost of a service that changes constantly.
         self.retries.push((now + RETRY_INTERVAL, Purpose::ReadHealth));
         if let Some(node) = stopped_by {

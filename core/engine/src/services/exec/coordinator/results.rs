@@ -70,7 +70,10 @@ impl Skipped {
         let (named, rest) = nodes.split_at(nodes.len().min(MAX_BLAMED));
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         self.reason = SkipReason::TooManyUnhealthy;
-        self.suffix = format!(" ({}{more}): repair or deregister them, or raise max-failures", named.join(", "));
+        self.suffix = format!(
+            " ({}{more}): repair or deregister them, end their maintenance, or raise max-failures",
+            named.join(", ")
+        );
     }
 }
 
