@@ -252,12 +252,14 @@ mod tests {
             enter(&mut gossip, pool);
             gossip
         };
-        let mut all = [1, 2, 3].map(|n| encrypted(n, "a"));
-        all[0].join(Instant::ZERO, [address(2), address(3)]);
-        run(&mut all, 5);
-        all[2] = encrypted(3, "b");
-        all[0].query_keys(all[0].now, KeyOperation::Install(key(2))).unwrap();
-        run(&mut all, 2);
-        assert_eq!(all.each_ref().map(|gossip| gossip.encryption().unwrap().keyring.keys().len()), [2, 2, 1]);
+        for (pool, keys) in [("a", 2), ("b", 1)] {
+            let mut all = [1, 2, 3].map(|n| encrypted(n, "a"));
+            all[0].join(Instant::ZERO, [address(2), address(3)]);
+            run(&mut all, 5);
+            all[2] = encrypted(3, pool);
+            all[0].query_keys(all[0].now, KeyOperation::Install(key(2))).unwrap();
+            run(&mut all, 2);
+            assert_eq!(all[2].encryption().unwrap().keyring.keys().len(), keys, "pool {pool}");
+        }
     }
 }

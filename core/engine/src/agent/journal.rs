@@ -320,7 +320,7 @@ mod tests {
     fn times_reflect_only_status_changes_that_the_server_observed() {
         let mut store = Store::default();
         let mut journal = Journal::new(&store, Index(1), None);
-        report(&mut journal, &mut store, "replayed", "critical", "");
+        report(&mut journal, &mut store, "replayed", "critical", "old output");
         report(&mut journal, &mut store, "disk", "critical", "95 %");
         report(&mut journal, &mut store, "disk", "critical", "96 %");
         report(&mut journal, &mut store, "replayed", "critical", "new output");
