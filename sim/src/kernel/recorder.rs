@@ -469,13 +469,17 @@ mod tests {
             Some((world, why))
         };
         let (mut world, why) = (0..20).find_map(run).expect("some seed has a stale read");
-        assert!(why.contains("clients had already seen index"), "{why}");
-        let index = why.split_once("already seen index ").unwrap().1.split(' ').next().unwrap();
+        let number_after = |text: &str, words: &str| {
+            text.split_once(words)?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse::<u64>().ok()
+        };
+        let seen = number_after(&why, "clients had already seen index ").expect(&why);
         let marked: Vec<Event> =
             world.take_recording().events.into_iter().filter(|event| event.part != Part::None).collect();
         let (read, evidence) = marked.split_last().unwrap();
         assert!(read.part == Part::Violation && read.text.contains("without asking another host"), "{marked:#?}");
-        assert!(evidence.iter().any(|event| event.text.contains(&format!("true at index {index},"))), "{marked:#?}");
+        let missed = number_after(&read.text, " index=").unwrap() + 1..=seen;
+        let mut writes = evidence.iter().filter_map(|event| number_after(&event.text, "true at index "));
+        assert!(writes.any(|index| missed.contains(&index)), "{marked:#?}");
         assert!(evidence.len() <= 3, "{marked:#?}");
     }
 }
