@@ -139,6 +139,6 @@ fn local_token_of_another_datacenter_is_not_revoked_silently() {
         ask(&primary, ROOT, "PUT", "/v1/acl/token", "{}");
         (read() == 403).then_some(())
     });
-    let status = run(&secondary, "status").unwrap();
-    assert!(status.contains("refused"), "{status}");
+    let (is_healthy, status) = super::audit::lictor(&secondary, &["status", &format!("-token={ROOT}")]);
+    assert!(!is_healthy && status.contains("DEGRADED") && status.contains("refused"), "{status}");
 }
