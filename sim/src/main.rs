@@ -50,9 +50,6 @@ enum Command {
     Test(Box<programs::TestArgs>),
     /// Run a simulated cluster in real time, and inject faults by hand
     Serve(programs::ServeArgs),
-    /// Run a program on behalf of `test`, and kill all its processes when `test` ends
-    #[command(name = programs::GUARD_COMMAND, hide = true)]
-    Guard(programs::GuardArgs),
     /// Run one seed, or a plan from a file
     Run(hunt::RunArgs),
     /// Run many seeds in parallel and report whether they pass
@@ -115,6 +112,10 @@ enum ExperimentCommand {
 }
 
 fn main() -> ExitCode {
+    // `test` starts many guards per second, so they do not build the parser below.
+    if programs::guard_if_asked() {
+        return ExitCode::SUCCESS;
+    }
     let matches = help::grouped(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     out::status(execute(cli.command).unwrap_or_else(|why| {
@@ -127,7 +128,6 @@ fn execute(command: Command) -> Result<ExitCode, String> {
     match command {
         Command::Test(args) => return programs::test(&args),
         Command::Serve(args) => programs::serve(&args)?,
-        Command::Guard(args) => programs::guard(&args),
         Command::Run(args) => return hunt::run(&args),
         Command::Swarm(args) => return swarm_command::run(&args),
         Command::Shrink(args) => return hunt::shrink(&args),

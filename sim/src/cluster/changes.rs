@@ -86,7 +86,8 @@ impl Cluster {
     /// Creates an empty network for use with external clients. The caller is responsible for checking those clients.
     ///
     /// The cluster keeps no history of calls, and does not compare replies with a model. It still checks raft's safety
-    /// and the expiry of sessions. All agents must belong to one datacenter.
+    /// and the expiry of sessions. All agents must belong to one datacenter. Host `n` may have a loopback address that
+    /// ends in `.n`.
     #[must_use]
     pub fn for_external_clients(seed: u64) -> Self {
         let mut cluster = Self::new(seed);

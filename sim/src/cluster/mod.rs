@@ -165,7 +165,12 @@ impl Cluster {
     /// Panics if the address is not the [`address`] of a host, or if the ID is not a [`peer_id`] up to [`MAX_HOSTS`].
     pub fn start(&mut self, config: Config) {
         let host = host_at(config.address).map_or(0, |index| index as u64 + 1);
-        assert_eq!(config.address, address(host), "the address of {} does not belong to a simulated host", config.name);
+        let is_loopback = self.follower.is_some() && config.address.ip().is_loopback();
+        assert!(
+            is_loopback || config.address == address(host),
+            "the address of {} does not belong to a simulated host",
+            config.name
+        );
         let is_numbered = (1..=MAX_HOSTS).any(|number| peer_id(number) == config.id);
         assert!(
             is_numbered,

@@ -190,6 +190,8 @@ pub(crate) fn address(host: usize, moves: u8) -> SocketAddr {
 /// the host exists.
 pub(crate) fn host_at(address: SocketAddr) -> Option<usize> {
     match address.ip() {
+        // A cluster for external clients may use any /24 network of loopback addresses.
+        IpAddr::V4(ip) if ip.is_loopback() => usize::from(ip.octets()[3]).checked_sub(1),
         IpAddr::V4(ip) => {
             let [_, _, high, low] = ip.octets();
             usize::from(u16::from_be_bytes([high, low])).checked_sub(1)

@@ -1,4 +1,4 @@
-//! The `lictor-sim test` command, which runs the seeds, shrinks the first failure and reports the result.
+//! The `lictor-sim test` command, which runs the seeds, shrinks each distinct failure and reports the result.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,43 +16,56 @@ use super::batch::run_all;
 use super::faults::Plan;
 use super::host::interrupt::{self, is_interrupted};
 use super::judge::Verdict;
+use super::program::Program;
 use super::report::{self, Failure, RunSummary, Summary};
-use super::run::{Outcome, Program};
+use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
+
+/// The maximum number of failures that are shrunk. Each search takes minutes.
+const MAX_SHRUNK: usize = 4;
 
 /// The accumulated results of the runs so far.
 #[derive(Debug, Default)]
 struct Results {
     runs: Vec<RunSummary>,
     notes: BTreeSet<String>,
-    /// The first run with a violation. If no run has a violation, this is the first run that could not test the
-    /// program.
-    first_failure: Option<Outcome>,
-    has_acted: bool,
+    /// The first run of each distinct failure.
+    failures: Vec<Outcome>,
+    wants_locks: bool,
     has_locks: bool,
     has_watched_write: bool,
+}
+
+/// Returns whether two runs violate the same rule after the same kind of fault. Each plan file counts separately.
+fn is_same_failure(one: &Outcome, other: &Outcome) -> bool {
+    (one.rule(), &one.cause, &one.plan.file) == (other.rule(), &other.cause, &other.plan.file)
 }
 
 impl Results {
     fn add(&mut self, mut outcome: Outcome) {
         self.runs.push(RunSummary::of(&outcome));
         self.notes.append(&mut outcome.notes);
-        self.has_acted |= outcome.has_acted;
+        self.wants_locks |= outcome.wants_locks;
         self.has_locks |= outcome.has_locks;
         self.has_watched_write |= outcome.has_watched_write;
-        let takes_precedence = |first: &Outcome| first.rule().is_none() && outcome.rule().is_some();
-        if outcome.verdict.is_some() && self.first_failure.as_ref().is_none_or(takes_precedence) {
-            self.first_failure = Some(outcome);
+        if outcome.verdict.is_some() && !self.failures.iter().any(|known| is_same_failure(known, &outcome)) {
+            self.failures.push(outcome);
         }
     }
 
-    /// Explains why the test is inconclusive although its runs passed, for example because no output matched `--acts`.
-    /// Returns `None` if the runs exercised all rules that the user requested.
-    fn inconclusive_reason(&self, args: &TestArgs) -> Option<&'static str> {
-        let watches_keys = !args.fenced.is_empty() || !args.never_decreases.is_empty();
-        if args.acts.is_some() && !self.has_acted {
-            Some("no line of output matched --acts in any run")
+    /// Explains why the test is inconclusive although its runs passed. Returns `None` if the runs exercised the faults and
+    /// the rules that the user requested.
+    fn inconclusive_reason(&self, args: &TestArgs, Program { settings, .. }: &Program) -> Option<&'static str> {
+        let watches_keys = !settings.fenced.is_empty() || !settings.never_decreases.is_empty();
+        let wants_faults = args.plan.is_none() && !args.actions().is_empty();
+        if wants_faults && self.runs.iter().all(|run| run.faults.is_empty()) {
+            Some(
+                "no fault had an effect, because the program exited or sent no request that the faults apply to. For a \
+                 short command, pass --job. For a program that polls less than once a minute, raise --patience",
+            )
+        } else if (settings.has_acts || self.wants_locks) && !self.has_locks {
+            Some("nobody led: no copy acquired a lock in any run. If you pass --lock, check its prefix")
         } else if watches_keys && !self.has_watched_write {
             Some("no run wrote to any key given with --fenced or --never-decreases")
         } else {
@@ -60,21 +73,15 @@ impl Results {
         }
     }
 
-    fn add_notes(&mut self, args: &TestArgs) {
-        let has_faults = self.runs.iter().any(|run| !run.faults.is_empty());
+    fn add_notes(&mut self, program: &Program) {
         let notes = [
             (
-                self.has_locks && args.acts.is_none(),
-                "The program uses locks. Pass --acts to check the rules `two-leaders` and `abandoned-lock`.",
+                self.has_locks && !program.settings.has_acts,
+                "The program uses locks. Pass --acts or --acts-if to check `two-leaders` and `abandoned-lock`.",
             ),
             (
-                !self.has_locks && args.acts.is_some(),
-                "No copy of the program acquired a lock, so the rules `two-leaders` and `abandoned-lock` had nothing \
-                 to check.",
-            ),
-            (
-                !has_faults && args.plan.is_none() && !args.actions().is_empty(),
-                "No fault was injected, because the program exited or made no request that the faults apply to.",
+                program.services.len() + program.keys.len() > 0 && !program.settings.has_view,
+                "Pass --view or --view-line to check that the program follows the changing data.",
             ),
         ];
         self.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
@@ -83,8 +90,11 @@ impl Results {
 
 /// Runs the `test` command and returns its exit code.
 pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
+    let program = args.program()?;
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
-    for folder in args.junit.iter().filter_map(|path| path.parent()).chain([args.output.as_path()]) {
+    for folder in
+        args.junit.iter().filter_map(|path| path.parent()).chain([args.output.as_path()]).chain(program.logs.as_deref())
+    {
         fs::create_dir_all(folder).map_err(|why| format!("cannot create {}: {why}", folder.display()))?;
     }
     if let Some(path) = &args.junit {
@@ -96,25 +106,28 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     // error.
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
-    let (program, began) = (args.program(), Instant::now());
-    let mut results = run_seeds(args, &program, given.as_ref());
+    let began = Instant::now();
+    let mut results = run_seeds(args, &program, given.as_deref());
     let is_interrupted = is_interrupted();
-    let failure = results.first_failure.take().map(|outcome| explain(args, &program, outcome)).transpose()?;
-    match failure {
-        // Notes would distract from the failure, or contradict it.
-        Some(_) => results.notes.clear(),
-        None if is_interrupted => {}
-        None => results.add_notes(args),
+    let failures = explain_all(args, &program, std::mem::take(&mut results.failures))?;
+    if failures.is_empty() {
+        results.add_notes(&program);
+    } else {
+        // Notes would distract from the failures, or contradict them.
+        results.notes.clear();
     }
-    results.runs.sort_by_key(|run| run.seed);
+    results.notes.extend(program.logs.iter().map(|folder| format!("The logs are in {}.", folder.display())));
+    results.runs.sort_by_key(|run| (run.file.clone(), run.seed));
     let summary = Summary {
         program: args.command_line(),
-        inconclusive_reason: results.inconclusive_reason(args).filter(|_| failure.is_none() && !is_interrupted),
+        inconclusive_reason: results
+            .inconclusive_reason(args, &program)
+            .filter(|_| failures.is_empty() && !is_interrupted),
         is_interrupted,
-        planned: if given.is_some() { 1 } else { args.seeds().end - args.seeds().start },
+        planned: given.map_or(args.seeds().end - args.seeds().start, |plans| plans.len() as u64),
         runs: results.runs,
         notes: results.notes,
-        failure,
+        failures,
         elapsed: began.elapsed(),
     };
     show!("{}", if args.json { report::json(&summary) } else { report::text(&summary) });
@@ -124,12 +137,15 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     Ok(ExitCode::from(summary.status() as u8))
 }
 
-fn run_seeds(args: &TestArgs, program: &Program, given: Option<&Plan>) -> Results {
+fn run_seeds(args: &TestArgs, program: &Program, given: Option<&[Plan]>) -> Results {
     let (actions, is_over) = (args.actions(), AtomicBool::new(false));
-    let seeds = given.map_or_else(|| args.seeds(), |_| 0..1);
-    let plan = |seed| given.cloned().unwrap_or_else(|| Plan::draw(seed, args.size(), &actions, args.duration));
+    let seeds = given.map_or_else(|| args.seeds(), |plans| 0..plans.len() as u64);
+    let plan = |seed: u64| match given {
+        Some(plans) => plans[seed as usize].clone(),
+        None => Plan::draw(seed, args.size(), &actions, args.duration),
+    };
     let (total, first) = (seeds.end - seeds.start, plan(seeds.start));
-    let what = if given.is_some() { "the plan".to_owned() } else { count(total as usize, "seed") };
+    let what = count(total as usize, if given.is_some() { "plan" } else { "seed" });
     let copies = if first.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", first.copies) };
     complain!(
         "running {what} in real time, with {copies} of your program and {}",
@@ -148,13 +164,13 @@ fn run_seeds(args: &TestArgs, program: &Program, given: Option<&Plan>) -> Result
             if outcome.is_stopped || is_over.load(Ordering::Relaxed) {
                 return;
             }
-            is_over
-                .store(outcome.verdict.is_some() && !(args.keep_going && outcome.rule().is_some()), Ordering::Relaxed);
+            let goes_on = given.is_some() || args.keep_going && outcome.rule().is_some();
+            is_over.store(outcome.verdict.is_some() && !goes_on, Ordering::Relaxed);
             bar.inc(1);
             bar.suspend(|| {
                 complain!("{}", RunSummary::of(&outcome));
                 if args.verbose && outcome.verdict.is_none() {
-                    show!("seed {}:\n{}\n", outcome.plan.seed, report::story(&outcome));
+                    show!("{}:\n{}\n", outcome.plan.name(), report::story(&outcome));
                 }
             });
             results.add(outcome);
@@ -170,12 +186,36 @@ fn progress_bar(bar: ProgressBar, template: &str) -> ProgressBar {
     bar
 }
 
-/// Shrinks the plan of a failed run to the faults that cause the violation. Then writes the plan file and an HTML
-/// report.
-fn explain(args: &TestArgs, program: &Program, outcome: Outcome) -> Result<Failure, String> {
+/// Shrinks the failures, drops those that turn out to be the same, and writes the files of the others.
+fn explain_all(args: &TestArgs, program: &Program, outcomes: Vec<Outcome>) -> Result<Vec<Failure>, String> {
+    // The first failure of each rule goes first.
+    let mut rules = BTreeSet::new();
+    let (first, others): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(|outcome| rules.insert(outcome.rule()));
+    let mut failures: Vec<Failure> = Vec::new();
+    for (number, outcome) in first.into_iter().chain(others).enumerate() {
+        let is_known = |new: &Outcome| {
+            failures.iter().map(|failure| &failure.shrunk).any(|known| {
+                let needs_no_fault = known.reproduced > Some(0) && known.plan.faults.is_empty();
+                is_same_failure(&known.outcome, new) || needs_no_fault && known.outcome.rule() == new.rule()
+            })
+        };
+        if is_known(&outcome) {
+            continue;
+        }
+        let failure = explain(args, program, outcome, number < MAX_SHRUNK);
+        if !is_known(&failure.shrunk.outcome) {
+            failures.push(save(args, failure)?);
+        }
+    }
+    failures.sort_by_key(|failure| failure.shrunk.outcome.rule().is_none());
+    Ok(failures)
+}
+
+/// Shrinks the plan of a failed run to the faults that cause the violation.
+fn explain(args: &TestArgs, program: &Program, outcome: Outcome, may_shrink: bool) -> Failure {
     let (seed, fired) = (outcome.plan.seed, outcome.fired.len());
     let shrunk = match outcome.rule() {
-        Some(rule) if !args.no_shrink && args.plan.is_none() && !is_interrupted() => {
+        Some(rule) if may_shrink && !args.no_shrink && args.plan.is_none() && !is_interrupted() => {
             complain!(
                 "searching for the faults that make seed {seed} fail, with {REPEATS} runs of each candidate plan \
                  (Ctrl-C skips the search)"
@@ -187,11 +227,20 @@ fn explain(args: &TestArgs, program: &Program, outcome: Outcome) -> Result<Failu
         }
         _ => Shrunk::unchanged(outcome),
     };
-    let mut failure = Failure { shrunk, fired, files: None };
+    Failure { shrunk, fired, files: None }
+}
+
+/// Writes the plan file and the HTML report of a violation.
+fn save(args: &TestArgs, mut failure: Failure) -> Result<Failure, String> {
     if matches!(failure.shrunk.outcome.verdict, Some(Verdict::Violated(_))) {
-        let name = args.output.join(format!("{}-{seed}", if args.plan.is_some() { "replay" } else { "failure" }));
-        let (plan, page) =
-            (args.plan.clone().unwrap_or_else(|| name.with_extension("json")), name.with_extension("html"));
+        let Plan { seed, file, .. } = &failure.shrunk.plan;
+        let name = match file {
+            None => format!("failure-{seed}"),
+            Some(_) if *file == args.plan => format!("replay-{seed}"),
+            Some(file) => format!("replay-{}", file.file_stem().unwrap_or_default().display()),
+        };
+        let plan = file.clone().unwrap_or_else(|| args.output.join(format!("{name}.json")));
+        let page = args.output.join(format!("{name}.html"));
         if args.plan.is_none() {
             write(&plan, &failure.shrunk.plan.to_json("copies"))?;
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode, Uri};
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::txn::{self, Verb};
-use lictor_core::api::{self, Consistency, Error, Reply, Response, session};
+use lictor_core::api::{self, Consistency, Error, Reply, Response, agent, catalog, health, session};
 use lictor_core::id::SessionId;
 
 use super::text::{printable, quote};
@@ -23,6 +23,9 @@ const VARYING_PARAMS: [&str; 6] = ["index", "wait", "cas", "acquire", "release",
 
 /// The maximum number of characters to keep from a request line.
 const MAX_LINE: usize = 200;
+
+/// The duration of a blocking query without `?wait`.
+const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 
 /// The purpose of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -49,6 +52,75 @@ impl Kind {
     }
 }
 
+/// A class of requests that a fault can affect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Route {
+    Any,
+    /// Requests that the agent forwards to a server.
+    Server,
+    /// Requests that fail when the leader dies: those that need a leader, and queries that may be blocked on it.
+    Leader,
+    Watch,
+    /// Nonblocking reads with the default consistency.
+    DefaultRead,
+}
+
+impl Route {
+    pub(super) const ALL: [Self; 5] = [Self::Any, Self::Server, Self::Leader, Self::Watch, Self::DefaultRead];
+}
+
+/// What a request reads or changes, other than a single key or a session.
+#[derive(Clone, Debug)]
+pub(super) enum Scope {
+    Other,
+    Prefix(Bytes),
+    Service {
+        name: String,
+        is_healthy_only: bool,
+    },
+    /// Registers a service with the agent. `period` is the longest interval or TTL of its checks.
+    Register {
+        id: String,
+        name: String,
+        period: Duration,
+    },
+    Deregister(String),
+    /// Sets the status of a TTL check, or a service's maintenance mode.
+    Report {
+        check: String,
+        is_critical: bool,
+    },
+}
+
+impl Scope {
+    fn of(call: &api::Request) -> Self {
+        match call {
+            api::Request::Kv(kv::Request::List { prefix, .. }) => Self::Prefix(prefix.clone()),
+            api::Request::Health(health::Request::Service { name, passing, .. }) => {
+                Self::Service { name: name.clone(), is_healthy_only: *passing }
+            }
+            api::Request::Catalog(catalog::Request::Service { name, .. }) => {
+                Self::Service { name: name.clone(), is_healthy_only: false }
+            }
+            api::Request::Agent(agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) => {
+                Self::Register {
+                    id: if service.id.is_empty() { &service.name } else { &service.id }.clone(),
+                    name: service.name.clone(),
+                    period: service.checks.iter().map(|check| check.interval.max(check.ttl)).max().unwrap_or_default(),
+                }
+            }
+            api::Request::Agent(agent::Request::DeregisterService { id }) => Self::Deregister(id.clone()),
+            api::Request::Agent(agent::Request::UpdateCheck { id, status, .. }) => {
+                Self::Report { check: id.clone(), is_critical: status == "critical" }
+            }
+            api::Request::Agent(agent::Request::ServiceMaintenance { id, enable, .. }) => {
+                Self::Report { check: format!("_service_maintenance:{id}"), is_critical: *enable }
+            }
+            _ => Self::Other,
+        }
+    }
+}
+
 /// A summary of a request that a copy of the program sent.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
@@ -60,7 +132,8 @@ pub(super) struct Request {
     pub(super) resource: u64,
     /// The `?index` parameter of a blocking query.
     pub(super) index: u64,
-    pub(super) wait: Option<Duration>,
+    /// How long a blocking query waits for a change.
+    pub(super) wait: Duration,
     /// The key, if the request names exactly one key or acquires a lock on a key.
     pub(super) key: Option<Bytes>,
     pub(super) session: Option<SessionId>,
@@ -74,6 +147,10 @@ pub(super) struct Request {
     pub(super) is_default_read: bool,
     /// The number of operations in the request that read all values under a prefix.
     pub(super) prefixes: usize,
+    /// Whether the request can be answered without a leader.
+    pub(super) allows_stale: bool,
+    pub(super) is_dns: bool,
+    pub(super) scope: Scope,
 }
 
 impl Request {
@@ -97,7 +174,7 @@ impl Request {
             line: printable(&line, MAX_LINE),
             resource: resource.finish(),
             index: 0,
-            wait: None,
+            wait: DEFAULT_WAIT,
             key: None,
             session: None,
             destroys_session: false,
@@ -105,6 +182,16 @@ impl Request {
             is_local: call.is_none_or(|call| matches!(call, api::Request::Agent(_) | api::Request::Event(_))),
             is_default_read: false,
             prefixes: 0,
+            allows_stale: matches!(
+                call,
+                Some(
+                    api::Request::Status(_)
+                        | api::Request::Cached(_)
+                        | api::Request::Catalog(catalog::Request::Datacenters)
+                )
+            ),
+            is_dns: false,
+            scope: call.map_or(Scope::Other, |call| Scope::of(call.unwrapped())),
         };
         if let Some(call) = call {
             request.classify(call);
@@ -112,12 +199,43 @@ impl Request {
         request
     }
 
+    /// Summarizes the call that a DNS query needs.
+    pub(super) fn dns(copy: usize, line: &str, call: &api::Request) -> Self {
+        let mut request = Self::new(copy, &Method::GET, &Uri::default(), Some(call));
+        if let Scope::Service { is_healthy_only, .. } = &mut request.scope {
+            *is_healthy_only = true;
+        }
+        let mut resource = DefaultHasher::new();
+        line.hash(&mut resource);
+        Self { line: printable(line, MAX_LINE), resource: resource.finish(), is_dns: true, ..request }
+    }
+
+    pub(super) fn is_on(&self, route: Route) -> bool {
+        let is_watch = self.kind == Kind::Watch;
+        match route {
+            Route::Any => true,
+            Route::Server => !self.is_local,
+            Route::Leader => !self.is_local && (is_watch || !self.allows_stale),
+            Route::Watch => is_watch,
+            Route::DefaultRead => self.is_default_read && !is_watch,
+        }
+    }
+
+    /// Returns how long an agent may block the request, including Consul's jitter.
+    pub(super) fn longest_block(&self) -> Duration {
+        // The agent's own blocking queries do not count as watches.
+        let is_local_watch = self.is_local && (self.line.contains("index=") || self.line.contains("hash="));
+        if self.kind == Kind::Watch || is_local_watch { self.wait + self.wait / 16 } else { Duration::ZERO }
+    }
+
     fn classify(&mut self, call: &api::Request) {
         // Skip local reads: the index of an event list is a hash, so it is not ordered.
         if let Some(read) = call.read_options().filter(|_| !self.is_local && self.kind == Kind::Read) {
-            (self.index, self.wait) = (read.index.0, read.wait);
+            self.index = read.index.0;
+            self.wait = read.wait.filter(|wait| !wait.is_zero()).unwrap_or(DEFAULT_WAIT).min(DEFAULT_WAIT * 2);
             self.kind = if self.index > 0 { Kind::Watch } else { Kind::Read };
             self.is_default_read = read.consistency == Consistency::Default;
+            self.allows_stale |= read.consistency == Consistency::Stale;
         }
         match call.unwrapped() {
             api::Request::Kv(kv::Request::Get { key, .. }) => self.key = Some(key.clone()),

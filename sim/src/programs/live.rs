@@ -1,20 +1,25 @@
 //! A simulated cluster that runs in real time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use lictor_api::{Api, Options, Peer, Translation};
-use lictor_core::api::{Call, Reply, session};
-use lictor_core::check_run::CheckKind;
-use lictor_core::id::{CallId, SessionId};
-use lictor_core::io::{CheckResult, Input};
+use lictor_core::api::{Call, Consistency, ReadOptions, Reply, Response, agent, kv, session};
+use lictor_core::id::{CallId, Index, SessionId};
+use lictor_core::io::Input;
 use lictor_core::time::Instant;
 use lictor_core::view::View;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server};
+use lictor_sim::cluster::{client, expecting_server, gossip_address};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::host::checks;
+use super::host::subnet::Subnet;
 
 /// The maximum time between two steps of an event loop.
 const TICK: Duration = Duration::from_millis(25);
@@ -29,12 +34,22 @@ const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(120);
 /// The estimated overhead of one write in the history, in bytes. It is added to the size of the URL and body.
 const WRITE_OVERHEAD: usize = 512;
 
+/// The maximum number of health checks that run at once.
+const MAX_CHECKS: usize = 64;
+
 /// A simulated cluster that follows real time. Hosts 1 to `servers` are servers, and the remaining hosts are client
 /// agents.
 #[derive(Debug)]
 pub(super) struct Live {
     pub(super) cluster: Cluster,
     api: Api,
+    /// The loopback addresses of the run. The address of host `n` ends in `.n`.
+    pub(super) subnet: Subnet,
+    /// The running health checks of each host.
+    checks: BTreeMap<u64, JoinSet<Input>>,
+    check_slots: Arc<Semaphore>,
+    /// Whether a health check has passed without being run.
+    pub(super) has_skipped_check: bool,
     pub(super) servers: u64,
     pub(super) hosts: u64,
     /// The virtual time at which the cluster started to follow real time.
@@ -51,19 +66,27 @@ pub(super) struct Live {
 
 impl Live {
     /// Starts the agents, and runs in virtual time until they have formed a cluster.
-    pub(super) fn new(seed: u64, servers: u32, agents: usize) -> Self {
+    pub(super) fn new(seed: u64, servers: u32, agents: usize) -> io::Result<Self> {
+        let subnet = Subnet::reserve()?;
         let mut cluster = Cluster::for_external_clients(seed);
         let hosts = u64::from(servers) + agents as u64;
         for host in 1..=hosts {
-            cluster.start(if host <= servers.into() { expecting_server(host, servers) } else { client(host) });
+            let mut config = if host <= servers.into() { expecting_server(host, servers) } else { client(host) };
+            config.address.set_ip(subnet.ip(host as u8).into());
+            config.gossip.address.set_ip(config.address.ip());
+            cluster.start(config);
         }
-        (2..=hosts).for_each(|host| cluster.join(host, 1));
+        let ignored = (2..=hosts).map(|host| cluster.call(host, join(&subnet, 1))).collect();
         cluster.run(Duration::from_secs(2));
         assert!(cluster.run_until(BOOTSTRAP_LIMIT, is_healthy), "the simulated cluster did not form");
         cluster.run(Duration::from_secs(2));
         let mut options = Options::new(&cluster.agent(1).view().config().datacenter);
         options.clock = Some(SystemTime::now);
-        Self {
+        Ok(Self {
+            subnet,
+            checks: BTreeMap::new(),
+            check_slots: Arc::new(Semaphore::new(MAX_CHECKS)),
+            has_skipped_check: false,
             start: cluster.now(),
             cluster,
             api: Api::new(options),
@@ -72,9 +95,9 @@ impl Live {
             last_step: std::time::Instant::now(),
             isolated: BTreeSet::new(),
             frozen: None,
-            ignored: Vec::new(),
+            ignored,
             history_bytes: 0,
-        }
+        })
     }
 
     /// Returns the time since the cluster formed.
@@ -94,7 +117,18 @@ impl Live {
         self.cluster.run(now.duration_since(std::mem::replace(&mut self.last_step, now)).min(LONGEST_STEP));
         self.cluster.clear_notices();
         for (host, run) in self.cluster.take_check_runs() {
-            self.cluster.input(host, Input::CheckDone { id: run.id, finding: success(&run.question) });
+            self.has_skipped_check |= checks::loopback_target(&run.question).is_none();
+            let slots = Arc::clone(&self.check_slots);
+            self.checks.entry(host).or_default().spawn(async move {
+                let _slot = slots.acquire().await;
+                Input::CheckDone { id: run.id, finding: checks::run(&run).await }
+            });
+        }
+        self.checks.retain(|host, _| self.cluster.is_running(*host));
+        for (host, checks) in &mut self.checks {
+            while let Some(Ok(result)) = checks.try_join_next() {
+                self.cluster.input(*host, result);
+            }
         }
         let cluster = &mut self.cluster;
         self.ignored.retain(|call| cluster.take_reply(*call).is_none() && cluster.is_open(*call));
@@ -139,6 +173,54 @@ impl Live {
         true
     }
 
+    /// Writes a key's value again, unless the key is missing or changes in the meantime.
+    pub(super) fn rewrite(&mut self, key: &Bytes) {
+        let Some(leader) = self.cluster.leader() else { return };
+        let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+        let get = Call::new(kv::Request::Get { key: key.clone(), read });
+        if let Some(Ok(Response::KvEntries(read))) = self.cluster.agent(leader).view().answer(self.cluster.now(), &get)
+            && let Some(entry) = read.value.first().filter(|entry| entry.session.is_none())
+        {
+            let mode = kv::PutMode::Cas(entry.modify_index);
+            let put = kv::Request::Put { key: key.clone(), value: entry.value.clone(), flags: entry.flags, mode };
+            self.ignored.push(self.cluster.call(leader, put));
+        }
+    }
+
+    /// Appends a log entry that changes no data. Returns an index that the log has not reached yet, but soon will.
+    pub(super) fn advance_log(&mut self) -> Index {
+        let next = Index(self.cluster.committed_index().0 + 1);
+        let delete = kv::Request::Delete { key: Bytes::from_static(b"lictor-sim/absent"), cas: None };
+        self.ignored.extend(self.cluster.leader().map(|leader| self.cluster.call(leader, delete)));
+        next
+    }
+
+    /// Returns whether every running server has applied the log up to `index`.
+    pub(super) fn has_applied(&self, index: Index) -> bool {
+        self.cluster.agents().all(|(host, agent)| host > self.servers || agent.store().index() >= index)
+    }
+
+    /// Returns the names of a host's services in the catalog, and whether each passes its checks. Returns `None` if there
+    /// is no leader.
+    pub(super) fn services_of(&self, host: u64) -> Option<BTreeMap<String, bool>> {
+        let (store, node) = (self.cluster.agent(self.cluster.leader()?).store(), format!("n{host}"));
+        let critical = store.checks_of(&node).filter(|check| check.status == "critical");
+        let failing: BTreeSet<&String> = critical.map(|check| &check.service_id).collect();
+        let mut services = BTreeMap::new();
+        for service in store.services_of(&node) {
+            *services.entry(service.name.clone()).or_default() |= !failing.contains(&service.id);
+        }
+        Some(services)
+    }
+
+    /// Returns the host that serves a port. Each copy has its own client agent. The last port, for the user's other
+    /// commands, has one if the run needs it, and otherwise uses a working server.
+    pub(super) fn host_of(&self, port: usize) -> u64 {
+        let own = Some(self.servers + 1 + port as u64).filter(|host| *host <= self.hosts);
+        own.or_else(|| (1..=self.servers).find(|host| self.cluster.is_running(*host) && !self.is_isolated(*host)))
+            .unwrap_or(1)
+    }
+
     /// Saves the leader's current view for [`read_frozen`](Self::read_frozen).
     pub(super) fn freeze(&mut self) {
         let view = self.cluster.leader().map(|leader| Arc::clone(self.cluster.agent(leader).view()));
@@ -173,7 +255,9 @@ impl Live {
     /// Makes a host rejoin the servers. Gossip alone would take up to 30 seconds to reconnect the host.
     fn rejoin(&mut self, host: u64) {
         if self.cluster.is_running(host) {
-            (1..=self.servers).filter(|server| *server != host).for_each(|server| self.cluster.join(host, server));
+            for server in (1..=self.servers).filter(|server| *server != host) {
+                self.ignored.push(self.cluster.call(host, join(&self.subnet, server)));
+            }
         }
     }
 
@@ -194,13 +278,7 @@ fn is_healthy(cluster: &Cluster) -> bool {
     })
 }
 
-/// Returns a passing result for a health check. Simulated agents never contact anything on the real machine.
-fn success(check: &CheckKind) -> CheckResult {
-    match check.plain() {
-        CheckKind::Http { .. } => CheckResult::Answered { status: 200, reason: "OK".to_owned(), body: Bytes::new() },
-        CheckKind::Command(_) | CheckKind::Docker { .. } => {
-            CheckResult::Exited { code: Some(0), output: Bytes::new(), total: 0 }
-        }
-        _ => CheckResult::Connected,
-    }
+fn join(subnet: &Subnet, host: u64) -> agent::Request {
+    let address = format!("{}:{}", subnet.ip(host as u8), gossip_address(host).port());
+    agent::Request::Join { addresses: vec![address], wan: false }
 }

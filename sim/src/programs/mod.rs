@@ -8,8 +8,12 @@
 //! | `command`, `serve` | **start here**: the two commands |
 //! | `report` | reports as text, HTML, JSON and JUnit |
 //! | `shrink`, `batch` | running many plans in parallel |
-//! | `run`, `proxy` | the event loop of one run, and the forwarding of its requests |
 //! | `args` | the options of `test` |
+//! | `run` | the event loop of one run |
+//! | `data` | the services and keys that the test changes |
+//! | `lookups`, `proxy` | forwarding DNS queries and HTTP requests |
+//! | `probes`, `processes`, `logs` | running the user's commands |
+//! | `input`, `program`, `placeholders` | descriptions of those commands |
 //! | `faults` | plans, and deciding when to inject each fault |
 //! | `judge` | the rules that a program must follow |
 //! | `live` | the cluster and its clock |
@@ -21,11 +25,19 @@
 mod args;
 mod batch;
 mod command;
+mod data;
 mod exchange;
 mod faults;
 mod host;
+mod input;
 mod judge;
 mod live;
+mod logs;
+mod lookups;
+mod placeholders;
+mod probes;
+mod processes;
+mod program;
 mod proxy;
 mod report;
 mod run;
@@ -36,5 +48,5 @@ mod timeline;
 
 pub(crate) use args::TestArgs;
 pub(crate) use command::test;
-pub(crate) use host::guard::{Args as GuardArgs, COMMAND as GUARD_COMMAND, run as guard};
+pub(crate) use host::guard::guard_if_asked;
 pub(crate) use serve::{Args as ServeArgs, serve};

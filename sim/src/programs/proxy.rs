@@ -30,6 +30,28 @@ pub(super) struct Parts {
 }
 
 impl Parts {
+    /// Returns whether a request comes from a copy.
+    pub(super) fn is_judged(&self, request: &Request) -> bool {
+        request.copy < self.judge.facts.copies.len()
+    }
+
+    /// Shows a new request to the rules and the faults.
+    pub(super) fn announce(&mut self, request: &Request) {
+        if self.is_judged(request) {
+            let cluster = self.cluster_state();
+            self.judge.handle_request(request);
+            self.injector.handle_request(&self.judge.facts, cluster, request);
+        }
+    }
+
+    /// Decides how the faults affect a request that arrived at `began`.
+    pub(super) fn treat(&mut self, request: &Request, began: Duration, is_sent: bool) -> Treatment {
+        if !self.is_judged(request) {
+            return Treatment::Proceed;
+        }
+        self.injector.treat(&self.judge.facts, request, self.judge.facts.now - began, is_sent)
+    }
+
     pub(super) fn cluster_state(&self) -> ClusterState {
         ClusterState {
             servers: self.live.servers,
@@ -44,6 +66,8 @@ enum Stage {
     Unsent(Question),
     Sent(Question, CallId),
     Answered(http::Response<Bytes>, Answer),
+    /// The request will never be answered.
+    Silent,
     /// The connection will be closed without a response, for the given reason.
     Broken(&'static str),
 }
@@ -56,6 +80,19 @@ struct Open {
     began: Duration,
     stage: Stage,
     alteration: Option<Alteration>,
+    /// The index of the [`Floor`] when the request was sent to the agent.
+    floor: u64,
+}
+
+/// The state of the `index-advance` fault.
+///
+/// The index of an existing key must equal its `ModifyIndex`, so the fault writes the key again. For all other reads, the
+/// proxy raises the index to that of a log entry that changed nothing. Later changes still have higher indexes.
+#[derive(Debug, Default)]
+struct Floor {
+    index: u64,
+    /// The next index, which takes effect when no server can return older data.
+    pending: Option<Index>,
 }
 
 #[derive(Debug, Default)]
@@ -68,11 +105,12 @@ pub(super) struct Proxy {
     /// The size of each value in the store. `stored_bytes` is the sum of these sizes.
     sizes: BTreeMap<Bytes, usize>,
     stored_bytes: usize,
+    floor: Floor,
 }
 
 impl Proxy {
     /// Accepts a request. The port identifies the sender: each copy has its own port, and the last port belongs to the
-    /// `--check` command. Rules and faults do not apply to requests from `--check`.
+    /// user's other commands, to which rules and faults do not apply.
     pub(super) fn accept(&mut self, parts: &mut Parts, arrival: Arrival) {
         let Arrival { port: copy, request, responder } = arrival;
         let (method, uri) = (request.method().clone(), request.uri().clone());
@@ -94,12 +132,8 @@ impl Proxy {
                 plain(StatusCode::TOO_MANY_REQUESTS, "too many reads of large key prefixes are in progress"),
             ),
         };
-        if is_judged(parts, &request) {
-            let cluster = parts.cluster_state();
-            parts.judge.handle_request(&request);
-            parts.injector.handle_request(&parts.judge.facts, cluster, &request);
-        }
-        self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None });
+        parts.announce(&request);
+        self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None, floor: 0 });
     }
 
     /// Returns whether a request's result fits within the memory limit. All open requests from one copy of the program
@@ -121,13 +155,30 @@ impl Proxy {
         }
     }
 
+    /// Sends the open blocking queries again, for the rest of their wait time.
+    pub(super) fn resend_watches(&mut self, live: &mut Live) {
+        for open in self.open.iter_mut().filter(|open| open.request.kind == Kind::Watch && open.alteration.is_none()) {
+            let Stage::Sent(question, call) = &open.stage else { continue };
+            live.hang_up(*call);
+            let mut question = question.clone();
+            if let Some(read) = question.call.request.read_options_mut() {
+                read.wait =
+                    Some(open.request.wait.saturating_sub(live.now() - open.began).max(Duration::from_millis(1)));
+            }
+            open.stage = Stage::Unsent(question);
+        }
+    }
+
     /// Sends the requests that may proceed, and collects the agents' replies.
     pub(super) fn exchange(&mut self, parts: &mut Parts) {
+        if let Some(index) = self.floor.pending.take_if(|index| parts.live.has_applied(*index)) {
+            self.floor.index = index.0;
+        }
         for open in &mut self.open {
-            open.treat(parts);
+            open.treat(parts, &mut self.floor, &self.sizes);
             if let (Stage::Sent(_, call), false) = (&open.stage, open.request.kind.is_read()) {
                 let writer = Writer { copy: open.request.copy, is_conditional: open.request.is_conditional };
-                self.writers.extend(is_judged(parts, &open.request).then_some((*call, writer)));
+                self.writers.extend(parts.is_judged(&open.request).then_some((*call, writer)));
             }
         }
         // The judge must know who holds a lock before it sees the reply to an acquisition.
@@ -159,8 +210,8 @@ impl Proxy {
         }
         for change in live.cluster.take_changes() {
             let size = change.value.as_ref().map_or(0, Bytes::len);
-            self.stored_bytes =
-                self.stored_bytes + size - self.sizes.insert(change.key.clone(), size).unwrap_or_default();
+            self.stored_bytes = self.stored_bytes + size - self.sizes.remove(&change.key).unwrap_or_default();
+            self.sizes.extend(change.value.is_some().then(|| (change.key.clone(), size)));
             let writers: Vec<Writer> = change.calls.iter().filter_map(|call| self.writers.get(call).copied()).collect();
             judge.handle_change(&change.key, change.value.as_ref(), change.holder, &writers);
         }
@@ -174,7 +225,7 @@ impl Proxy {
             open.responder.is_closed() || is_complete && !parts.injector.holds_reply(&open.request)
         };
         let ended: Vec<Open> = self.open.extract_if(.., has_ended).collect();
-        for Open { request, responder, began, stage, alteration } in ended {
+        for Open { request, responder, began, stage, alteration, .. } in ended {
             let answer = match stage {
                 Stage::Answered(response, answer) if !responder.is_closed() => {
                     responder.respond(response);
@@ -189,7 +240,7 @@ impl Proxy {
                     Answer::abandoned(parts.injector.has_active_faults() && request.kind != Kind::Watch)
                 }
             };
-            if is_judged(parts, &request) {
+            if parts.is_judged(&request) {
                 let took = parts.judge.facts.now - began;
                 parts.judge.handle_answer(&request, &answer, took, alteration.map(Alteration::remark));
             }
@@ -205,10 +256,6 @@ fn abandon(live: &mut Live, request: &Request, call: CallId) {
     if request.kind.is_read() { live.hang_up(call) } else { live.ignore(call) }
 }
 
-fn is_judged(parts: &Parts, request: &Request) -> bool {
-    request.copy < parts.judge.facts.copies.len()
-}
-
 fn answered(request: &Request, reply: Option<&Reply>, response: http::Response<Bytes>) -> Stage {
     let answer = Answer::new(request, reply, &response);
     Stage::Answered(response, answer)
@@ -221,7 +268,7 @@ impl Open {
 
     /// Applies the active faults to an unanswered request. Then sends the request to the agent, unless a fault prevents
     /// that.
-    fn treat(&mut self, parts: &mut Parts) {
+    fn treat(&mut self, parts: &mut Parts, floor: &mut Floor, keys: &BTreeMap<Bytes, usize>) {
         let (question, sent) = match &self.stage {
             Stage::Unsent(question) => (question, None),
             Stage::Sent(question, call) if self.request.kind == Kind::Watch && self.alteration.is_none() => {
@@ -229,14 +276,18 @@ impl Open {
             }
             _ => return,
         };
-        let treatment = match is_judged(parts, &self.request) {
-            true => parts.injector.treat(
-                &parts.judge.facts,
-                &self.request,
-                parts.judge.facts.now - self.began,
-                sent.is_some(),
-            ),
-            false => Treatment::Proceed,
+        let stored_key = self.request.key.as_ref().filter(|key| keys.contains_key(*key));
+        let is_behind = self.request.kind == Kind::Watch && self.request.index < floor.index && stored_key.is_none();
+        let treatment = match parts.treat(&self.request, self.began, sent.is_some()) {
+            Treatment::Advance => {
+                match stored_key {
+                    Some(key) => parts.live.rewrite(key),
+                    None => floor.pending = Some(parts.live.advance_log()),
+                }
+                Treatment::Proceed
+            }
+            Treatment::Proceed if is_behind => Treatment::Alter(Alteration::Advanced),
+            treatment => treatment,
         };
         match (treatment, sent) {
             (Treatment::Wait, _) | (Treatment::Proceed, Some(_)) => return,
@@ -244,6 +295,8 @@ impl Open {
             (_, None) => {}
         }
         let mut question = question.clone();
+        // Stale data may be older than the floor.
+        self.floor = if treatment == Treatment::Alter(Alteration::Stale) { 0 } else { floor.index };
         if let Treatment::Alter(alteration) = treatment {
             self.alteration = Some(alteration);
             if let Some(read) = question.call.request.read_options_mut() {
@@ -255,33 +308,33 @@ impl Open {
         self.stage = match (treatment, stale) {
             (Treatment::Fail(status, text), _) => answered(&self.request, None, plain(status, text)),
             (Treatment::Disconnect, _) => Stage::Broken("connection closed"),
+            (Treatment::Silence, _) => {
+                parts.judge.handle_silence(&self.request);
+                Stage::Silent
+            }
             (_, Some(reply)) => self.handle_reply(parts, &question, reply),
-            (_, None) => match parts.live.send(self.host(parts), question.call.clone()) {
+            (_, None) => match parts.live.send(parts.live.host_of(self.request.copy), question.call.clone()) {
                 Some(call) => Stage::Sent(question, call),
                 None => Stage::Broken("connection closed"),
             },
         };
     }
 
-    /// Returns the host that serves this request. Each copy of the program under test uses its own client agent. The
-    /// `--check` command uses the first server.
-    fn host(&self, parts: &Parts) -> u64 {
-        if is_judged(parts, &self.request) { parts.live.servers + 1 + self.request.copy as u64 } else { 1 }
-    }
-
     /// Builds the response from the agent's reply, applies the faults to it, and returns the request's next stage.
     fn handle_reply(&self, parts: &mut Parts, question: &Question, reply: Reply) -> Stage {
         let mut response = question.respond(reply.clone());
+        let is_stored_key = self.request.key.is_some() && response.status() == StatusCode::OK;
         if let Some(header) = response.headers_mut().get_mut(INDEX_HEADER) {
             let real: u64 = header.to_str().ok().and_then(|index| index.parse().ok()).unwrap_or_default();
             match self.alteration {
                 Some(Alteration::RaisedIndex) if reply.is_ok() => *header = HeaderValue::from(real + INDEX_JUMP),
                 Some(Alteration::ZeroIndex) => *header = HeaderValue::from(0),
+                _ if !is_stored_key && !self.request.is_local => *header = HeaderValue::from(real.max(self.floor)),
                 _ => {}
             }
         }
         let answer = Answer::new(&self.request, Some(&reply), &response);
-        if !is_judged(parts, &self.request) {
+        if !parts.is_judged(&self.request) {
             return Stage::Answered(response, answer);
         }
         let id = match reply {

@@ -1,46 +1,39 @@
 //! Executes one run, which consists of a cluster, the copies of the program, and the event loop that connects them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::io;
-use std::net::SocketAddr;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use super::faults::{Command, Fault, Injector, Plan};
+use super::data::{self, Data};
+use super::exchange::Kind;
+use super::faults::{Action, Command, Fault, Injector, Plan};
 use super::host::guard::Exit;
-use super::host::port::{self, Arrival};
-use super::host::process::{Activity, Process};
-use super::judge::{Judge, RuleName, Settings, Verdict};
+use super::host::process::Activity;
+use super::input::{Input, Slot};
+use super::judge::{Judge, RuleName, Verdict};
 use super::live::Live;
+use super::lookups::Lookups;
+use super::probes::Probes;
+use super::processes::Processes;
+use super::program::{Program, Role};
 use super::proxy::{Parts, Proxy};
-use super::text::seconds;
 use super::timeline::{Timeline, Topic};
 
 /// The delay before an exited copy of the program is restarted. The simulator restarts the program as a service manager
 /// would.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// The time limit for the `--check` command.
-const CHECK_LIMIT: Duration = Duration::from_secs(120);
+/// The time limit for the `--setup` and `--check` commands.
+const SCRIPT_LIMIT: Duration = Duration::from_secs(120);
 
 /// The limit on the estimated size of all writes. A run ends when it exceeds this limit.
 const MAX_HISTORY_BYTES: usize = 16 << 20;
 
 /// The capacity of the event loop's input queue. Senders wait while the queue is full.
 const QUEUE_LENGTH: usize = 64;
-
-/// The program under test, and the checks to apply to it.
-#[derive(Clone, Debug)]
-pub(super) struct Program {
-    pub(super) command: Vec<OsString>,
-    pub(super) check: Option<String>,
-    pub(super) settings: Settings,
-}
 
 /// The result of a run.
 #[derive(Debug)]
@@ -53,8 +46,15 @@ pub(super) struct Outcome {
     pub(super) fired: Vec<Fault>,
     pub(super) timeline: Timeline,
     pub(super) notes: BTreeSet<String>,
-    /// Whether any line of output matched `--acts`.
-    pub(super) has_acted: bool,
+    /// The kinds of the fired faults that had an effect.
+    pub(super) effective: Vec<Action>,
+    /// The name of the fault that a violation is attributed to.
+    pub(super) cause: Option<String>,
+    /// The rules that had something to check.
+    pub(super) checked: BTreeSet<RuleName>,
+    pub(super) takeovers: usize,
+    /// Whether any copy tried to acquire a lock.
+    pub(super) wants_locks: bool,
     pub(super) has_locks: bool,
     pub(super) has_watched_write: bool,
 }
@@ -70,7 +70,11 @@ impl Outcome {
             fired: Vec::new(),
             timeline: Timeline::default(),
             notes: BTreeSet::new(),
-            has_acted: false,
+            effective: Vec::new(),
+            cause: None,
+            checked: BTreeSet::new(),
+            takeovers: 0,
+            wants_locks: false,
             has_locks: false,
             has_watched_write: false,
         }
@@ -79,20 +83,6 @@ impl Outcome {
     /// Returns the rule that was violated.
     pub(super) const fn rule(&self) -> Option<RuleName> {
         if let Some(Verdict::Violated(violation)) = &self.verdict { Some(violation.rule) } else { None }
-    }
-}
-
-#[derive(Debug)]
-enum Input {
-    Arrival(Box<Arrival>),
-    /// A process has printed output or exited. The first field identifies the copy of the program, and the second is
-    /// the process's sequence number.
-    Activity(usize, u32, Activity),
-}
-
-impl From<Arrival> for Input {
-    fn from(arrival: Arrival) -> Self {
-        Self::Arrival(Box::new(arrival))
     }
 }
 
@@ -116,99 +106,145 @@ pub(super) fn run(program: &Program, plan: &Plan, mut poll: impl FnMut(bool) -> 
 }
 
 struct Run<'a> {
-    program: &'a Program,
     plan: &'a Plan,
+    processes: Processes<'a>,
     parts: Parts,
     proxy: Proxy,
-    sender: mpsc::Sender<Input>,
+    lookups: Lookups,
+    data: Data<'a>,
+    probes: Probes,
     inputs: mpsc::Receiver<Input>,
-    /// The HTTP API addresses that the simulator listens on. Each copy of the program under test has its own address.
-    /// The last address is for the `--check` command.
-    addresses: Vec<SocketAddr>,
-    /// The running processes and their sequence numbers. This field must be dropped before `folder`.
-    processes: BTreeMap<usize, (u32, Process)>,
-    started: u32,
     restarts: BTreeMap<usize, Duration>,
-    check_exit: Option<Exit>,
-    folder: TempDir,
+    is_stopped: bool,
 }
 
 impl<'a> Run<'a> {
     async fn new(program: &'a Program, plan: &'a Plan) -> io::Result<Self> {
         let (sender, inputs) = mpsc::channel(QUEUE_LENGTH);
-        let mut addresses = Vec::new();
-        for number in 0..=plan.copies {
-            addresses.push(port::listen(0, number, sender.clone()).await?);
-        }
-        let live = Live::new(plan.seed, plan.servers, plan.copies);
-        let parts = Parts { live, judge: Judge::new(plan.copies, &program.settings), injector: Injector::new(plan) };
-        let folder = tempfile::Builder::new().prefix("lictor-test-").tempdir()?;
-        let (proxy, processes, restarts) = (Proxy::default(), BTreeMap::new(), BTreeMap::new());
+        // These commands may register services, so they get an agent that no fault touches.
+        let has_extra_agent = [Role::Setup, Role::Workload].iter().any(|role| program.scripts.contains_key(role));
+        let live = Live::new(plan.seed, plan.servers, plan.copies + usize::from(has_extra_agent))?;
+        let patience = program.settings.patience;
         Ok(Self {
-            program,
             plan,
-            parts,
-            proxy,
-            sender,
+            processes: Processes::new(program, plan, &live, sender.clone()).await?,
+            parts: Parts {
+                live,
+                judge: Judge::new(plan.copies, &program.settings),
+                injector: Injector::new(plan, patience),
+            },
+            proxy: Proxy::default(),
+            lookups: Lookups::default(),
+            data: Data::new(program, !plan.faults.is_empty(), sender),
+            probes: Probes::new(patience),
             inputs,
-            addresses,
-            processes,
-            started: 0,
-            restarts,
-            check_exit: None,
-            folder,
+            restarts: BTreeMap::new(),
+            is_stopped: false,
         })
+    }
+
+    const fn goes_on(&self) -> bool {
+        !self.is_stopped && self.parts.judge.verdict.is_none()
     }
 
     async fn finish(mut self, poll: &mut impl FnMut(bool) -> bool) -> io::Result<Outcome> {
-        (0..self.plan.copies).try_for_each(|copy| self.start_copy(copy))?;
-        let mut is_stopped = false;
-        while !is_stopped && self.parts.judge.verdict.is_none() && !self.is_over() {
+        self.run_script(Role::Setup, poll).await?;
+        self.data.create();
+        while self.goes_on() && self.data.is_changing() {
             self.step().await?;
-            let (cluster, Parts { judge, injector, .. }) = (self.parts.cluster_state(), &mut self.parts);
-            let is_settled = judge.is_settled();
-            injector.advance(&judge.facts, cluster, is_settled);
+            self.is_stopped = poll(false);
+        }
+        if self.goes_on() {
+            (0..self.plan.copies).try_for_each(|copy| self.start_copy(copy))?;
+        }
+        while self.goes_on() && !self.ends_early() && !self.advance() {
             self.execute()?;
-            is_stopped = poll(self.parts.judge.facts.all_have_called());
+            self.probes.step(&mut self.processes, &mut self.parts.judge)?;
+            self.step().await?;
+            self.is_stopped = poll(self.parts.judge.facts.all_are_ready());
+        }
+        if self.goes_on() {
+            self.parts.judge.verdict = self.incomplete();
         }
         (0..self.plan.copies).for_each(|copy| self.stop_copy(copy));
+        self.processes.stop_all();
         // Skip the check if the run ended early, because the cluster may have no quorum.
-        let is_complete = !is_stopped && self.parts.judge.verdict.is_none() && !self.parts.injector.has_active_faults();
-        if let Some(check) = self.program.check.as_ref().filter(|_| is_complete) {
-            is_stopped = !self.check(check, poll).await?;
+        if self.goes_on() && !self.parts.injector.has_active_faults() {
+            self.run_script(Role::Check, poll).await?;
         }
-        let Parts { judge, injector, .. } = self.parts;
-        let skipped = injector.first_unfired().filter(|_| self.plan.fault_limit.is_none() && !is_stopped);
-        let unfired = skipped.map(|number| {
-            let why = format!(
-                "faults[{number}] of the plan was never injected, because its trigger or target did not occur: {}",
-                self.plan.faults[number]
-            );
-            Verdict::Untestable { copy: None, why }
-        });
-        let verdict = judge.verdict.or(unfired);
-        Ok(Outcome {
-            plan: self.plan.clone(),
-            is_stopped: is_stopped && verdict.is_none(),
-            verdict,
-            duration: judge.facts.now,
-            fired: injector.fired,
-            timeline: judge.timeline,
-            notes: judge.notes,
-            has_acted: judge.facts.has_acted,
-            has_locks: judge.facts.last_lock.is_some(),
-            has_watched_write: judge.has_watched_write,
+        Ok(self.into_outcome())
+    }
+
+    /// Advances the faults and the data. Returns whether the run is complete.
+    fn advance(&mut self) -> bool {
+        let (cluster, Parts { judge, injector, .. }) = (self.parts.cluster_state(), &mut self.parts);
+        if judge.has_allowed {
+            // The program may stay broken, and later faults would get the blame.
+            injector.stop();
+        }
+        let has_time = judge.facts.ready_at.is_none_or(|ready| judge.facts.now < ready + self.plan.duration);
+        self.data.schedule(injector.effective().count(), judge.is_settled(), injector.is_done() && has_time);
+        let is_settled = judge.is_settled() && !self.data.is_changing();
+        injector.advance(&judge.facts, cluster, is_settled);
+        injector.is_done() && is_settled && !has_time
+    }
+
+    /// Returns a verdict if the run has ended without testing what it was meant to.
+    fn incomplete(&self) -> Option<Verdict> {
+        let Parts { judge, injector, .. } = &self.parts;
+        judge.unfinished_startup("before the run ended").or_else(|| {
+            let why = match injector.first_unfired() {
+                _ if self.plan.fault_limit.is_some() || self.plan.faults.is_empty() => return None,
+                Some(number) => format!(
+                    "faults[{number}] of the plan was never injected, because its trigger or target did not occur: {}",
+                    self.plan.faults[number]
+                ),
+                None if injector.effective().next().is_some() => return None,
+                None => "no fault of the plan had an effect, because no request arrived that it applies to".to_owned(),
+            };
+            Some(Verdict::Untestable { copy: None, why })
         })
     }
 
-    fn is_over(&mut self) -> bool {
+    fn into_outcome(self) -> Outcome {
+        let Parts { mut judge, injector, live } = self.parts;
+        let notes = [
+            (
+                live.has_skipped_check,
+                "A health check passed without being run. Only HTTP and TCP checks of loopback addresses are run.",
+            ),
+            (
+                self.probes.has_workload_succeeded == Some(false),
+                "The --workload command always failed in a run. Pass --keep-logs to see its output.",
+            ),
+        ];
+        judge.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
+        Outcome {
+            plan: self.plan.clone(),
+            is_stopped: self.is_stopped && judge.verdict.is_none(),
+            checked: judge.checked(),
+            verdict: judge.verdict,
+            duration: judge.facts.now,
+            fired: injector.fired(),
+            effective: injector.effective().collect(),
+            cause: judge.causes.into_iter().next(),
+            timeline: judge.timeline,
+            notes: judge.notes,
+            takeovers: judge.takeovers,
+            wants_locks: judge.facts.kinds.contains(&Kind::Acquire),
+            has_locks: judge.facts.last_lock.is_some(),
+            has_watched_write: judge.has_watched_write,
+        }
+    }
+
+    fn ends_early(&mut self) -> bool {
         let Parts { live, judge, injector } = &mut self.parts;
         if live.history_bytes > MAX_HISTORY_BYTES {
             let why = format!(
                 "the program's writes to the cluster exceeded the limit of {} MiB per run",
                 MAX_HISTORY_BYTES >> 20
             );
-            match injector.fired.is_empty() {
+            match judge.facts.faults == 0 {
                 true => {
                     judge.verdict =
                         Some(Verdict::Untestable { copy: None, why: format!("{why} before the first fault") });
@@ -217,11 +253,11 @@ impl<'a> Run<'a> {
             }
             return true;
         }
-        if self.processes.is_empty() && self.restarts.is_empty() && !injector.has_active_faults() {
+        if judge.facts.running().next().is_none() && self.restarts.is_empty() && !injector.has_active_faults() {
             judge.notes.insert("A run ended early, because all copies had exited with status 0.".to_owned());
             return true;
         }
-        injector.is_done(judge.facts.now) && judge.is_settled()
+        false
     }
 
     /// Waits for an input or for the cluster's next event, and handles everything that is due.
@@ -229,26 +265,25 @@ impl<'a> Run<'a> {
         let first = tokio::time::timeout(self.parts.live.idle_time(), self.inputs.recv()).await.ok().flatten();
         let Parts { live, judge, injector } = &mut self.parts;
         live.step();
+        let has_services = judge.exercised.contains(&RuleName::Unregistered);
+        for (copy, process) in judge.facts.copies.iter_mut().enumerate().filter(|_| has_services) {
+            if let Some(services) = live.services_of(live.host_of(copy)) {
+                process.services = services;
+            }
+        }
+        judge.causes = injector.causes();
         judge.advance(live.now(), injector.has_active_faults());
         let mut input = first;
         while let Some(next) = input {
-            match next {
-                Input::Arrival(arrival) if self.processes.contains_key(&arrival.port) => {
-                    self.proxy.accept(&mut self.parts, *arrival);
-                }
-                Input::Activity(copy, number, activity)
-                    if self.processes.get(&copy).is_some_and(|(own, _)| *own == number) =>
-                {
-                    self.handle_activity(copy, activity);
-                }
-                _ => {}
-            }
+            self.handle_input(next)?;
             input = self.inputs.try_recv().ok();
         }
         // A fault must take effect before the request that triggered it proceeds, so execute commands between the
         // stages.
         self.execute()?;
         self.proxy.exchange(&mut self.parts);
+        self.lookups.exchange(&mut self.parts);
+        self.data.step(&mut self.parts)?;
         self.execute()?;
         self.proxy.deliver(&mut self.parts);
         let now = self.parts.judge.facts.now;
@@ -256,21 +291,37 @@ impl<'a> Run<'a> {
         due.into_iter().try_for_each(|copy| self.start_copy(copy))
     }
 
-    fn handle_activity(&mut self, copy: usize, activity: Activity) {
+    fn handle_input(&mut self, input: Input) -> io::Result<()> {
+        let facts = &self.parts.judge.facts;
+        let is_served = |port: usize| facts.copies.get(port).is_none_or(|process| process.is_running);
+        match input {
+            Input::Arrival(arrival) if arrival.port >= data::FIRST_NUMBER => data::respond(&facts.items, *arrival),
+            Input::Arrival(arrival) if is_served(arrival.port) => self.proxy.accept(&mut self.parts, *arrival),
+            Input::Query(query) if is_served(query.port) => self.lookups.accept(&mut self.parts, *query),
+            Input::Activity(slot, number, activity) if self.processes.record(slot, number, &activity, facts.now)? => {
+                self.handle_activity(slot, activity)
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn handle_activity(&mut self, (role, copy): Slot, activity: Activity) {
         let judge = &mut self.parts.judge;
-        match activity {
-            Activity::Output(lines) if copy == self.plan.copies => {
+        match (role, activity) {
+            (Role::Check, Activity::Output(lines)) => {
                 lines.iter().for_each(|line| judge.record(Some(copy), Topic::Output, None, line));
             }
-            Activity::Exit(exit) if copy == self.plan.copies => self.check_exit = Some(exit),
-            Activity::Output(lines) => judge.handle_output(copy, &lines),
-            Activity::Exit(exit) => {
-                let is_finished = exit == Exit::Status(0) && judge.facts.copies[copy].troubled_at.is_none();
+            (Role::Copy, Activity::Output(lines)) => judge.handle_output(copy, &lines),
+            (Role::Copy, Activity::Exit(exit)) => {
+                let is_finished =
+                    exit == Exit::Status(0) && judge.facts.copies[copy].troubled_at.is_none() && !judge.facts.is_job;
                 judge.handle_exit(copy, &exit);
                 let at = judge.facts.now + RESTART_DELAY;
                 self.stop_copy(copy);
                 self.restarts.extend((!is_finished).then_some((copy, at)));
             }
+            _ => {}
         }
     }
 
@@ -296,7 +347,7 @@ impl<'a> Run<'a> {
                 }
                 Command::SetPaused(copy, is_paused) => {
                     judge.facts.copies[copy].is_paused = is_paused;
-                    self.processes.get(&copy).iter().for_each(|(_, process)| process.set_paused(is_paused));
+                    self.processes.set_paused(copy, is_paused);
                 }
                 Command::SetCutOff(copy, is_cut_off) => judge.facts.copies[copy].is_cut_off = is_cut_off,
                 Command::Kill(copy) => self.stop_copy(copy),
@@ -306,8 +357,19 @@ impl<'a> Run<'a> {
                         session.ending.get_or_insert(ending);
                     }
                 }
-                Command::Crash(host) => live.cluster.kill(host),
-                Command::Restart(host) => live.restart(host),
+                Command::Crash(host) => {
+                    live.cluster.kill(host);
+                    self.set_refused(host, true);
+                }
+                Command::Wipe(host) => {
+                    live.cluster.wipe(host);
+                    judge.handle_wipe((host - live.servers - 1) as usize);
+                }
+                Command::Restart(host) => {
+                    live.restart(host);
+                    self.set_refused(host, false);
+                }
+                Command::Resend => self.proxy.resend_watches(live),
                 Command::Isolate(host) => live.isolate(host),
                 Command::Heal(host) => live.heal(host),
                 Command::Freeze => live.freeze(),
@@ -316,95 +378,62 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn start_copy(&mut self, copy: usize) -> io::Result<()> {
-        let address = self.addresses[copy];
-        let values: [(&str, OsString); 5] = [
-            ("{addr}", address.to_string().into()),
-            ("{host}", address.ip().to_string().into()),
-            ("{port}", address.port().to_string().into()),
-            ("{copy}", (copy + 1).to_string().into()),
-            ("{dir}", self.folder.path().into()),
-        ];
-        let command: Vec<OsString> = self.program.command.iter().map(|word| fill_in(word, &values)).collect();
-        self.start(copy, &command, &[("LICTOR_COPY", (copy + 1).to_string().into())])?;
-        self.parts.judge.handle_start(copy);
-        Ok(())
+    /// Closes or opens the port of a host, if it is the agent of a copy.
+    fn set_refused(&mut self, host: u64, is_refused: bool) {
+        if let Some(copy) = (0..self.plan.copies).find(|copy| self.parts.live.host_of(*copy) == host) {
+            self.parts.judge.facts.copies[copy].is_refused = is_refused;
+            self.processes.set_port_open(copy, !is_refused);
+        }
     }
 
-    fn start(&mut self, port: usize, command: &[OsString], variables: &[(&str, OsString)]) -> io::Result<()> {
-        let mut variables = variables.to_vec();
-        variables.extend([
-            ("CONSUL_HTTP_ADDR", self.addresses[port].to_string().into()),
-            ("LICTOR_RUN_DIR", self.folder.path().into()),
-            ("LICTOR_RUN_SEED", self.plan.seed.to_string().into()),
-        ]);
-        self.started += 1;
-        let number = self.started;
-        let process = Process::start(command, &variables, self.sender.clone(), move |activity| {
-            Input::Activity(port, number, activity)
-        })?;
-        self.processes.insert(port, (number, process));
+    fn start_copy(&mut self, copy: usize) -> io::Result<()> {
+        self.processes.start((Role::Copy, copy), self.parts.judge.facts.now)?;
+        self.parts.judge.handle_start(copy);
         Ok(())
     }
 
     /// Kills a copy's remaining processes and closes its connections.
     fn stop_copy(&mut self, copy: usize) {
-        self.processes.remove(&copy);
+        self.processes.stop((Role::Copy, copy));
         self.restarts.remove(&copy);
         self.proxy.drop_copy(&mut self.parts.live, copy);
+        self.lookups.drop_copy(&mut self.parts, copy);
         self.parts.judge.facts.copies[copy].is_running = false;
     }
 
-    /// Runs the `--check` command while the cluster keeps running. Returns false if the run was stopped in the
-    /// meantime.
-    async fn check(&mut self, check: &str, poll: &mut impl FnMut(bool) -> bool) -> io::Result<bool> {
-        let (port, deadline) = (self.plan.copies, self.parts.live.now() + CHECK_LIMIT);
-        let command = check.replace("{addr}", &self.addresses[port].to_string());
-        self.start(port, &["/bin/sh", "-c", &command].map(OsString::from), &[])?;
-        while self.check_exit.is_none()
-            && self.parts.live.now() < deadline
+    /// Runs the `--setup` or `--check` command, if there is one, while the cluster keeps running.
+    async fn run_script(&mut self, role: Role, poll: &mut impl FnMut(bool) -> bool) -> io::Result<()> {
+        if !self.processes.has_script(role) {
+            return Ok(());
+        }
+        let (slot, began) = ((role, self.plan.copies), self.parts.live.now());
+        self.processes.start(slot, began)?;
+        while !self.is_stopped
+            && self.processes.execution(slot).is_some_and(|execution| execution.exit.is_none())
+            && self.parts.live.now() < began + SCRIPT_LIMIT
             && self.parts.live.history_bytes < 2 * MAX_HISTORY_BYTES
         {
             self.step().await?;
-            if poll(true) {
-                return Ok(false);
-            }
+            self.is_stopped = poll(role == Role::Check);
         }
-        let copy = Some(port);
-        let verdict = match &self.check_exit {
-            Some(Exit::Status(0)) => return Ok(true),
-            // The shell uses these statuses for a command that it cannot find or run.
-            Some(exit @ (Exit::Status(126 | 127) | Exit::NotStarted(_))) => {
-                Verdict::Untestable { copy, why: format!("the --check command could not be run: it {exit}") }
-            }
-            Some(exit) => RuleName::Check.violated(copy, None, format!("the --check command {exit}")),
-            None => {
-                let why = format!(
-                    "the --check command ran for more than {} or produced too much output",
-                    seconds(CHECK_LIMIT)
-                );
-                Verdict::Untestable { copy, why }
-            }
-        };
-        self.parts.judge.verdict.get_or_insert(verdict);
-        Ok(true)
-    }
-}
-
-/// Replaces the placeholders in one argument of the command.
-fn fill_in(word: &OsString, values: &[(&str, OsString)]) -> OsString {
-    let (mut rest, mut filled) = (word.as_bytes(), Vec::new());
-    while let Some((first, others)) = rest.split_first() {
-        match values.iter().find_map(|(name, value)| Some((rest.strip_prefix(name.as_bytes())?, value))) {
-            Some((after, value)) => {
-                filled.extend(value.as_bytes());
-                rest = after;
-            }
-            None => {
-                filled.push(*first);
-                rest = others;
-            }
+        let Parts { judge, live, .. } = &mut self.parts;
+        judge.exercised.extend((role == Role::Check).then_some(RuleName::Check));
+        if let Some(failed) = self.processes.stop(slot).filter(|execution| !self.is_stopped && !execution.is_success())
+        {
+            judge.conclude(match &failed.exit {
+                Some(exit) if role == Role::Check && !failed.is_unrunnable() => {
+                    RuleName::Check.violated(Some(slot.1), None, format!("the --check command {exit}"))
+                }
+                None if live.history_bytes > MAX_HISTORY_BYTES => Verdict::Untestable {
+                    copy: None,
+                    why: format!(
+                        "the writes of --setup or --check exceeded the limit of {} MiB per run",
+                        MAX_HISTORY_BYTES >> 20
+                    ),
+                },
+                _ => Verdict::Untestable { copy: None, why: failed.failure() },
+            });
         }
+        Ok(())
     }
-    OsString::from_vec(filled)
 }

@@ -10,7 +10,8 @@ use super::batch::run_all;
 use super::faults::{Fault, Plan};
 use super::host::interrupt::is_interrupted;
 use super::judge::{RuleName, Verdict};
-use super::run::{Outcome, Program};
+use super::program::Program;
+use super::run::Outcome;
 
 /// The number of times that each candidate plan is run during shrinking.
 pub(super) const REPEATS: usize = 3;
@@ -52,6 +53,8 @@ fn with_faults(failure: &Outcome, faults: Vec<Fault>) -> Plan {
 /// Shrinks the plan of a run that violated `rule`. The resulting outcome is `Untestable` if the program cannot be
 /// tested even without faults.
 pub(super) fn shrink(program: &Program, failure: Outcome, rule: RuleName, jobs: usize) -> Shrunk {
+    // The reruns would overwrite the logs of their seed.
+    let program = &Program { logs: None, ..program.clone() };
     let mut best = Shrunk::unchanged(failure);
     for round in 0..MAX_ROUNDS {
         let faults = &best.plan.faults;

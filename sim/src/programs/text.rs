@@ -1,11 +1,29 @@
-//! Formats times, values and program output for reports.
+//! Formats times, values and program output for reports, and reads the user's text files.
 
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
 use std::time::Duration;
 
 use lictor_core::id::SessionId;
 
 /// The maximum number of bytes of a key or value that a report shows.
 const SHOWN_BYTES: usize = 60;
+
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Reads a text file. `what` names the kind of file in the error for a large file.
+pub(super) fn read_file(path: &Path, what: &str) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let text = match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 > MAX_FILE_BYTES => {
+            Err(format!("the file is larger than 1 MiB, the limit for {what}"))
+        }
+        Ok(_) => lictor_core::text_file::decode(&bytes),
+        Err(why) => Err(why.to_string()),
+    };
+    text.map_err(|why| format!("cannot read {}: {why}", path.display()))
+}
 
 /// Returns the display name of the copy with the given zero-based index.
 pub(super) fn copy_name(copy: usize) -> String {

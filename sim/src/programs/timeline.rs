@@ -34,8 +34,14 @@ pub(super) enum Topic {
     Lock,
     /// A line of output that matches `--acts`.
     Acts,
+    /// A success of `--acts-if`.
+    Probe,
     /// Any other line of output.
     Output,
+    /// The test changes a service or a key.
+    Data,
+    /// The view of a copy changes.
+    View,
     /// A committed change to a key.
     Write,
     /// A request that failed, or whose response was changed by a fault.
@@ -50,8 +56,10 @@ impl Topic {
             Self::Fault => "fault",
             Self::Process => "process",
             Self::Lock => "lock",
-            Self::Acts => "acts",
+            Self::Acts | Self::Probe => "acts",
             Self::Output => "output",
+            Self::Data => "data",
+            Self::View => "view",
             Self::Write => "write",
             Self::Trouble => "trouble",
             Self::Request => "request",

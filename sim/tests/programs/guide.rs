@@ -49,11 +49,9 @@ fn rust_workers() {
 }
 
 #[test]
-fn guide_shows_the_current_worker_sources() {
+fn guide_shows_the_current_worker_source() {
     let page = std::fs::read_to_string(source("../docs/guide/test-your-program.md")).unwrap();
-    for file in ["faulty.py", "fixed.py"] {
-        let worker = std::fs::read_to_string(source(&format!("examples/workers/{file}"))).unwrap();
-        let (_comment, code) = worker.split_once("\n\n").unwrap();
-        assert!(page.contains(code), "the page does not show the current {file}");
-    }
+    let worker = std::fs::read_to_string(source("examples/workers/faulty.py")).unwrap();
+    let (_comment, code) = worker.split_once("\n\n").unwrap();
+    assert!(page.contains(code), "the page does not show the current faulty.py");
 }

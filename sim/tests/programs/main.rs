@@ -3,6 +3,7 @@
 //! A run spends most of its time waiting, so each test starts all its commands before it waits for any of them.
 //! `.ci/programs` runs the correct workers with many more seeds.
 
+mod discovery;
 mod guide;
 mod processes;
 mod reports;

@@ -20,11 +20,15 @@ fn program_that_cannot_be_tested_gives_status_2() {
         (vec!["--", "sh", "-c", "echo no such module; exit 3"], "| no such module"),
         (vec!["--", "true"], "exited with status 0 without sending a request to its agent"),
         (vec!["--patience=1s", "--", "sleep", "1000"], "sent no request to its agent"),
-        (vec!["--acts=typo", "--", "sh", "-c", &idle], "no line of output matched --acts"),
+        (vec!["--acts=typo", "--", "sh", "-c", call], "no line of output matched --acts"),
+        (vec!["--acts=^a", "--", "sh", "-c", "curl -s {addr}/v1/kv/a; echo a"], "no copy acquired a lock"),
+        (vec!["--setup=echo why; false", "--", "true"], "--setup command exited with status 1 | why"),
+        (vec!["--key=a=b,c", "--view=yes", "--", "sh", "-c", &idle], "printed more than 1 MiB"),
         (vec!["--fenced=typo", "--", "sh", "-c", &idle], "no run wrote to any key"),
         (vec!["--check=./missing", "--", "sh", "-c", &idle], "--check command could not be run"),
     ];
     let runs: Vec<_> = cases.iter().map(|(arguments, text)| (start_plan("", arguments), text)).collect();
+    start("", &["test", "--seed=0", "--", "sh", "-c", call]).finish().expect(2, "no fault had an effect");
     for (run, text) in runs {
         run.finish().expect(2, "CANNOT TEST: ").expect(2, text);
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 use lictor_tests::require_program;
 use serde_json::Value;
 
-use crate::start_plan;
+use crate::{start, start_plan};
 
 const MARKUP: &str = "</pre></svg><script>alert(1)</script>]]> & \"quoted\"";
 
@@ -42,4 +42,33 @@ fn program_output_is_escaped_in_every_report() {
     let parsed =
         Command::new("python3").args(["-X", "utf8", "-c", parse]).current_dir(&failed.folder).output().unwrap();
     assert!(String::from_utf8_lossy(&parsed.stdout).contains(&shown), "{parsed:?}");
+}
+
+#[test]
+fn each_distinct_failure_has_a_plan_and_the_folder_replays_them() {
+    if !require_program("curl") {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let test = |options: &[&str]| {
+        let program = [
+            "--copies=1",
+            "--json",
+            "--",
+            "sh",
+            "-c",
+            "while curl -sf {addr}/v1/catalog/services; do sleep 0.5; done; exit 1",
+        ];
+        let done = start("", &[&["test"], options, &[folder.path().to_str().unwrap()], &program].concat()).finish();
+        let json: Value = serde_json::from_str(&done.expect(1, "gave-up").out).unwrap();
+        let mut faults: Vec<String> =
+            json["failures"].as_array().unwrap().iter().map(|it| it["fault"].as_str().unwrap().to_owned()).collect();
+        faults.sort();
+        faults
+    };
+    assert_eq!(
+        test(&["--seeds=0..3", "--faults=reset,rate-limit", "--keep-going", "--no-shrink", "--output"]),
+        ["rate-limit", "reset"]
+    );
+    assert_eq!(test(&["--allow=gave-up:reset", "--plan"]), ["rate-limit"]);
 }

@@ -3,22 +3,24 @@
 use crate::{has_library, has_py_consul, source, start, start_plan};
 
 /// The test cases. Each pairs a rule with the faults that make a buggy worker violate it.
-const CASES: [(&str, &str); 6] = [
+const CASES: [(&str, &str); 5] = [
     ("two-leaders", r#"{ "invalidate": "holder" }"#),
     ("unfenced-write", r#"{ "pause": "holder", "on": "write" }"#),
     ("abandoned-lock", r#"{ "drop-reply": "any", "on": "acquire" }"#),
     ("stuck-watch", r#"{ "index-backwards": "all" }"#),
-    ("busy-loop", r#"{ "index-zero": "all", "for": "12s" }, { "election-errors": "all", "for": "12s" }"#),
     ("gave-up", r#"{ "rate-limit": "all" }"#),
 ];
 
-fn check_worker(interpreter: &str, file: &str) {
+fn check_worker(interpreter: &str, file: &str, loop_fault: &str) {
     let file = source(file);
-    let run = |bug, faults| {
+    let run = |bug, faults: &str| {
         start_plan(faults, &["--acts", "^acting", "--fenced", "counter", "--", interpreter, &file, bug, "1"])
     };
     let runs = CASES.map(|(rule, faults)| (rule, run(rule, faults), run("none", faults)));
-    for (rule, faulty, twin) in runs {
+    // On a busy machine, a loop takes longer to show. The faulty run ends as soon as it does.
+    let [long, short] = ["10m", "2s"].map(|time| format!(r#"{{ "{loop_fault}": "all", "for": "{time}" }}"#));
+    let looping = ("busy-loop", run("busy-loop", &long), run("none", &short));
+    for (rule, faulty, twin) in runs.into_iter().chain([looping]) {
         faulty.finish().expect(1, &format!("FAILED {rule}: "));
         twin.finish().expect(0, "PASSED");
     }
@@ -27,7 +29,7 @@ fn check_worker(interpreter: &str, file: &str) {
 #[test]
 fn workers_on_py_consul() {
     if has_py_consul() {
-        check_worker("python3", "tests/programs/subjects/worker.py");
+        check_worker("python3", "tests/programs/subjects/worker.py", "election-errors");
     }
 }
 
@@ -46,7 +48,7 @@ fn faults_last_long_enough_for_subtle_bugs() {
 #[test]
 fn workers_on_npm_consul() {
     if has_library("npm-consul", "node", ["-e", "require('consul')"]) {
-        check_worker("node", "tests/programs/subjects/worker.js");
+        check_worker("node", "tests/programs/subjects/worker.js", "index-zero");
     }
 }
 

@@ -19,9 +19,14 @@ use crate::programs::text::copy_name;
 const ERROR_TIME: Duration = Duration::from_secs(2);
 const ALTERATION_TIME: Duration = Duration::from_secs(3);
 const HOST_TIME: Duration = Duration::from_secs(6);
+const RESTART_TIME: Duration = Duration::from_secs(3);
+const OUTAGE_TIME: Duration = Duration::from_secs(60);
+
+/// The longest extension of a fault while a busy loop is suspected. On a busy machine, the evidence takes longer.
+const LOOP_TIME: Duration = Duration::from_secs(10);
 
 /// The default duration of a pause or stall fault. It is used only if the targeted program has no session with a TTL.
-const SHORT_OUTAGE: Duration = Duration::from_secs(5);
+const SHORT_ABSENCE: Duration = Duration::from_secs(5);
 
 /// The time that gossip needs to declare an unreachable agent failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(12);
@@ -33,10 +38,10 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(12);
 const SUCCESSOR_TIME: Duration = Duration::from_secs(4);
 
 /// The upper limit on the default duration of any fault.
-const LONGEST_OUTAGE: Duration = Duration::from_secs(120);
+const LONGEST_ABSENCE: Duration = Duration::from_secs(120);
 
-/// The maximum time that a fault waits for a copy to send a request.
-const REQUEST_WAIT: Duration = Duration::from_secs(6);
+/// How long a fault waits for the other copies after it has affected one, and for requests that may well never come.
+const SHORT_WAIT: Duration = Duration::from_secs(6);
 
 /// The maximum time to wait for the cluster to become healthy after a fault on an agent has ended.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
@@ -74,9 +79,13 @@ pub(in crate::programs) enum Command {
     Start(usize),
     EndSession(SessionId, Ending),
     Crash(u64),
+    /// Erases the disk of a crashed client agent.
+    Wipe(u64),
     Restart(u64),
     Isolate(u64),
     Heal(u64),
+    /// Sends the open blocking queries again, because a partition may have lost their replies.
+    Resend,
     /// Saves the leader's current state for serving stale reads.
     Freeze,
 }
@@ -89,6 +98,10 @@ pub(in crate::programs) enum Treatment {
     Wait,
     Fail(StatusCode, &'static str),
     Disconnect,
+    /// The request never gets a response, and its connection stays open.
+    Silence,
+    /// The request proceeds, and the index of the data that it watches advances.
+    Advance,
     /// The read is answered without blocking, and its response is altered.
     Alter(Alteration),
 }
@@ -102,6 +115,8 @@ pub(in crate::programs) enum Alteration {
     /// has the real index again.
     LowerIndex,
     ZeroIndex,
+    /// The query's index is older than the one that `index-advance` has set.
+    Advanced,
     Early,
     Stale,
 }
@@ -112,6 +127,7 @@ impl Alteration {
             Self::RaisedIndex => "the index is raised",
             Self::LowerIndex => "the index has gone back",
             Self::ZeroIndex => "the index is zero",
+            Self::Advanced => "the index has advanced",
             Self::Early => "spurious wake-up",
             Self::Stale => "stale read",
         }
@@ -120,8 +136,14 @@ impl Alteration {
 
 #[derive(Debug)]
 pub(super) struct Active {
-    action: Action,
-    /// The copies that the fault affects.
+    pub(super) action: Action,
+    /// Whether the fault has affected a request, a process, a session or a registration.
+    pub(super) is_effective: bool,
+    /// Whether the plan specifies `length`.
+    is_exact: bool,
+    /// How long the fault waits for its first request.
+    wait: Duration,
+    /// The copies that the fault affects. The list is empty for a fault on a server, which may affect any copy.
     copies: Vec<usize>,
     hosts: Vec<u64>,
     label: String,
@@ -145,17 +167,39 @@ pub(super) struct Active {
 }
 
 impl Active {
-    /// Begins a fault. `trigger` describes the request that triggered it.
+    /// Begins a fault. `trigger` describes the request that triggered it, and `wait` limits the wait for a request.
     pub(super) fn begin(
         fault: &Fault,
         (copies, hosts): (Vec<usize>, Vec<u64>),
         trigger: &str,
+        wait: Duration,
         facts: &Facts,
         commands: &mut Vec<Command>,
     ) -> Self {
         let (length, least) = default_length(fault.action, copies.first().copied(), facts);
+        let length = fault.length.unwrap_or(length);
+        let is_exposed = |&copy: &usize| {
+            let process = &facts.copies[copy];
+            match fault.action {
+                // Refused connections are invisible, but a copy that calls this often must run into one.
+                Action::AgentRestart | Action::Crash => {
+                    !process.services.is_empty() || process.is_recent(process.last_request, length)
+                }
+                Action::CutOff | Action::Isolate => facts.sessions_of(copy).next().is_some(),
+                _ => false,
+            }
+        };
+        // Many programs read without blocking only at startup, or watch nothing but a lock.
+        let is_unlikely = match fault.action {
+            Action::StaleRead => facts.kinds.len() > 1,
+            Action::IndexAdvance => facts.last_lock.is_some(),
+            _ => false,
+        };
         let active = Self {
             action: fault.action,
+            is_effective: fault.action.route().is_none() || copies.iter().any(is_exposed),
+            is_exact: fault.length.is_some(),
+            wait: if is_unlikely { SHORT_WAIT } else { wait },
             label: match hosts.first().filter(|_| fault.action.is_for_host()) {
                 Some(host) => format!("{} n{host}", name_of(&fault.action)),
                 None => name_of(&fault.action),
@@ -163,7 +207,7 @@ impl Active {
             copies,
             hosts,
             began: facts.now,
-            length: fault.length.unwrap_or(length),
+            length,
             until_takeover: least.filter(|_| fault.length.is_none()).map(|least| (least, None)),
             hits: BTreeMap::new(),
             altered: BTreeSet::new(),
@@ -184,8 +228,13 @@ impl Active {
                 _ => {}
             }
         }
-        let strike = if active.action == Action::Crash { Command::Crash } else { Command::Isolate };
-        commands.extend(active.hosts.iter().copied().map(strike));
+        for &host in &active.hosts {
+            match active.action {
+                Action::Crash => commands.push(Command::Crash(host)),
+                Action::AgentRestart => commands.extend([Command::Crash(host), Command::Wipe(host)]),
+                _ => commands.push(Command::Isolate(host)),
+            }
+        }
         commands.extend((active.action == Action::StaleRead).then_some(Command::Freeze));
         active
     }
@@ -217,6 +266,10 @@ impl Active {
             Action::StaleRead => format!("{who} gets stale reads"),
             Action::ElectionErrors => format!("{who} gets status 500, as during an election"),
             Action::RateLimit => format!("{who} gets status 429"),
+            Action::IndexAdvance => format!("the index advances for the watches of {who}"),
+            Action::AgentRestart => format!("the agent of {who} stops, and loses its registrations"),
+            Action::Outage => format!("the servers are unreachable for {who}"),
+            Action::Hang => format!("the connections of {who} go silent"),
         }
     }
 
@@ -230,6 +283,10 @@ impl Active {
         if !self.hosts.is_empty() && !cluster.is_healthy && facts.now < healed_at + RECOVERY_LIMIT {
             return true;
         }
+        if self.action == Action::Hang && self.copies.iter().any(|copy| !facts.copies[*copy].unanswered.is_empty()) {
+            return true;
+        }
+        commands.extend((!self.hosts.is_empty()).then_some(Command::Resend));
         if cuts_off(self.action) {
             commands.extend(self.copies.iter().map(|copy| Command::SetCutOff(*copy, false)));
         }
@@ -256,22 +313,37 @@ impl Active {
                 return true;
             }
         }
-        let wait = match self.action {
-            Action::Reset | Action::ElectionErrors | Action::RateLimit => REQUEST_WAIT,
-            Action::IndexBackwards | Action::IndexZero => ALTERATION_TIME,
-            _ => return now >= self.began + self.length,
+        if !self.is_timed_from_hit() {
+            return now >= self.began + self.length;
+        }
+        let last_chance = match self.hits.values().min() {
+            Some(first) => *first + SHORT_WAIT.max(self.length),
+            None => self.began + self.wait.max(self.length),
         };
-        self.copies.iter().all(|copy| now >= self.hits.get(copy).map_or(self.began + wait, |hit| *hit + self.length))
+        self.copies.iter().all(|copy| now >= self.end_for(facts, *copy).unwrap_or(last_chance))
+    }
+
+    const fn is_timed_from_hit(&self) -> bool {
+        self.action.route().is_some() && !self.action.disables_agent()
+    }
+
+    /// Returns when the fault ends for a copy, if that depends on a request that the copy has sent.
+    fn end_for(&self, facts: &Facts, copy: usize) -> Option<Duration> {
+        let extension = if facts.suspects_loop && !self.is_exact { LOOP_TIME } else { Duration::ZERO };
+        self.hits.get(&copy).filter(|_| self.is_timed_from_hit()).map(|hit| *hit + self.length + extension)
     }
 
     fn end(&self, facts: &Facts, commands: &mut Vec<Command>) {
         let who = self.subject(facts);
         let text = match self.action {
+            _ if !self.is_effective => Some(format!("{} ends without having affected a request", self.label)),
+            Action::AgentRestart => Some(format!("the agent of {who} starts again")),
+            Action::Hang => Some(format!("new connections of {who} work again")),
             Action::Pause => Some(format!("{who} resumes")),
             Action::CutOff => Some(format!("the agent of {who} is reconnected")),
             Action::Isolate => Some(format!("{who} is reconnected")),
             Action::Crash => Some(format!("{who} starts again")),
-            Action::Stall | Action::Reset | Action::ElectionErrors | Action::RateLimit => {
+            Action::Stall | Action::Outage | Action::Reset | Action::ElectionErrors | Action::RateLimit => {
                 Some(format!("{who} gets normal responses again"))
             }
             _ => None,
@@ -280,13 +352,13 @@ impl Active {
         match self.action {
             Action::Pause => commands.extend(self.copies.iter().map(|copy| Command::SetPaused(*copy, false))),
             Action::Kill => commands.extend(self.copies.iter().copied().map(Command::Start)),
-            Action::Crash => commands.extend(self.hosts.iter().copied().map(Command::Restart)),
+            Action::Crash | Action::AgentRestart => commands.extend(self.hosts.iter().copied().map(Command::Restart)),
             _ => commands.extend(self.hosts.iter().copied().map(Command::Heal)),
         }
     }
 
     fn affects(&self, copy: usize) -> bool {
-        self.healed_at.is_none() && self.copies.contains(&copy)
+        self.healed_at.is_none() && (self.copies.is_empty() || self.copies.contains(&copy))
     }
 
     /// Returns whether the fault currently withholds the reply to a request.
@@ -295,32 +367,36 @@ impl Active {
     }
 
     /// Records that a request was sent or received a reply.
-    pub(super) fn observe(&mut self, request: &Request) {
+    pub(super) fn observe(&mut self, request: &Request, is_reply: bool) {
         // In Consul, only a former leader returns stale data for a default read. A client that has just written is not
-        // connected to a former leader.
-        if !request.kind.is_read() && request.kind != Kind::Renew {
+        // connected to a former leader, and neither is one whose watch has just returned.
+        if !request.kind.is_read() && request.kind != Kind::Renew || is_reply && request.kind == Kind::Watch {
             self.writers.insert(request.copy);
         }
     }
 
     /// Decides how the fault affects a request. `age` is how long the request has been open. If `is_sent` is true, the
     /// request is a blocking query that the agent has already received.
-    pub(super) fn treat(&mut self, now: Duration, request: &Request, age: Duration, is_sent: bool) -> Treatment {
+    pub(super) fn treat(&mut self, facts: &Facts, request: &Request, age: Duration, is_sent: bool) -> Treatment {
         let (copy, is_watch) = (request.copy, request.kind == Kind::Watch);
-        if !self.affects(copy) || self.hits.get(&copy).is_some_and(|hit| now >= *hit + self.length) {
+        let is_altered = self.altered.contains(&(copy, request.resource));
+        let is_on_route = is_altered || self.action.route().is_some_and(|route| request.is_on(route));
+        if !is_on_route || !self.affects(copy) || self.end_for(facts, copy).is_some_and(|end| facts.now >= end) {
             return Treatment::Proceed;
         }
-        let is_altered = self.altered.contains(&(copy, request.resource));
+        let is_lock = request.key.as_ref().is_some_and(|key| facts.locks.contains_key(key));
+        let fail = |text| Treatment::Fail(StatusCode::INTERNAL_SERVER_ERROR, text);
         let treatment = match self.action {
-            Action::Stall if !is_sent => return Treatment::Wait,
-            Action::SpuriousWake if is_watch && age >= EARLY_WAKE => return Treatment::Alter(Alteration::Early),
-            Action::StaleRead if !is_watch && request.is_default_read && !self.writers.contains(&copy) => {
-                return Treatment::Alter(Alteration::Stale);
-            }
+            Action::Stall if !is_sent => Treatment::Wait,
+            action if action.disables_agent() => Treatment::Proceed,
+            Action::SpuriousWake if is_watch && age >= EARLY_WAKE => Treatment::Alter(Alteration::Early),
+            Action::StaleRead if !is_watch && !self.writers.contains(&copy) => Treatment::Alter(Alteration::Stale),
+            Action::IndexAdvance if !is_altered && !is_lock => Treatment::Advance,
             Action::Reset => Treatment::Disconnect,
-            Action::ElectionErrors if !request.is_local => {
-                Treatment::Fail(StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader")
-            }
+            Action::Hang => Treatment::Silence,
+            Action::Outage => fail("No known Consul servers"),
+            Action::ElectionErrors if request.allows_stale => fail("rpc error making call: EOF"),
+            Action::ElectionErrors => fail("No cluster leader"),
             // Only new requests are rate limited.
             Action::RateLimit if is_sent => return Treatment::Alter(Alteration::Early),
             Action::RateLimit => Treatment::Fail(StatusCode::TOO_MANY_REQUESTS, "rate limit exceeded, try again later"),
@@ -330,8 +406,9 @@ impl Active {
             Action::IndexZero if is_watch || is_altered => Treatment::Alter(Alteration::ZeroIndex),
             _ => return Treatment::Proceed,
         };
-        self.hits.entry(copy).or_insert(now);
-        if matches!(treatment, Treatment::Alter(_)) {
+        self.hits.entry(copy).or_insert(facts.now);
+        self.is_effective = true;
+        if matches!(treatment, Treatment::Alter(_) | Treatment::Advance) {
             self.altered.insert((copy, request.resource));
         }
         treatment
@@ -341,7 +418,7 @@ impl Active {
 /// Returns whether this kind of fault prevents a copy of the program from reaching the servers. This includes faults
 /// that hit the copy's client agent.
 const fn cuts_off(action: Action) -> bool {
-    matches!(action, Action::CutOff | Action::Stall | Action::Crash | Action::Isolate)
+    action.disables_agent() || matches!(action, Action::Outage)
 }
 
 /// Returns a fault's default duration, and optionally its minimum duration. Only faults that can end early have a
@@ -350,26 +427,28 @@ fn default_length(action: Action, copy: Option<usize>, facts: &Facts) -> (Durati
     let length = match action {
         Action::Invalidate | Action::DropReply => Duration::ZERO,
         Action::IndexBackwards => EARLY_WAKE,
-        Action::Kill | Action::Reset | Action::ElectionErrors | Action::RateLimit => ERROR_TIME,
-        Action::IndexZero | Action::SpuriousWake | Action::StaleRead => ALTERATION_TIME,
+        Action::Kill | Action::Reset | Action::ElectionErrors | Action::RateLimit | Action::Hang => ERROR_TIME,
+        Action::AgentRestart => RESTART_TIME,
+        Action::Outage => OUTAGE_TIME,
+        Action::IndexZero | Action::SpuriousWake | Action::StaleRead | Action::IndexAdvance => ALTERATION_TIME,
         Action::Crash | Action::Isolate => HOST_TIME,
         Action::Pause | Action::Stall | Action::CutOff => {
-            return outage_length(action, copy.unwrap_or_default(), facts);
+            return absence_length(action, copy.unwrap_or_default(), facts);
         }
     };
     (length, None)
 }
 
-fn outage_length(action: Action, copy: usize, facts: &Facts) -> (Duration, Option<Duration>) {
+fn absence_length(action: Action, copy: usize, facts: &Facts) -> (Duration, Option<Duration>) {
     let held = facts.lock_of(copy).map(|(_, lock)| &facts.sessions[&lock.session]);
     let ttl =
         held.or_else(|| facts.sessions_of(copy).next().map(|(_, session)| session)).and_then(|session| session.ttl);
-    let expiry = ttl.map(|ttl| ttl + Duration::from_secs(2)).filter(|expiry| *expiry < LONGEST_OUTAGE);
+    let expiry = ttl.map(|ttl| ttl + Duration::from_secs(2)).filter(|expiry| *expiry < LONGEST_ABSENCE);
     let loss = if action == Action::CutOff { expiry.max(Some(FAILURE_DETECTION)) } else { expiry };
     match (loss, held.filter(|_| facts.running().any(|other| other != copy))) {
         (Some(loss), Some(session)) => {
-            ((loss + session.lock_delay + TAKEOVER_TIME).min(LONGEST_OUTAGE), Some(expiry.unwrap_or_default()))
+            ((loss + session.lock_delay + TAKEOVER_TIME).min(LONGEST_ABSENCE), Some(expiry.unwrap_or_default()))
         }
-        _ => (loss.unwrap_or(SHORT_OUTAGE), None),
+        _ => (loss.unwrap_or(SHORT_ABSENCE), None),
     }
 }

@@ -8,9 +8,11 @@ use super::parse::Size;
 use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::Kind;
 
-/// The table of all faults that can be generated. The seed selects the starting row, so any 20 consecutive seeds cover
-/// every row. The faults that expose the most common bugs come first.
-const FAULTS: [(Action, Target, Option<Kind>); 20] = [
+/// The number of rows of [`FAULTS`] from which the seed selects the first fault. They include every kind of fault.
+const FIRST_ROWS: usize = 20;
+
+/// The table of all faults that can be generated. The faults that expose the most common bugs come first.
+const FAULTS: [(Action, Target, Option<Kind>); 24] = [
     (Action::Pause, Target::Holder, Some(Kind::Write)),
     (Action::ElectionErrors, Target::All, None),
     (Action::DropReply, Target::Any, Some(Kind::Acquire)),
@@ -24,12 +26,16 @@ const FAULTS: [(Action, Target, Option<Kind>); 20] = [
     (Action::Crash, Target::Leader, None),
     (Action::Reset, Target::All, None),
     (Action::Stall, Target::Holder, None),
-    (Action::DropReply, Target::Any, Some(Kind::Write)),
-    (Action::Pause, Target::Holder, Some(Kind::Read)),
+    (Action::IndexAdvance, Target::All, None),
+    (Action::AgentRestart, Target::Any, None),
     (Action::SpuriousWake, Target::All, None),
-    (Action::Invalidate, Target::Waiter, None),
+    (Action::Outage, Target::All, None),
     (Action::StaleRead, Target::All, None),
     (Action::Isolate, Target::Leader, None),
+    (Action::Hang, Target::All, None),
+    (Action::DropReply, Target::Any, Some(Kind::Write)),
+    (Action::Pause, Target::Holder, Some(Kind::Read)),
+    (Action::Invalidate, Target::Waiter, None),
     (Action::CutOff, Target::Waiter, None),
 ];
 
@@ -49,7 +55,11 @@ impl Plan {
         for _ in 0..ROUNDS {
             let mut left = rows.clone();
             while !left.is_empty() {
-                let row = if faults.is_empty() { seed % left.len() as u64 } else { rng.below(left.len() as u64) };
+                let row = if faults.is_empty() {
+                    seed % left.len().min(FIRST_ROWS) as u64
+                } else {
+                    rng.below(left.len() as u64)
+                };
                 let (action, target, on) = left.swap_remove(row as usize);
                 // A delay could make the fault miss the only acquisition.
                 let after = if on == Some(Kind::Acquire) { 0 } else { rng.below(MAX_DELAY_MS) };
@@ -63,6 +73,7 @@ impl Plan {
             duration: if faults.is_empty() { duration } else { Duration::ZERO },
             faults,
             fault_limit: Some(duration),
+            file: None,
         }
     }
 }

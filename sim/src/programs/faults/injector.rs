@@ -3,30 +3,40 @@
 //! Faults fire in the order of the plan. A fault normally waits until the program has recovered from the previous
 //! fault, so that each violation has a clear cause. Two kinds of faults do not wait for recovery:
 //!
-//! - A fault with an `at` time fires at that time.
+//! - A fault with an `at` time fires at that time. A slow startup delays all such faults equally.
 //! - A fault triggered by a lock acquisition fires on the acquisition. Waiting could miss the trigger, because locks
 //!   change hands at startup and during other faults.
 //!
 //! A fault triggered by a write fires before the write reaches the agent, because a delayed write is the most likely
 //! to expose a bug. `drop-reply` is the exception, because it loses the response to a write that was applied.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lictor_core::rng::Rng;
 
 use super::active::{Active, Alteration, ClusterState, Command, EARLY_WAKE, Treatment};
-use super::plan::{Action, Fault, Plan, Target};
-use crate::programs::exchange::{INDEX_JUMP, Kind, Request};
-use crate::programs::judge::{Ending, Facts};
+use super::plan::{Action, Fault, Plan, Target, name_of};
+use crate::programs::exchange::{INDEX_JUMP, Kind, Request, Route};
+use crate::programs::judge::{Ending, Facts, longest_sleep};
 
-/// How long a generated fault waits for its trigger or target before timing out. Faults from a plan file use
-/// `GIVEN_WAIT` instead.
+/// How long a generated fault waits for its trigger or target before timing out. Faults from a plan file wait
+/// at least `GIVEN_WAIT`.
 const DRAWN_WAIT: Duration = Duration::from_secs(3);
 const GIVEN_WAIT: Duration = Duration::from_secs(20);
 
 /// The grace period after a session's TTL. If a program copy is stopped or unreachable, the injector expires its
 /// session after the TTL plus this period. Consul usually waits for twice the TTL, but guarantees only the TTL.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
+
+/// A fault that has begun.
+#[derive(Debug)]
+struct Fired {
+    fault: Fault,
+    is_effective: bool,
+    /// The number of times that the program had recovered before a fault. Faults that overlap share this number.
+    episode: usize,
+}
 
 #[derive(Debug)]
 pub(in crate::programs) struct Injector {
@@ -37,16 +47,22 @@ pub(in crate::programs) struct Injector {
     next: usize,
     armed_at: Option<Duration>,
     awaited_since: Option<Duration>,
-    active: Vec<Active>,
+    /// The active faults, with their positions in `fired`.
+    active: Vec<(usize, Active)>,
+    /// How long a fault waits for a request.
+    request_wait: Duration,
+    /// The routes on which a fault has waited in vain, and which have had no request since.
+    idle_routes: BTreeSet<Route>,
+    has_recovered: bool,
     has_raised_index: bool,
     commands: Vec<Command>,
-    pub(in crate::programs) fired: Vec<Fault>,
+    fired: Vec<Fired>,
     /// The index of the first fault that found no trigger or target.
     first_skipped: Option<usize>,
 }
 
 impl Injector {
-    pub(in crate::programs) fn new(plan: &Plan) -> Self {
+    pub(in crate::programs) fn new(plan: &Plan, patience: Duration) -> Self {
         Self {
             plan: plan.clone(),
             rng: Rng::seeded(!plan.seed),
@@ -54,6 +70,9 @@ impl Injector {
             armed_at: None,
             awaited_since: None,
             active: Vec::new(),
+            request_wait: longest_sleep(patience).max(GIVEN_WAIT),
+            idle_routes: BTreeSet::new(),
+            has_recovered: false,
             has_raised_index: false,
             commands: Vec::new(),
             fired: Vec::new(),
@@ -74,25 +93,57 @@ impl Injector {
         self.first_skipped.or((self.next < self.plan.faults.len()).then_some(self.next))
     }
 
-    /// Returns whether all faults have ended and the run has reached its minimum duration.
-    pub(in crate::programs) fn is_done(&self, now: Duration) -> bool {
-        self.next == self.plan.faults.len() && self.active.is_empty() && now >= self.plan.duration
+    pub(in crate::programs) fn fired(&self) -> Vec<Fault> {
+        self.fired.iter().map(|fired| fired.fault.clone()).collect()
+    }
+
+    /// Returns the kinds of the faults that have had an effect.
+    pub(in crate::programs) fn effective(&self) -> impl Iterator<Item = Action> {
+        self.fired.iter().filter(|fired| fired.is_effective).map(|fired| fired.fault.action)
+    }
+
+    /// Returns the names of the last effective fault, and of those that the program had not recovered from by then.
+    pub(in crate::programs) fn causes(&self) -> Vec<String> {
+        let effective = || self.fired.iter().filter(|fired| fired.is_effective);
+        let episode = effective().next_back().map(|last| last.episode);
+        effective().filter(|fired| Some(fired.episode) == episode).map(|fired| name_of(&fired.fault.action)).collect()
+    }
+
+    /// Drops the faults that have not begun.
+    pub(in crate::programs) fn stop(&mut self) {
+        self.next = self.plan.faults.len();
+    }
+
+    /// Returns whether all faults have ended.
+    pub(in crate::programs) fn is_done(&self) -> bool {
+        self.next == self.plan.faults.len() && self.active.is_empty()
     }
 
     /// Advances the active faults and ends those that are finished. Then handles the plan's next fault: enables its
     /// trigger, injects it or skips it. `is_settled` says whether the tested program has recovered from all earlier
     /// faults.
     pub(in crate::programs) fn advance(&mut self, facts: &Facts, cluster: ClusterState, is_settled: bool) {
-        self.active.retain_mut(|active| active.advance(facts, cluster, &mut self.commands));
+        self.active.retain_mut(|(_, active)| {
+            let is_active = active.advance(facts, cluster, &mut self.commands);
+            self.idle_routes.extend(active.action.route().filter(|_| !is_active && !active.is_effective));
+            is_active
+        });
         self.expire_sessions(facts);
-        let now = facts.now;
-        if !self.fired.is_empty() && self.plan.fault_limit.is_some_and(|limit| now >= limit) {
-            self.next = self.plan.faults.len();
+        self.has_recovered = is_settled && self.active.is_empty();
+        let (now, is_drawn) = (facts.now, self.plan.fault_limit.is_some());
+        let elapsed = facts.ready_at.map_or(Duration::ZERO, |ready| now - ready);
+        // A run continues beyond its limit until one fault has had an effect.
+        let overtime = if self.effective().next().is_some() { Duration::ZERO } else { self.request_wait * 2 };
+        if self.plan.fault_limit.is_some_and(|limit| elapsed >= limit + overtime) {
+            self.stop();
         }
         let Some(fault) = self.plan.faults.get(self.next).cloned() else { return };
         let is_turn = match fault.at {
-            Some(at) => now >= at && facts.all_have_called(),
-            None => is_settled && self.active.is_empty(),
+            Some(at) => {
+                let first = self.plan.faults.iter().find_map(|fault| fault.at).unwrap_or(at);
+                facts.ready_at.is_some_and(|ready| now >= at + ready.saturating_sub(first)) && facts.all_are_ready()
+            }
+            None => self.has_recovered,
         };
         if is_turn || fault.at.is_none() && fault.on == Some(Kind::Acquire) {
             self.armed_at.get_or_insert(now);
@@ -100,26 +151,45 @@ impl Injector {
         if is_turn {
             self.awaited_since.get_or_insert(now);
         }
-        if fault.on.is_none() && self.is_armed(&fault, now) && self.fire(&fault, facts, cluster, None) {
+        let Some(awaited_since) = self.awaited_since else { return };
+        let route = fault.action.route();
+        let is_idle = route.is_some_and(|route| !facts.routes.contains(&route) || self.idle_routes.contains(&route));
+        // A late outage would double the length of the run.
+        let is_too_long =
+            fault.action == Action::Outage && self.plan.fault_limit.is_some_and(|limit| elapsed > limit / 2 + overtime);
+        if is_drawn && (is_too_long || !is_possible(&fault, facts) || is_idle && !awaits_request(&fault)) {
+            return self.skip(elapsed);
+        }
+        if !self.is_armed(&fault, now) {
             return;
         }
-        let wait = match self.plan.fault_limit {
-            None => fault.after + GIVEN_WAIT,
-            Some(_) if is_possible(&fault, facts) => fault.after + DRAWN_WAIT,
-            Some(_) => Duration::ZERO,
-        };
-        if self.awaited_since.is_none_or(|since| now < since + wait) {
+        let targets = fault.on.is_none().then(|| self.targets(&fault, facts, cluster, None)).flatten();
+        let wait = if is_drawn && (targets.is_none() || is_idle) { DRAWN_WAIT } else { self.request_wait };
+        let is_late = now >= awaited_since + fault.after + wait;
+        if let Some(targets) = targets {
+            if !awaits_request(&fault) || is_exposed(fault.action, &targets.0, facts) || is_late && !is_drawn {
+                return self.begin(&fault, targets, "", facts);
+            }
+            self.idle_routes.extend(route.filter(|_| is_late));
+        }
+        if !is_late {
             return;
         }
-        if self.plan.fault_limit.is_some()
-            && (fault.action, fault.target) == (Action::Pause, Target::Holder)
-            && fault.on.is_some()
-        {
+        if is_drawn && (fault.action, fault.target) == (Action::Pause, Target::Holder) && fault.on.is_some() {
             // If the holder neither reads nor writes, pause it anyway without a trigger.
             (self.plan.faults[self.next].on, self.awaited_since) = (None, None);
         } else {
-            self.first_skipped.get_or_insert(self.next);
-            self.move_to_next_fault();
+            self.skip(elapsed);
+        }
+    }
+
+    /// Skips the next fault. A generated plan starts over if no fault has applied yet, because a slow program may still send
+    /// a suitable request.
+    fn skip(&mut self, elapsed: Duration) {
+        self.first_skipped.get_or_insert(self.next);
+        self.move_to_next_fault();
+        if self.plan.fault_limit.is_some() && self.effective().next().is_none() && elapsed < self.request_wait {
+            self.next %= self.plan.faults.len();
         }
     }
 
@@ -143,20 +213,26 @@ impl Injector {
         }
     }
 
-    /// Fires a fault. Returns `false` if the fault has no target.
-    ///
-    /// `trigger` is set if a request triggered the fault. It holds the request and a phrase that says when the fault
-    /// fired. The report prints the phrase, followed by the request.
-    fn fire(&mut self, fault: &Fault, facts: &Facts, cluster: ClusterState, trigger: Option<(&Request, &str)>) -> bool {
-        let Some(targets) = self.targets(fault, facts, cluster, trigger.map(|(request, _)| request.copy)) else {
+    /// Fires a fault that a request has triggered. The story prints `when` before the request. Returns `false` if the
+    /// request's sender is not a target.
+    fn fire(&mut self, fault: &Fault, facts: &Facts, cluster: ClusterState, request: &Request, when: &str) -> bool {
+        let is_reached = |copies: &[usize]| fault.on.is_some() || copies.is_empty() || copies.contains(&request.copy);
+        let targets = self.targets(fault, facts, cluster, Some(request.copy)).filter(|(copies, _)| is_reached(copies));
+        let Some(targets) = targets.filter(|_| !facts.running().any(|copy| facts.copies[copy].awaits_ready)) else {
             return false;
         };
-        let trigger = trigger.map(|(request, when)| format!(" {when} {}", request.line)).unwrap_or_default();
-        self.has_raised_index |= fault.action == Action::IndexBackwards;
-        self.active.push(Active::begin(fault, targets, &trigger, facts, &mut self.commands));
-        self.fired.push(fault.clone());
-        self.move_to_next_fault();
+        self.begin(fault, targets, &format!(" {when} {}", request.line), facts);
         true
+    }
+
+    fn begin(&mut self, fault: &Fault, targets: (Vec<usize>, Vec<u64>), trigger: &str, facts: &Facts) {
+        self.has_raised_index |= fault.action == Action::IndexBackwards;
+        let active = Active::begin(fault, targets, trigger, self.request_wait, facts, &mut self.commands);
+        let episode = self.fired.last().map_or(0, |last| last.episode) + usize::from(self.has_recovered);
+        self.fired.push(Fired { fault: fault.clone(), is_effective: active.is_effective, episode });
+        self.active.push((self.fired.len() - 1, active));
+        self.has_recovered = false;
+        self.move_to_next_fault();
     }
 
     /// Selects the targets of a fault, and returns them as a list of program copies and a list of hosts. If a request
@@ -179,11 +255,13 @@ impl Injector {
         let is_available = |copy: usize| {
             let process = &facts.copies[copy];
             let has_session = || facts.sessions_of(copy).next().is_some();
-            process.first_request.is_some()
+            // A fault on requests also reaches the next execution of a job.
+            (process.is_running && process.is_ready() || facts.is_job && fault.action.route().is_some())
                 && !(process.is_paused || process.is_cut_off)
                 && (fault.action != Action::Invalidate || has_session())
         };
-        let mut copies: Vec<usize> = facts.running().filter(|copy| is_match(*copy) && is_available(*copy)).collect();
+        let mut copies: Vec<usize> =
+            (0..facts.copies.len()).filter(|copy| is_match(*copy) && is_available(*copy)).collect();
         match fault.target {
             Target::Leader => return Some((Vec::new(), vec![cluster.leader?])),
             Target::Follower => {
@@ -201,8 +279,10 @@ impl Injector {
                 None => copies = vec![copies[self.rng.below(copies.len() as u64) as usize]],
             },
         }
-        let agents =
-            copies.iter().filter(|_| fault.action == Action::CutOff).map(|copy| cluster.servers + 1 + *copy as u64);
+        let agents = copies
+            .iter()
+            .filter(|_| matches!(fault.action, Action::CutOff | Action::AgentRestart))
+            .map(|copy| cluster.servers + 1 + *copy as u64);
         let hosts = agents.collect();
         Some((copies, hosts))
     }
@@ -218,11 +298,18 @@ impl Injector {
 
     /// Handles a request before it is sent to the agent.
     pub(in crate::programs) fn handle_request(&mut self, facts: &Facts, cluster: ClusterState, request: &Request) {
-        let fault = self.triggered_by(request, facts.now).filter(fires_before_request);
-        if let Some(fault) = fault {
-            self.fire(&fault, facts, cluster, Some((request, "just before it sends")));
+        self.idle_routes.retain(|route| !request.is_on(*route));
+        let is_awaited = |fault: &&Fault| {
+            awaits_request(fault)
+                && self.is_armed(fault, facts.now)
+                && fault.action.route().is_some_and(|route| request.is_on(route))
+        };
+        if let Some(fault) = self.plan.faults.get(self.next).filter(is_awaited).cloned() {
+            self.fire(&fault, facts, cluster, request, "just before");
+        } else if let Some(fault) = self.triggered_by(request, facts.now).filter(fires_before_request) {
+            self.fire(&fault, facts, cluster, request, "just before it sends");
         }
-        self.active.iter_mut().for_each(|active| active.observe(request));
+        self.active.iter_mut().for_each(|(_, active)| active.observe(request, false));
     }
 
     /// Inspects the agent's reply before the tested program receives it, and injects any fault that the reply triggers.
@@ -236,10 +323,9 @@ impl Injector {
     ) -> bool {
         let fault = self.triggered_by(request, facts.now).filter(|fault| is_success && !fires_before_request(fault));
         let is_dropped = fault.is_some_and(|fault| {
-            self.fire(&fault, facts, cluster, Some((request, "just after the success of")))
-                && fault.action == Action::DropReply
+            self.fire(&fault, facts, cluster, request, "just after the success of") && fault.action == Action::DropReply
         });
-        self.active.iter_mut().for_each(|active| active.observe(request));
+        self.active.iter_mut().for_each(|(_, active)| active.observe(request, true));
         is_dropped
     }
 
@@ -255,7 +341,11 @@ impl Injector {
         if facts.copies[request.copy].is_paused && !is_sent {
             return Treatment::Wait;
         }
-        let mut treatments = self.active.iter_mut().map(|active| active.treat(facts.now, request, age, is_sent));
+        let mut treatments = self.active.iter_mut().map(|(position, active)| {
+            let treatment = active.treat(facts, request, age, is_sent);
+            self.fired[*position].is_effective = active.is_effective;
+            treatment
+        });
         match treatments.find(|treatment| *treatment != Treatment::Proceed) {
             Some(treatment) => treatment,
             None if self.has_raised_index && request.index >= INDEX_JUMP && age >= EARLY_WAKE => {
@@ -267,8 +357,22 @@ impl Injector {
 
     /// Returns whether any active fault currently withholds the reply to a request.
     pub(in crate::programs) fn holds_reply(&self, request: &Request) -> bool {
-        self.active.iter().any(|active| active.holds_reply(request))
+        self.active.iter().any(|(_, active)| active.holds_reply(request))
     }
+}
+
+/// Returns whether a fault without a time or trigger begins only when a copy is using its agent.
+const fn awaits_request(fault: &Fault) -> bool {
+    fault.action.disables_agent() && fault.at.is_none() && fault.on.is_none()
+}
+
+/// Returns whether a fault on these copies, or on a server if there are none, has an effect without a new request.
+fn is_exposed(action: Action, copies: &[usize], facts: &Facts) -> bool {
+    facts.running().filter(|copy| copies.is_empty() || copies.contains(copy)).any(|copy| {
+        facts.copies[copy].open_watches > 0
+            || action == Action::AgentRestart && !facts.copies[copy].services.is_empty()
+            || action == Action::CutOff && facts.sessions_of(copy).next().is_some()
+    })
 }
 
 /// Returns whether a fault is injected before the triggering request reaches the agent. All write-triggered faults
@@ -282,7 +386,7 @@ fn fires_before_request(fault: &Fault) -> bool {
 fn is_possible(fault: &Fault, facts: &Facts) -> bool {
     let needed = match fault.action {
         Action::Invalidate => Some(Kind::Session),
-        Action::IndexBackwards | Action::IndexZero | Action::SpuriousWake => Some(Kind::Watch),
+        action if action.route() == Some(Route::Watch) => Some(Kind::Watch),
         _ => None,
     };
     needed.into_iter().chain(fault.on).all(|kind| facts.kinds.contains(&kind))

@@ -6,8 +6,10 @@ mod draw;
 mod injector;
 mod parse;
 mod plan;
+#[cfg(test)]
+mod tests;
 
 pub(super) use active::{Alteration, ClusterState, Command, Treatment};
 pub(super) use injector::Injector;
-pub(super) use parse::Size;
+pub(super) use parse::{Size, named};
 pub(super) use plan::{Action, Fault, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of};

@@ -1,7 +1,5 @@
 //! Reads the plan of a test from JSON. docs/reference/plans.md describes the format.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,9 +8,10 @@ use serde_json::{Map, Value};
 
 use super::plan::{Action, Fault, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Plan, Target, name_of};
 use crate::programs::exchange::Kind;
-use crate::programs::text::printable;
+use crate::programs::text::{printable, read_file};
 
-const MAX_FILE_BYTES: u64 = 1 << 20;
+/// The maximum number of plans in a folder.
+const MAX_PLANS: usize = 1_000;
 
 /// The maximum length of a plan excerpt in an error message, in characters.
 const SHOWN: usize = 40;
@@ -33,18 +32,25 @@ impl Size {
 }
 
 impl Plan {
-    /// Reads a plan from a file. The options in `size` take precedence over the file.
-    pub(in crate::programs) fn load(path: &Path, size: Size) -> Result<Self, String> {
-        let mut bytes = Vec::new();
-        let text = match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
-            Ok(length) if length as u64 > MAX_FILE_BYTES => {
-                Err("the file is larger than 1 MiB, the limit for a plan".to_owned())
-            }
-            Ok(_) => lictor_core::text_file::decode(&bytes),
-            Err(why) => Err(why.to_string()),
+    /// Reads a plan file, or all `.json` files in a folder. The options in `size` take precedence over the files.
+    pub(in crate::programs) fn load(path: &Path, size: Size) -> Result<Vec<Self>, String> {
+        let mut files = vec![path.to_owned()];
+        if path.is_dir() {
+            let entries = std::fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+            files = entries.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+            let is_hidden =
+                |file: &Path| file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+            files.retain(|file| file.extension().is_some_and(|it| it.eq_ignore_ascii_case("json")) && !is_hidden(file));
+            files.sort();
+        }
+        if !(1..=MAX_PLANS).contains(&files.len()) {
+            return Err(format!("{} has {} .json files: expected 1 to {MAX_PLANS} plans", path.display(), files.len()));
+        }
+        let load = |file: &Path| match Self::parse(&read_file(file, "a plan")?, size) {
+            Ok(plan) => Ok(Self { file: Some(file.to_owned()), ..plan }),
+            Err(why) => Err(format!("{} is not a valid fault plan: {why}", file.display())),
         };
-        let text = text.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-        Self::parse(&text, size).map_err(|why| format!("{} is not a valid fault plan: {why}", path.display()))
+        files.iter().map(|file| load(file)).collect()
     }
 
     pub(super) fn parse(text: &str, size: Size) -> Result<Self, String> {
@@ -71,6 +77,7 @@ impl Plan {
             duration: duration(fields, "duration")?.unwrap_or_default(),
             faults: Vec::new(),
             fault_limit: None,
+            file: None,
         };
         let faults =
             fields.get("faults").map(|faults| faults.as_array().ok_or("faults: expected a list")).transpose()?;
@@ -159,7 +166,8 @@ fn names<T: ValueEnum>() -> String {
     T::value_variants().iter().map(name_of).collect::<Vec<_>>().join(", ")
 }
 
-fn named<T: ValueEnum>(name: &str, noun: &str) -> Result<T, String> {
+/// Parses the name of an enum value. The error lists the valid names.
+pub(in crate::programs) fn named<T: ValueEnum>(name: &str, noun: &str) -> Result<T, String> {
     T::from_str(&name.replace('_', "-"), false)
         .map_err(|_| format!("unknown {noun} `{}`: expected one of {}", printable(name, SHOWN), names::<T>()))
 }

@@ -1,12 +1,13 @@
 //! The plan of a run. A plan describes the cluster, the faults, and the request that triggers each fault.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::programs::exchange::Kind;
-use crate::programs::text::copy_name;
+use crate::programs::exchange::{Kind, Route};
+use crate::programs::text::{copy_name, printable};
 
 pub(in crate::programs) const MAX_SERVERS: u32 = 7;
 pub(in crate::programs) const MAX_COPIES: usize = 16;
@@ -29,7 +30,7 @@ pub(in crate::programs) enum Action {
     DropReply,
     /// Kill a copy with SIGKILL, and restart it
     Kill,
-    /// Close connections without a response, as when the agent restarts
+    /// Close connections without a response
     Reset,
     /// Kill the raft leader, and restart it
     Crash,
@@ -37,7 +38,7 @@ pub(in crate::programs) enum Action {
     Isolate,
     /// Answer a blocking query with a lower index than the query sent
     IndexBackwards,
-    /// Answer blocking queries with the index 0
+    /// Answer blocking queries with the index 0, as Consul did until 2018 (not a default)
     IndexZero,
     /// Answer blocking queries early, although nothing has changed
     SpuriousWake,
@@ -47,9 +48,39 @@ pub(in crate::programs) enum Action {
     ElectionErrors,
     /// Answer with status 429
     RateLimit,
+    /// Advance the index of whatever the program watches
+    IndexAdvance,
+    /// Restart a copy's agent, which refuses connections and loses its registrations
+    AgentRestart,
+    /// Make the servers unreachable for a minute
+    Outage,
+    /// Leave connections open and silent forever (not a default)
+    Hang,
 }
 
 impl Action {
+    /// Returns whether a current Consul can produce this fault by itself.
+    pub(in crate::programs) const fn is_default(self) -> bool {
+        !matches!(self, Self::IndexZero | Self::Hang)
+    }
+
+    /// Returns the requests that the fault affects, or `None` if it has an effect without a further request.
+    pub(super) const fn route(self) -> Option<Route> {
+        match self {
+            Self::Pause | Self::Kill | Self::Invalidate | Self::DropReply => None,
+            Self::Stall | Self::Reset | Self::Hang | Self::AgentRestart => Some(Route::Any),
+            Self::CutOff | Self::Crash | Self::Isolate | Self::RateLimit | Self::Outage => Some(Route::Server),
+            Self::ElectionErrors => Some(Route::Leader),
+            Self::IndexBackwards | Self::IndexZero | Self::IndexAdvance | Self::SpuriousWake => Some(Route::Watch),
+            Self::StaleRead => Some(Route::DefaultRead),
+        }
+    }
+
+    /// Returns whether the fault disables an agent. Its duration counts from its start, so the start waits for a request.
+    pub(super) const fn disables_agent(self) -> bool {
+        matches!(self, Self::CutOff | Self::Stall | Self::Crash | Self::Isolate | Self::AgentRestart)
+    }
+
     /// Returns whether this action targets an agent rather than a copy of the program under test.
     pub(super) const fn is_for_host(self) -> bool {
         matches!(self, Self::Crash | Self::Isolate)
@@ -142,15 +173,29 @@ pub(in crate::programs) struct Plan {
     pub(in crate::programs) servers: u32,
     /// The number of copies of the program. Each copy has one client agent.
     pub(in crate::programs) copies: usize,
-    /// The minimum duration of the run.
+    /// The minimum duration of the run, after the program's startup.
     pub(in crate::programs) duration: Duration,
     pub(in crate::programs) faults: Vec<Fault>,
     /// The time after which no more faults start. Only generated plans have this limit, and they list more faults than
     /// can start before it.
     pub(in crate::programs) fault_limit: Option<Duration>,
+    /// The file that the plan was read from.
+    pub(in crate::programs) file: Option<PathBuf>,
 }
 
 impl Plan {
+    /// Returns the name of the plan's run in reports.
+    pub(in crate::programs) fn name(&self) -> String {
+        let file = self.file.as_ref().and_then(|file| file.file_name());
+        file.map_or_else(|| format!("seed {}", self.seed), |file| printable(&file.to_string_lossy(), usize::MAX))
+    }
+
+    /// Returns the name of the plan's run in file names.
+    pub(in crate::programs) fn stem(&self) -> String {
+        let stem = self.file.as_ref().and_then(|file| file.file_stem());
+        stem.map_or_else(|| format!("seed-{}", self.seed), |stem| format!("plan-{}", stem.to_string_lossy()))
+    }
+
     /// Formats the plan as JSON. `copies_key` is the key to use for the number of copies.
     pub(in crate::programs) fn to_json(&self, copies_key: &str) -> String {
         let Self { seed, servers, copies, .. } = self;

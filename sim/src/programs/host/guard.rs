@@ -20,17 +20,11 @@ use super::interrupt::on_signal;
 use super::tree::signal_descendants;
 
 /// The hidden subcommand that runs a guard.
-pub(crate) const COMMAND: &str = "guard";
+pub(super) const COMMAND: &str = "guard";
 
 /// How long the guard tries to kill processes before giving up. For example, the guard cannot kill the processes of
 /// another user.
 const KILL_LIMIT: Duration = Duration::from_secs(10);
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
-}
 
 /// How a program ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,13 +45,18 @@ impl fmt::Display for Exit {
     }
 }
 
-/// Runs the program, waits until it and all its descendants have exited, and reports how it ended.
-pub(crate) fn run(args: &Args) {
-    let exit =
-        supervise(&args.command).unwrap_or_else(|error| Exit::NotStarted(describe_failure(&args.command[0], &error)));
+/// If the command line asks for a guard, runs the program, waits until it and all its descendants have exited, reports
+/// how it ended, and returns true.
+pub(crate) fn guard_if_asked() -> bool {
+    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let Some(command @ [program, ..]) = arguments.strip_prefix(&[COMMAND, "--"].map(OsString::from)) else {
+        return false;
+    };
+    let exit = supervise(command).unwrap_or_else(|error| Exit::NotStarted(describe_failure(program, &error)));
     let report = serde_json::to_vec(&exit).expect("an exit should serialize to JSON");
     // Ignore errors, because `lictor-sim test` may already have exited.
     let _ = rustix::io::write(io::stdin(), &report);
+    true
 }
 
 fn describe_failure(program: &OsStr, error: &io::Error) -> String {
@@ -108,7 +107,8 @@ fn supervise(command: &[OsString]) -> io::Result<Exit> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return exit.ok_or_else(|| error.into()),
         }
-        if exit.is_some() {
+        // Searching for descendants is expensive, and most commands leave none.
+        if exit.is_some() && !matches!(wait(WaitOptions::NOHANG), Err(rustix::io::Errno::CHILD)) {
             kill_all();
         }
     }

@@ -4,7 +4,7 @@
 //! client that exceeds a limit is throttled or gets status 429.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,15 +14,16 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 
 /// The maximum number of open connections. This matches Consul's default limit per client.
-const MAX_CONNECTIONS: usize = 200;
+pub(super) const MAX_CONNECTIONS: usize = 200;
 
 /// The rate limit: on average, one request is allowed per interval. A burst may use up to `BURST` worth of intervals in
 /// advance.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
+pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
 const BURST: Duration = Duration::from_millis(200);
 
 /// The maximum size of a request's head.
@@ -103,25 +104,59 @@ struct Port<T> {
     next_request: Mutex<Instant>,
 }
 
-/// Listens on 127.0.0.1 and returns the bound address. If `tcp_port` is 0, a free port is chosen. The listener runs
-/// until the tokio runtime shuts down.
-pub(in crate::programs) async fn listen<T: From<Arrival> + Send + 'static>(
-    tcp_port: u16,
+/// A listening port. Dropping it closes the port and its connections.
+#[derive(Debug)]
+pub(in crate::programs) struct Listener {
+    pub(in crate::programs) address: SocketAddr,
+    is_open: watch::Sender<bool>,
+    /// A socket that never listens. It keeps other programs from getting the port while it is closed.
+    _reservation: TcpSocket,
+}
+
+impl Listener {
+    /// Closes all connections and refuses new ones, or accepts connections again.
+    pub(in crate::programs) fn set_open(&self, is_open: bool) {
+        self.is_open.send_replace(is_open);
+    }
+}
+
+/// Listens on an address. If its port is 0, a free port is chosen. Must be called within a tokio runtime.
+pub(in crate::programs) fn listen<T: From<Arrival> + Send + 'static>(
+    address: SocketAddr,
     number: usize,
     sender: mpsc::Sender<T>,
-) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, tcp_port)).await?;
-    let address = listener.local_addr()?;
+) -> io::Result<Listener> {
+    let reservation = TcpSocket::new_v4()?;
+    reservation.set_reuseaddr(true)?;
+    reservation.bind(address)?;
+    let address = reservation.local_addr()?;
+    let mut first = Some(bind(address)?);
     let (request_memory, next_request) = (Semaphore::new(REQUEST_MEMORY), Mutex::new(Instant::now()));
-    tokio::spawn(accept(
-        listener,
-        Arc::new(Port { number, sender, request_memory, unread: Arc::default(), next_request }),
-    ));
-    Ok(address)
+    let port = Arc::new(Port { number, sender, request_memory, unread: Arc::default(), next_request });
+    let (is_open, mut state) = watch::channel(true);
+    tokio::spawn(async move {
+        while state.wait_for(|is_open| *is_open).await.is_ok() && state.has_changed().is_ok() {
+            match first.take().map_or_else(|| bind(address), Ok) {
+                Ok(listener) => tokio::select! {
+                    () = accept(listener, Arc::clone(&port)) => {}
+                    _ = state.wait_for(|is_open| !is_open) => {}
+                },
+                Err(_) => tokio::time::sleep(BURST).await,
+            }
+        }
+    });
+    Ok(Listener { address, is_open, _reservation: reservation })
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = std::net::TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
 }
 
 async fn accept<T: From<Arrival> + Send + 'static>(listener: TcpListener, port: Arc<Port<T>>) {
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut tasks = JoinSet::new();
     while let Ok(slot) = Arc::clone(&connections).acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
             // The usual cause is running out of file descriptors, which resolves itself as connections close.
@@ -134,7 +169,8 @@ async fn accept<T: From<Arrival> + Send + 'static>(listener: TcpListener, port: 
             let port = Arc::clone(&port);
             async move { port.handle(request).await.map(|response| response.map(Full::new)) }
         });
-        tokio::spawn(async move {
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move {
             let mut http = hyper::server::conn::http1::Builder::new();
             let _ =
                 http.max_buf_size(MAX_HEAD_BYTES).writev(true).serve_connection(TokioIo::new(stream), service).await;

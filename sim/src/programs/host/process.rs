@@ -9,12 +9,13 @@ use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 use rustix::pty::{self, OpenptFlags};
+use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::mpsc::Sender;
@@ -33,10 +34,20 @@ const CHUNK_PAUSE: Duration = Duration::from_millis(10);
 /// simulated agent.
 const REMOVED_VARIABLES: [&str; 3] = ["CONSUL_HTTP_SSL", "CONSUL_RPC_ADDR", "CONSUL_GRPC_ADDR"];
 
+/// The variables that select a pager, which would wait for a key forever.
+const PAGERS: [&str; 7] = ["PAGER", "GIT_PAGER", "MANPAGER", "SYSTEMD_PAGER", "PSQL_PAGER", "AWS_PAGER", "GH_PAGER"];
+
+/// The size of the terminal. It is wide, so that programs do not wrap their lines.
+const SIZE: Winsize = Winsize { ws_row: 50, ws_col: 500, ws_xpixel: 0, ws_ypixel: 0 };
+
+pub(in crate::programs) const MAX_CAPTURED_BYTES: usize = 1 << 20;
+
 /// An event reported by a running program.
 #[derive(Debug)]
 pub(in crate::programs) enum Activity {
     Output(Vec<String>),
+    /// The whole standard output, cut off one byte after [`MAX_CAPTURED_BYTES`].
+    Captured(Vec<u8>),
     /// The program and all its descendants have exited, and all output has been reported.
     Exit(Exit),
 }
@@ -51,12 +62,14 @@ pub(in crate::programs) struct Process {
 
 impl Process {
     /// Starts a program with additional environment variables. Each of the program's events is converted with `wrap`
-    /// and sent to `sender`. Must be called within a tokio runtime.
+    /// and sent to `sender`. With `captures`, standard output goes to a pipe instead of the terminal. Must be called
+    /// within a tokio runtime.
     pub(in crate::programs) fn start<T: Send + 'static>(
         command: &[OsString],
         variables: &[(&str, OsString)],
+        captures: bool,
         sender: Sender<T>,
-        wrap: impl Fn(Activity) -> T + Send + 'static,
+        wrap: impl Fn(Activity) -> T + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (master, terminal) = open_terminal()?;
         let (socket, guards_end) = UnixStream::pair()?;
@@ -65,16 +78,15 @@ impl Process {
             (Receiver::from_owned_fd_unchecked(master)?, tokio::net::UnixStream::from_std(socket.try_clone()?)?);
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0("lictor-sim").args([guard::COMMAND, "--"]).args(command);
-        guard.stdin(OwnedFd::from(guards_end)).stdout(terminal.try_clone()?).stderr(terminal);
+        let output = if captures { Stdio::piped() } else { terminal.try_clone()?.into() };
+        guard.stdin(OwnedFd::from(guards_end)).stdout(output).stderr(terminal);
         guard.envs(variables.iter().cloned()).env("TERM", "dumb").env("NO_COLOR", "1");
         for name in REMOVED_VARIABLES {
             guard.env_remove(name);
         }
-        for name in ["no_proxy", "NO_PROXY"] {
-            let others = std::env::var(name).map(|hosts| format!(",{hosts}")).unwrap_or_default();
-            guard.env(name, if others == ",*" { "*".to_owned() } else { format!("127.0.0.1{others}") });
-        }
-        Ok(Self { guard: guard.spawn()?, socket, reader: tokio::spawn(report(master, reports, sender, wrap)) })
+        let mut guard = guard.envs(PAGERS.map(|name| (name, "cat"))).spawn()?;
+        let pipe = guard.stdout.take().map(|pipe| Receiver::from_owned_fd(pipe.into())).transpose()?;
+        Ok(Self { guard, socket, reader: tokio::spawn(report(master, pipe, reports, sender, wrap)) })
     }
 
     /// Pauses or resumes the program and all its descendants.
@@ -99,6 +111,7 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
     pty::unlockpt(&master)?;
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let terminal = rustix::fs::open(pty::ptsname(&master, Vec::new())?.as_c_str(), flags, Mode::empty())?;
+    tcsetwinsize(&terminal, SIZE)?;
     rustix::io::ioctl_fionbio(&master, true)?;
     Ok((master, terminal))
 }
@@ -106,16 +119,26 @@ fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
 /// Forwards a program's output until its terminal is closed, and then reports its exit.
 async fn report<T>(
     master: Receiver,
+    pipe: Option<Receiver>,
     mut guard: tokio::net::UnixStream,
     sender: Sender<T>,
     wrap: impl Fn(Activity) -> T,
 ) {
     let (mut splitter, mut chunk) = (Splitter::default(), [0; CHUNK_BYTES]);
-    // Reading fails when the last process has closed the terminal.
-    while let Ok(length @ 1..) = read(&master, &mut chunk).await {
-        let _ = sender.send(wrap(Activity::Output(splitter.feed(&chunk[..length])))).await;
-        tokio::time::sleep(CHUNK_PAUSE).await;
-    }
+    let forward = async {
+        // Reading fails when the last process has closed the terminal.
+        while let Ok(length @ 1..) = read(&master, &mut chunk).await {
+            let _ = sender.send(wrap(Activity::Output(splitter.feed(&chunk[..length])))).await;
+            tokio::time::sleep(CHUNK_PAUSE).await;
+        }
+    };
+    let capture = async {
+        let Some(pipe) = pipe else { return };
+        let mut bytes = Vec::new();
+        let _ = pipe.take(MAX_CAPTURED_BYTES as u64 + 1).read_to_end(&mut bytes).await;
+        let _ = sender.send(wrap(Activity::Captured(bytes))).await;
+    };
+    tokio::join!(forward, capture);
     let _ = sender.send(wrap(Activity::Output(splitter.finish().into_iter().collect()))).await;
     let mut report = Vec::new();
     let _ = guard.read_to_end(&mut report).await;

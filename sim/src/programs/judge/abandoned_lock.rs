@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::facts::{Facts, Lock};
-use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
+use super::rule::{Event, Rule, RuleName, Verdict, retry_limit};
 use crate::programs::text::{copy_name, quote, seconds, session_name};
 
 /// The threshold for deciding that a program prints its `--acts` line periodically. The program must print this many
@@ -71,7 +71,7 @@ impl AbandonedLock {
     }
 
     fn limit(&self, facts: &Facts) -> Duration {
-        self.longest_gap * 3 + if facts.locks.is_empty() { longest_sleep(self.patience) } else { self.patience }
+        self.longest_gap * 3 + if facts.locks.is_empty() { retry_limit(facts, self.patience) } else { self.patience }
     }
 
     fn handle_act(&mut self, facts: &Facts, copy: usize) {
@@ -92,7 +92,8 @@ impl AbandonedLock {
     }
 
     fn handle_tick(&mut self, facts: &Facts, elapsed: Duration) -> Result<(), Verdict> {
-        let Some(calm) = facts.calm_since.filter(|_| !self.is_served(facts)) else {
+        let Some(calm) = facts.calm_since.filter(|_| (facts.has_acted || facts.faults > 0) && !self.is_served(facts))
+        else {
             self.waited = Duration::ZERO;
             return Ok(());
         };
@@ -118,12 +119,6 @@ impl AbandonedLock {
 
     fn verdict(&self, facts: &Facts) -> Verdict {
         let waited = seconds(self.waited);
-        if !facts.has_acted && facts.faults == 0 {
-            let why = format!(
-                "a copy acquired a lock, but no line of output matched --acts within {waited} (see --patience)"
-            );
-            return Verdict::Untestable { copy: facts.locks.values().next().map(|lock| lock.copy), why };
-        }
         let held = facts.locks.iter().next();
         let key = held.map(|(key, _)| key).or(facts.last_lock.as_ref());
         let state = match held.map(|(_, lock)| (session_name(lock.session), copy_name(lock.copy), facts.holder(lock))) {

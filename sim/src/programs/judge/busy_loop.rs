@@ -14,6 +14,10 @@ use crate::programs::text::{copy_name, seconds};
 /// The shortest wait that counts as a pause. The wait runs from a response until the program repeats the request.
 const PAUSE: Duration = Duration::from_millis(8);
 
+/// The shortest pause for a watch that sends its old index again after a higher one. No correct watch does that, so this
+/// threshold can leave room for a busy machine.
+const OUTDATED_PAUSE: Duration = Duration::from_millis(200);
+
 /// The threshold for a deliberate pause. If the tested program waits longer than this before it repeats a request, its
 /// count of immediate repetitions goes down by one. This avoids false reports when several threads poll the same URL in
 /// quick succession.
@@ -57,6 +61,8 @@ struct Series {
     /// Whether the last request has been answered and not yet repeated.
     is_waiting: bool,
     unpaused: u32,
+    /// The index of the last response, or 0.
+    index: u64,
     /// How long this series of repeated requests must last before it can count as a busy loop.
     limit: Duration,
 }
@@ -82,6 +88,11 @@ impl BusyLoop {
     }
 }
 
+/// Returns whether a request is a watch that cannot block, because the data has reached `index`.
+fn is_outdated(request: &Request, index: u64) -> bool {
+    request.kind == Kind::Watch && request.index < index
+}
+
 impl State {
     fn handle_answer(&mut self, now: Duration, request: &Request, answer: &Answer, took: Duration) {
         // The requests of a loop do not overlap. Overlapping requests come from other threads, which the loop does not wait for.
@@ -96,10 +107,11 @@ impl State {
             return;
         }
         let previous = self.series.remove(&request.resource);
-        if took > SLOW_RESPONSE {
+        let index = answer.index.unwrap_or_default();
+        if took > SLOW_RESPONSE && !is_outdated(request, index) {
             return;
         }
-        if is_alone {
+        if is_alone && took <= SLOW_RESPONSE {
             self.waited += took;
         }
         if self.series.len() >= MAX_SERIES {
@@ -113,7 +125,7 @@ impl State {
         let (digest, text, waited) = (answer.digest, answer.text.clone(), self.waited);
         self.series.insert(
             request.resource,
-            Series { began, answered: now, digest, text, waited, is_waiting: true, unpaused, limit },
+            Series { began, answered: now, digest, text, waited, is_waiting: true, unpaused, index, limit },
         );
     }
 
@@ -125,7 +137,13 @@ impl State {
         series.is_waiting = false;
         let gap = now - series.answered;
         let pause = gap.saturating_sub(self.waited - series.waited);
-        if gap > LONG_PAUSE {
+        if is_outdated(request, series.index) {
+            if gap < OUTDATED_PAUSE {
+                series.unpaused += 1;
+            } else {
+                (series.began, series.unpaused) = (now, series.unpaused / 2);
+            }
+        } else if gap > LONG_PAUSE {
             (series.began, series.unpaused) = (now, 0);
         } else if pause < PAUSE {
             series.unpaused += 1;
@@ -159,8 +177,10 @@ impl Rule for BusyLoop {
     }
 
     fn is_settled(&self, facts: &Facts) -> bool {
-        let is_growing =
-            |series: &Series| series.unpaused >= REPETITIONS / 5 && facts.now < series.answered + LONG_PAUSE;
+        let is_growing = |series: &Series| {
+            let wait = if series.is_waiting { LONG_PAUSE } else { LEAST_DURATION };
+            series.unpaused >= REPETITIONS / 5 && facts.now < series.answered + wait
+        };
         !self.0.iter().flat_map(|state| state.series.values()).any(is_growing)
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use lictor_core::id::SessionId;
 
-use crate::programs::exchange::Kind;
+use super::items::Item;
+use crate::programs::exchange::{Kind, Route};
 
 #[derive(Debug, Default)]
 pub(in crate::programs) struct Facts {
@@ -28,8 +29,24 @@ pub(in crate::programs) struct Facts {
     /// The start of the current calm period. In a calm period, no fault is active and every running copy has called its
     /// agent.
     pub(in crate::programs) calm_since: Option<Duration>,
-    /// Whether any line has matched `--acts`.
+    /// Whether any copy has acted.
     pub(in crate::programs) has_acted: bool,
+    /// The routes that the program has used.
+    pub(in crate::programs) routes: BTreeSet<Route>,
+    /// The limit of each semaphore, by the key of its record.
+    pub(in crate::programs) semaphores: BTreeMap<Bytes, usize>,
+    /// The time at which the program had completed its startup.
+    pub(in crate::programs) ready_at: Option<Duration>,
+    /// Whether the program is a short command that runs repeatedly.
+    pub(in crate::programs) is_job: bool,
+    /// The length of the latest period with faults.
+    pub(in crate::programs) disruption: Duration,
+    /// Whether a copy seems to be in a busy loop.
+    pub(in crate::programs) suspects_loop: bool,
+    /// The data that the test changes.
+    pub(in crate::programs) items: Vec<Item>,
+    /// The last time at which a change of `items` was in progress.
+    pub(in crate::programs) changed_at: Duration,
 }
 
 /// The latest process of a copy.
@@ -52,9 +69,35 @@ pub(in crate::programs) struct Process {
     pub(in crate::programs) acted_at: Option<Duration>,
     /// The value of `awake` when the process was last paused or cut off from the cluster.
     pub(in crate::programs) separated_at: Option<Duration>,
+    /// Whether the copy's agent refuses connections. The test cannot see the copy's attempts to connect.
+    pub(in crate::programs) is_refused: bool,
+    /// Whether the `--ready` command has yet to succeed.
+    pub(in crate::programs) awaits_ready: bool,
+    /// The value of `awake` at the last request.
+    pub(in crate::programs) last_request: Option<Duration>,
+    pub(in crate::programs) open_watches: usize,
+    /// The requests that `hang` has swallowed, and that the process has neither abandoned nor repeated, by resource.
+    pub(in crate::programs) unanswered: BTreeMap<u64, Unanswered>,
+    /// The names of the services on the copy's node in the catalog, and whether each passes its checks.
+    pub(in crate::programs) services: BTreeMap<String, bool>,
+}
+
+/// A request that will never get a response. Times are on the `awake` clock.
+#[derive(Clone, Debug)]
+pub(in crate::programs) struct Unanswered {
+    pub(super) line: String,
+    pub(super) is_watch: bool,
+    pub(super) since: Duration,
+    /// The time by which the process should have timed out.
+    pub(super) deadline: Duration,
 }
 
 impl Process {
+    /// Returns whether the process has sent a request and passed `--ready`.
+    pub(in crate::programs) const fn is_ready(&self) -> bool {
+        self.first_request.is_some() && !self.awaits_ready
+    }
+
     /// Returns whether `moment` was at most `limit` ago. `moment` is a time on the `awake` clock.
     pub(in crate::programs) fn is_recent(&self, moment: Option<Duration>, limit: Duration) -> bool {
         moment.is_some_and(|moment| self.awake <= moment + limit)
@@ -92,9 +135,30 @@ pub(in crate::programs) struct Lock {
     /// The copy that acquired the lock.
     pub(in crate::programs) copy: usize,
     pub(in crate::programs) since: Duration,
+    /// The key of the semaphore's record, if the lock is one of its slots.
+    pub(in crate::programs) semaphore: Option<Bytes>,
+}
+
+/// Returns the part of a key up to and including its last slash.
+pub(super) fn folder(key: &[u8]) -> &[u8] {
+    &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
 impl Facts {
+    /// Returns the start of the current period without faults and without changes by the test.
+    pub(super) fn quiet_since(&self) -> Option<Duration> {
+        self.calm_since.map(|calm| calm.max(self.changed_at))
+    }
+
+    /// Returns the running copies that hold a slot of a semaphore.
+    pub(super) fn slot_holders(&self, record: &Bytes) -> BTreeSet<usize> {
+        self.locks
+            .values()
+            .filter(|lock| lock.semaphore.as_ref() == Some(record))
+            .filter_map(|lock| self.holder(lock))
+            .collect()
+    }
+
     /// Returns whether the process that last used the session is still running.
     pub(in crate::programs) fn is_in_use(&self, session: &Session) -> bool {
         let process = &self.copies[session.copy];
@@ -127,8 +191,10 @@ impl Facts {
         (0..self.copies.len()).filter(|copy| self.copies[*copy].is_running)
     }
 
-    /// Returns whether every running copy has sent a request.
-    pub(in crate::programs) fn all_have_called(&self) -> bool {
-        self.running().all(|copy| self.copies[copy].first_request.is_some())
+    /// Returns whether every running copy is ready. A job has to be ready only once.
+    pub(in crate::programs) fn all_are_ready(&self) -> bool {
+        self.running()
+            .map(|copy| &self.copies[copy])
+            .all(|process| process.is_ready() || self.is_job && process.starts > 1)
     }
 }

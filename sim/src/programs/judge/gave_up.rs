@@ -66,8 +66,8 @@ impl State {
                 self.errors = Some((earlier.map_or(began, |(first, ..)| first), awake, error));
                 // A failed release needs no retry, because ending the session also releases the lock. A request that is
                 // already open may be the retry, because the proxy can see a new connection before the old connection
-                // closes.
-                self.owes_retry = request.kind != Kind::Release && self.open_requests == 0;
+                // closes. Many programs resolve a name only when they need it.
+                self.owes_retry = request.kind != Kind::Release && !request.is_dns && self.open_requests == 0;
             }
             Meaning::Applied | Meaning::Data(_) | Meaning::Refused => {
                 self.has_succeeded |= !request.is_local;
@@ -83,7 +83,7 @@ impl State {
 
     fn handle_exit(&self, facts: &Facts, copy: usize, exit: &Exit) -> Result<(), Verdict> {
         let (process, name) = (&facts.copies[copy], copy_name(copy));
-        if *exit == Exit::Status(0) || self.has_lost || process.is_recent(self.lost_at, CAUSE_TIME) {
+        if *exit == Exit::Status(0) || facts.is_job || self.has_lost || process.is_recent(self.lost_at, CAUSE_TIME) {
             return Ok(());
         }
         if facts.faults == 0 {
@@ -105,6 +105,7 @@ impl State {
         let (rule, text) = match errors {
             _ if may_assume_loss => return Ok(()),
             Some(_) if is_starting => return Ok(()),
+            None if is_starting && process.is_recent(process.separated_at, CAUSE_TIME) => return Ok(()),
             Some((.., error)) => (RuleName::GaveUp, format!("{name} {exit} after {error}")),
             None if process.is_recent(process.troubled_at, CAUSE_TIME) => {
                 (RuleName::GaveUp, format!("{name} {exit} after a fault, although it had not lost a lock"))
@@ -120,9 +121,23 @@ impl GaveUp {
         Self { patience, copies: vec![State::default(); copies] }
     }
 
-    fn check_silence(&self, facts: &Facts, copy: usize) -> Result<(), Verdict> {
-        let state = &self.copies[copy];
-        let silence = facts.copies[copy].awake - state.quiet_since;
+    fn check_silence(&mut self, facts: &Facts, copy: usize, notes: &mut BTreeSet<String>) -> Result<(), Verdict> {
+        let (state, process) = (&mut self.copies[copy], &facts.copies[copy]);
+        for request in process.unanswered.values().filter(|request| process.awake > request.deadline) {
+            // A copy that sends other requests may not depend on this response.
+            if request.is_watch || !process.is_recent(process.last_request, longest_sleep(self.patience) / 2) {
+                let (name, waited) = (copy_name(copy), seconds(process.awake - request.since));
+                let text =
+                    format!("{name} waited {waited} on a silent connection for {}, without a timeout", request.line);
+                return Err(RuleName::GaveUp.violated(Some(copy), None, text));
+            }
+            notes.insert("A request on a silent connection never timed out, but its copy kept working.".to_owned());
+        }
+        let silence = process.awake - state.quiet_since;
+        if process.is_refused {
+            // The copy's attempts are invisible, and its backoff may grow in the meantime.
+            state.longest_pause = state.longest_pause.max(silence / 2);
+        }
         // With exponential backoff, a pause may be several times as long as the previous one.
         let is_too_long = state.is_silent() && silence > longest_sleep(self.patience).max(state.longest_pause * 5);
         let Some((.., error)) = state.errors.as_ref().filter(|_| is_too_long) else { return Ok(()) };
@@ -132,9 +147,9 @@ impl GaveUp {
 }
 
 impl Rule for GaveUp {
-    fn observe(&mut self, facts: &Facts, event: Event<'_>, _: &mut BTreeSet<String>) -> Result<(), Verdict> {
+    fn observe(&mut self, facts: &Facts, event: Event<'_>, notes: &mut BTreeSet<String>) -> Result<(), Verdict> {
         match event {
-            Event::Tick(_) => return facts.running().try_for_each(|copy| self.check_silence(facts, copy)),
+            Event::Tick(_) => return facts.running().try_for_each(|copy| self.check_silence(facts, copy, notes)),
             Event::Started(copy) => self.copies[copy] = State::default(),
             Event::Exited(copy, exit) => return self.copies[copy].handle_exit(facts, copy, exit),
             Event::Request(request) => {

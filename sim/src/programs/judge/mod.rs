@@ -5,14 +5,21 @@
 
 mod abandoned_lock;
 mod busy_loop;
+mod dead_session;
 mod dropped_watch;
 mod facts;
 mod gave_up;
+mod items;
+mod locks;
 mod rule;
+mod settings;
+mod startup;
 mod stuck_watch;
 #[cfg(test)]
 mod tests;
 mod two_leaders;
+mod unregistered;
+mod views;
 mod writes;
 
 use std::collections::BTreeSet;
@@ -20,39 +27,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lictor_core::id::SessionId;
-use regex::Regex;
 
-use super::exchange::{Answer, Kind, Meaning, Request};
+use super::exchange::{Answer, INDEX_JUMP, Kind, Meaning, Request, Route, Scope};
 use super::host::guard::Exit;
-use super::text::{copy_name, quote, seconds, session_name};
+use super::text::{copy_name, quote, session_name};
 use super::timeline::{Timeline, Topic};
 pub(super) use facts::{Ending, Facts};
-use facts::{Lock, Process, Session};
+use facts::{Process, Session, Unanswered};
+pub(super) use items::{Content, Health, Item};
 use rule::{Event, Rule};
-pub(super) use rule::{RuleName, Verdict, Writer};
+pub(super) use rule::{RuleName, Verdict, Writer, longest_sleep};
+pub(super) use settings::Settings;
+pub(super) use views::Sample;
 
 /// The minimum fault-free time between two faults, and between the last fault and the end of the run.
 const MIN_CALM: Duration = Duration::from_secs(3);
 
 /// The base time limit for the rules to reach a verdict while no fault is active. The full limit is `MAX_CALM` plus
-/// twice `--patience`.
+/// [`longest_sleep`] and the length of the last disruption.
 const MAX_CALM: Duration = Duration::from_secs(90);
 
 /// The maximum number of lines to record from one chunk of output. The last lines are kept.
 const LINES_PER_CHUNK: usize = 40;
-
-/// The checks that the user has requested.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Settings {
-    pub(super) acts: Option<Regex>,
-    /// The prefix of the keys that count as locks.
-    pub(super) lock: String,
-    pub(super) fenced: Vec<String>,
-    pub(super) never_decreases: Vec<String>,
-    pub(super) patience: Duration,
-    /// The names of the rules that are not checked.
-    pub(super) skipped: Vec<String>,
-}
 
 #[derive(Debug)]
 pub(super) struct Judge {
@@ -63,45 +59,106 @@ pub(super) struct Judge {
     pub(super) verdict: Option<Verdict>,
     /// Whether there has been a write to any key covered by `--fenced` or `--never-decreases`.
     pub(super) has_watched_write: bool,
+    /// The names of the faults that a violation would now be attributed to.
+    pub(super) causes: Vec<String>,
+    /// Whether `--allow` has turned a violation into a note.
+    pub(super) has_allowed: bool,
+    /// The number of times that a lock has passed to another copy.
+    pub(super) takeovers: usize,
+    /// The rules for which a relevant event has occurred.
+    pub(super) exercised: BTreeSet<RuleName>,
+    /// Whether any copy has exited with status 0.
+    has_succeeded: bool,
     settings: Settings,
-    rules: Vec<Box<dyn Rule>>,
+    /// The rules that are skipped, or have had an allowed violation.
+    muted: BTreeSet<RuleName>,
+    /// The rules, each with the name that disables it.
+    rules: Vec<(Option<RuleName>, Box<dyn Rule>)>,
+    views: views::Views,
+    keys: locks::Keys,
 }
 
 impl Judge {
     pub(super) fn new(copies: usize, settings: &Settings) -> Self {
-        let (patience, has_acts) = (settings.patience, settings.acts.is_some());
-        let optional: [(RuleName, bool, Box<dyn Rule>); 5] = [
-            (RuleName::StuckWatch, true, Box::new(stuck_watch::StuckWatch::default())),
-            (RuleName::BusyLoop, true, Box::new(busy_loop::BusyLoop::new(copies))),
-            (RuleName::GaveUp, true, Box::new(gave_up::GaveUp::new(copies, patience))),
-            (RuleName::TwoLeaders, has_acts, Box::new(two_leaders::TwoLeaders::new(copies))),
-            (RuleName::AbandonedLock, has_acts, Box::new(abandoned_lock::AbandonedLock::new(copies, patience))),
+        let patience = settings.patience;
+        let mut rules: Vec<(Option<RuleName>, Box<dyn Rule>)> = vec![
+            (None, Box::new(writes::Writes::new(copies, &settings.fenced, &settings.never_decreases))),
+            (None, Box::new(dropped_watch::DroppedWatch::default())),
+            (Some(RuleName::StuckWatch), Box::new(stuck_watch::StuckWatch::default())),
+            (Some(RuleName::BusyLoop), Box::new(busy_loop::BusyLoop::new(copies))),
+            (Some(RuleName::GaveUp), Box::new(gave_up::GaveUp::new(copies, patience))),
+            (Some(RuleName::DeadSession), Box::new(dead_session::DeadSession::new(copies, patience))),
+            (Some(RuleName::Unregistered), Box::new(unregistered::Unregistered::new(copies, patience))),
         ];
-        let mut rules: Vec<Box<dyn Rule>> = vec![
-            Box::new(writes::Writes::new(copies, &settings.fenced, &settings.never_decreases)),
-            Box::new(dropped_watch::DroppedWatch::default()),
-        ];
-        let is_skipped = |name: RuleName| settings.skipped.iter().any(|skipped| skipped == name.name());
-        rules.extend(
-            optional.into_iter().filter(|(name, applies, _)| *applies && !is_skipped(*name)).map(|(.., rule)| rule),
-        );
+        if settings.has_acts {
+            rules.push((Some(RuleName::TwoLeaders), Box::new(two_leaders::TwoLeaders::new(copies))));
+            rules.push((Some(RuleName::AbandonedLock), Box::new(abandoned_lock::AbandonedLock::new(copies, patience))));
+        }
+        rules.retain(|(name, _)| name.is_none_or(|name| !settings.skipped.contains(&name)));
         Self {
-            facts: Facts { copies: vec![Process::default(); copies], ..Facts::default() },
+            facts: Facts { copies: vec![Process::default(); copies], is_job: settings.is_job, ..Facts::default() },
             timeline: Timeline::default(),
             notes: BTreeSet::new(),
             verdict: None,
             has_watched_write: false,
+            causes: Vec::new(),
+            has_allowed: false,
+            takeovers: 0,
+            exercised: BTreeSet::new(),
+            has_succeeded: false,
             settings: settings.clone(),
+            muted: settings.skipped.iter().copied().collect(),
             rules,
+            views: views::Views::new(copies, settings),
+            keys: locks::Keys::default(),
         }
     }
 
     fn observe(&mut self, event: Event<'_>) {
-        for rule in &mut self.rules {
-            if let Err(verdict) = rule.observe(&self.facts, event, &mut self.notes) {
-                self.verdict.get_or_insert(verdict);
+        self.views.observe(&self.facts, event);
+        let results = self.rules.iter_mut().map(|(_, rule)| rule.observe(&self.facts, event, &mut self.notes));
+        let verdicts: Vec<Verdict> = results.filter_map(Result::err).collect();
+        verdicts.into_iter().for_each(|verdict| self.conclude(verdict));
+    }
+
+    /// Ends the run with a verdict, unless the run has one already, or the user has skipped or allowed the violation.
+    pub(super) fn conclude(&mut self, verdict: Verdict) {
+        if let Verdict::Violated(violation) = &verdict {
+            let rule = violation.rule;
+            if self.muted.contains(&rule) {
+                return;
+            }
+            if let Some((_, fault)) =
+                self.settings.allowed.iter().find(|(allowed, fault)| *allowed == rule && self.causes.contains(fault))
+            {
+                self.notes
+                    .insert(format!("The program violated `{}` after `{fault}`, which --allow accepts.", rule.name()));
+                self.record(None, Topic::Fault, None, &format!("allowed {}: {}", rule.name(), violation.text));
+                self.rules.retain(|(name, _)| *name != Some(rule));
+                self.muted.insert(rule);
+                self.exercised.insert(rule);
+                self.has_allowed = true;
+                return;
             }
         }
+        self.verdict.get_or_insert(verdict);
+    }
+
+    /// Returns the rules that had something to check.
+    pub(super) fn checked(&self) -> BTreeSet<RuleName> {
+        let (facts, settings, has_faults) = (&self.facts, &self.settings, !self.causes.is_empty());
+        let derived = [
+            (RuleName::TwoLeaders, facts.has_acted && self.takeovers > 0),
+            (RuleName::AbandonedLock, facts.has_acted && facts.last_lock.is_some() && has_faults),
+            (RuleName::UnfencedWrite, self.has_watched_write && self.takeovers > 0),
+            (RuleName::NeverDecreases, self.has_watched_write && !settings.never_decreases.is_empty()),
+            (RuleName::StaleView, settings.has_view && facts.ready_at.is_some_and(|ready| facts.changed_at > ready)),
+            (RuleName::LostView, settings.has_view && has_faults),
+            (RuleName::BusyLoop, !facts.kinds.is_empty()),
+            (RuleName::Crashed, !facts.is_job && !settings.skipped.contains(&RuleName::GaveUp)),
+        ];
+        let rules = derived.into_iter().filter_map(|(rule, applies)| applies.then_some(rule));
+        rules.chain(self.exercised.iter().copied()).filter(|rule| !settings.skipped.contains(rule)).collect()
     }
 
     /// Adds an entry to the timeline, unless the run already has a verdict.
@@ -114,40 +171,91 @@ impl Judge {
     /// Advances the clocks. `has_faults` says whether a fault is active.
     pub(super) fn advance(&mut self, now: Duration, has_faults: bool) {
         let elapsed = now - std::mem::replace(&mut self.facts.now, now);
-        for (copy, process) in self.facts.copies.iter_mut().enumerate().filter(|(_, process)| process.is_running) {
+        for process in self.facts.copies.iter_mut().filter(|process| process.is_running) {
             if !process.is_paused {
                 process.awake += elapsed;
             }
             if process.is_paused || process.is_cut_off {
                 (process.separated_at, process.troubled_at) = (Some(process.awake), Some(process.awake));
             }
-            if process.first_request.is_none() && process.awake > self.settings.patience {
-                let why = format!(
-                    "{} sent no request to its agent within {} (see --patience)",
-                    copy_name(copy),
-                    seconds(self.settings.patience)
-                );
-                self.verdict.get_or_insert(Verdict::Untestable { copy: Some(copy), why });
-            }
         }
-        let is_calm = !has_faults && (self.facts.calm_since.is_some() || self.facts.all_have_called());
+        if has_faults {
+            self.facts.disruption += elapsed;
+        }
+        let is_calm = !has_faults && (self.facts.calm_since.is_some() || self.facts.all_are_ready());
         self.facts.calm_since = is_calm.then(|| self.facts.calm_since.unwrap_or(now));
+        self.check_startup();
+        self.find_presence_keys();
         self.observe(Event::Tick(elapsed));
+        for verdict in self.views.check(&self.facts, &mut self.notes) {
+            self.conclude(verdict);
+        }
+        for process in &mut self.facts.copies {
+            process.unanswered.retain(|_, request| process.is_running && process.awake <= request.deadline);
+        }
+        self.facts.suspects_loop =
+            self.rules.iter().any(|(name, rule)| *name == Some(RuleName::BusyLoop) && !rule.is_settled(&self.facts));
     }
 
-    /// Returns whether the program has recovered from all faults so far, or has run out of time to recover.
+    /// Returns the fault-free time within which the rules must reach a verdict.
+    fn recovery_limit(&self) -> Duration {
+        MAX_CALM + longest_sleep(self.settings.patience) + self.facts.disruption
+    }
+
+    /// Returns whether the program has started and recovered from all faults so far, or has run out of time to recover.
     pub(super) fn is_settled(&mut self) -> bool {
-        let Some(calm) = self.facts.calm_since.map(|since| self.facts.now - since) else { return false };
-        if calm > MAX_CALM + self.settings.patience * 2 {
+        let Some((quiet, ready)) = self.facts.quiet_since().zip(self.facts.ready_at) else { return false };
+        let calm = self.facts.now - quiet.max(ready);
+        if calm > self.recovery_limit() {
             let note = "The program did not recover from a fault within the time allowed. A long TTL can cause this.";
             self.notes.insert(note.to_owned());
             return true;
         }
-        calm >= MIN_CALM && self.facts.all_have_called() && self.rules.iter().all(|rule| rule.is_settled(&self.facts))
+        calm >= MIN_CALM
+            && self.facts.all_are_ready()
+            && self.rules.iter().all(|(_, rule)| rule.is_settled(&self.facts))
+            && (self.muted.contains(&RuleName::StaleView) || self.views.laggard(&self.facts).is_none())
+    }
+
+    /// Records that the test is about to add or change the item at a position of [`Facts::items`].
+    pub(super) fn handle_item(&mut self, position: usize, item: Item) {
+        match self.facts.items.get_mut(position) {
+            Some(old) => *old = item,
+            None => self.facts.items.push(item),
+        }
+        self.facts.changed_at = self.facts.now;
+        self.views.refresh(&self.facts);
+    }
+
+    /// Records a copy's view. Returns whether the view should be sampled again soon.
+    pub(super) fn handle_view(&mut self, copy: usize, sample: Sample) -> bool {
+        let change = self.views.handle_sample(&self.facts, copy, sample);
+        if let Some(text) = &change {
+            self.record(Some(copy), Topic::View, None, text);
+        }
+        change.is_some() || self.views.is_suspect(&self.facts, copy)
+    }
+
+    /// Records that a copy's agent has lost its registrations.
+    pub(super) fn handle_wipe(&mut self, copy: usize) {
+        self.observe(Event::Wiped(copy));
+    }
+
+    /// Records that a request will never get a response.
+    pub(super) fn handle_silence(&mut self, request: &Request) {
+        self.record(Some(request.copy), Topic::Trouble, None, &format!("{} -> no response, ever", request.line));
+        self.exercised.insert(RuleName::GaveUp);
+        let process = &mut self.facts.copies[request.copy];
+        let deadline = process.awake + request.longest_block() + longest_sleep(self.settings.patience);
+        let (line, is_watch) = (request.line.clone(), request.kind == Kind::Watch);
+        process.unanswered.insert(request.resource, Unanswered { line, is_watch, since: process.awake, deadline });
     }
 
     /// Records that a fault has fired and affects these copies.
     pub(super) fn handle_fault(&mut self, copies: &[usize]) {
+        if self.facts.calm_since.is_some() {
+            self.facts.disruption = Duration::ZERO;
+        }
         (self.facts.faults, self.facts.calm_since) = (self.facts.faults + 1, None);
         for &copy in copies {
             let process = &mut self.facts.copies[copy];
@@ -156,10 +264,19 @@ impl Judge {
     }
 
     pub(super) fn handle_start(&mut self, copy: usize) {
-        let Process { starts, is_cut_off, .. } = self.facts.copies[copy];
-        self.facts.copies[copy] = Process { starts: starts + 1, is_running: true, is_cut_off, ..Process::default() };
-        self.timeline.tails.remove(&copy);
-        if starts > 0 {
+        let Process { starts, is_cut_off, is_refused, .. } = self.facts.copies[copy];
+        self.facts.copies[copy] = Process {
+            starts: starts + 1,
+            is_running: true,
+            is_cut_off,
+            is_refused,
+            awaits_ready: self.settings.has_ready,
+            ..Process::default()
+        };
+        if starts == 0 {
+            self.facts.calm_since = None;
+        } else if !self.facts.is_job {
+            self.timeline.tails.remove(&copy);
             self.record(Some(copy), Topic::Process, None, "starts again");
         }
         self.observe(Event::Started(copy));
@@ -167,7 +284,13 @@ impl Judge {
 
     /// Records that a copy has exited without being killed by a fault.
     pub(super) fn handle_exit(&mut self, copy: usize, exit: &Exit) {
-        self.record(Some(copy), Topic::Process, None, &exit.to_string());
+        self.has_succeeded |= *exit == Exit::Status(0);
+        let topic = match exit {
+            _ if !self.facts.is_job => Topic::Process,
+            Exit::Status(0) => Topic::Request,
+            _ => Topic::Trouble,
+        };
+        self.record(Some(copy), topic, None, &exit.to_string());
         let (process, name) = (&self.facts.copies[copy], copy_name(copy));
         let why = match exit {
             Exit::NotStarted(_) => Some(format!("{name} {exit}")),
@@ -195,15 +318,35 @@ impl Judge {
         }
         self.timeline.omit(Some(copy), Topic::Output, omitted);
         if has_acted {
-            let process = &mut self.facts.copies[copy];
-            (process.acted_at, self.facts.has_acted) = (Some(process.awake), true);
-            self.observe(Event::Acts(copy));
+            self.handle_act(copy);
         }
+        let view = self.settings.view_line.as_ref().and_then(|pattern| {
+            lines
+                .iter()
+                .rev()
+                .find_map(|line| Some(pattern.captures(line)?.name("view").map_or(&**line, |it| it.as_str())))
+        });
+        if let Some(view) = view {
+            self.handle_view(copy, Sample { text: Ok(view.to_owned()), taken: None });
+        }
+    }
+
+    /// Records that a copy acts as a lock's holder.
+    pub(super) fn handle_act(&mut self, copy: usize) {
+        self.facts.copies[copy].acted_at = Some(self.facts.copies[copy].awake);
+        self.facts.has_acted = true;
+        self.verify_presence_keys(copy);
+        self.observe(Event::Acts(copy));
     }
 
     pub(super) fn handle_request(&mut self, request: &Request) {
         let process = &mut self.facts.copies[request.copy];
         process.first_request.get_or_insert(process.awake);
+        process.last_request = Some(process.awake);
+        process.open_watches += usize::from(request.kind == Kind::Watch);
+        process.unanswered.remove(&request.resource);
+        self.facts.routes.extend(Route::ALL.into_iter().filter(|route| request.is_on(*route)));
+        self.exercised.extend(matches!(request.scope, Scope::Register { .. }).then_some(RuleName::Unregistered));
         self.facts.kinds.insert(request.kind);
         if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {
             let is_own = (session.copy, session.process) == (request.copy, process.starts);
@@ -220,8 +363,14 @@ impl Judge {
     /// Records the end of a request. `remark` names the fault that changed the response, if there is one.
     pub(super) fn handle_answer(&mut self, request: &Request, answer: &Answer, took: Duration, remark: Option<&str>) {
         let is_failure = matches!(answer.meaning, Meaning::Transient | Meaning::NoSession | Meaning::Invalid);
+        let process = &mut self.facts.copies[request.copy];
+        process.open_watches = process.open_watches.saturating_sub(usize::from(request.kind == Kind::Watch));
+        if process.unanswered.remove(&request.resource).is_some() {
+            process.troubled_at = Some(process.awake);
+        }
+        self.exercised.extend((answer.index >= Some(INDEX_JUMP)).then_some(RuleName::StuckWatch));
         if answer.meaning == Meaning::Transient && self.facts.faults > 0 {
-            let process = &mut self.facts.copies[request.copy];
+            self.exercised.extend((!self.facts.is_job).then_some(RuleName::GaveUp));
             process.troubled_at = Some(process.awake);
         }
         if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {
@@ -252,10 +401,13 @@ impl Judge {
     /// Removes the sessions that no longer exist. If these sessions held locks, the caller must first report the
     /// changes to the locked keys.
     pub(super) fn retain_sessions(&mut self, exists: impl Fn(SessionId) -> bool) {
+        // A semaphore's record lists an ended session until a contender removes it.
+        self.release_locks(|lock| !exists(lock.session), &[]);
         let ended: Vec<_> = self.facts.sessions.extract_if(.., |id, _| !exists(*id)).collect();
         for (id, session) in ended {
             if let Some(how) = self.describe_loss(&session).filter(|_| self.facts.is_in_use(&session)) {
                 self.record(Some(session.copy), Topic::Lock, None, &format!("loses {}, which {how}", session_name(id)));
+                self.exercised.insert(RuleName::DeadSession);
                 self.observe(Event::SessionLost(session.copy));
             }
         }
@@ -282,58 +434,17 @@ impl Judge {
         writers: &[Writer],
     ) {
         let writer = writers.first().copied().filter(|first| writers.iter().all(|other| other == first));
-        let holder =
-            holder.filter(|id| key.starts_with(self.settings.lock.as_bytes()) && self.facts.sessions.contains_key(id));
-        let is_lock_change = holder != self.facts.locks.get(key).map(|lock| lock.session);
-        if is_lock_change && let Some(lock) = self.facts.locks.remove(key) {
-            self.handle_release(key, &lock, writers);
-        }
-        if let Some(session) = holder.filter(|_| is_lock_change) {
-            self.handle_acquisition(key, session);
-        }
+        let is_lock = self.update_locks(key, value, holder, writers);
         let is_watched = writes::Writes::is_watched(&self.settings.fenced, &self.settings.never_decreases, key);
-        if let Some(Writer { copy, .. }) =
-            writer.filter(|_| !is_lock_change && !self.facts.locks.contains_key(key) || is_watched)
-        {
+        if let Some(Writer { copy, .. }) = writer.filter(|_| !is_lock || is_watched) {
             let text = value.map_or_else(
                 || format!("deletes {}", quote(key)),
                 |value| format!("writes {} = {}", quote(key), quote(value)),
             );
             self.record(Some(copy), Topic::Write, Some(key), &text);
         }
-        self.has_watched_write |= is_watched;
+        // The writes of `--setup` precede all requests, and do not count.
+        self.has_watched_write |= is_watched && !self.facts.kinds.is_empty();
         self.observe(Event::Changed { key, value, writer });
-    }
-
-    fn handle_acquisition(&mut self, key: &Bytes, session: SessionId) {
-        let (copy, since) = (self.facts.sessions[&session].copy, self.facts.now);
-        self.facts.locks.insert(key.clone(), Lock { session, copy, since });
-        self.facts.last_lock = Some(key.clone());
-        self.record(
-            Some(copy),
-            Topic::Lock,
-            Some(key),
-            &format!("acquires the lock {} with {}", quote(key), session_name(session)),
-        );
-        self.timeline.begin_span(since, Some(copy), Topic::Lock, quote(key));
-        self.observe(Event::Acquired(copy));
-    }
-
-    fn handle_release(&mut self, key: &Bytes, lock: &Lock, writers: &[Writer]) {
-        let session = self.facts.sessions[&lock.session].clone();
-        if writers.is_empty() {
-            self.facts.delayed_until = self.facts.delayed_until.max(self.facts.now + session.lock_delay);
-        }
-        let is_lost = match writers {
-            [] => session.ending != Some(Ending::Closed),
-            _ => writers.iter().all(|writer| writer.copy != session.copy),
-        };
-        let text = format!("{} the lock {}", if is_lost { "loses" } else { "releases" }, quote(key));
-        self.record(Some(session.copy), Topic::Lock, Some(key), &text);
-        self.timeline.end_span(self.facts.now, Some(lock.copy), &quote(key));
-        self.observe(Event::Freed);
-        if self.facts.is_in_use(&session) {
-            self.observe(Event::Released { copy: session.copy, key, session: lock.session, is_lost });
-        }
     }
 }

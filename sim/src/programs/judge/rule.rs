@@ -23,7 +23,7 @@ pub(super) enum Event<'a> {
     Request(&'a Request),
     /// A request has completed, after the given duration.
     Answer(&'a Request, &'a Answer, Duration),
-    /// A copy has printed a line that matches `--acts`.
+    /// A copy has printed a line that matches `--acts`, or `--acts-if` has succeeded.
     Acts(usize),
     Acquired(usize),
     /// A running copy no longer holds a lock. `is_lost` is false if the copy released the lock itself.
@@ -38,6 +38,8 @@ pub(super) enum Event<'a> {
     /// A running copy of the program under test has lost a session: the session ended although that copy did not
     /// destroy it.
     SessionLost(usize),
+    /// A copy's agent has lost its registrations.
+    Wiped(usize),
     /// A key was written or deleted. `writer` is set only if the change can be attributed to exactly one instance of
     /// the tested program.
     Changed {
@@ -85,12 +87,16 @@ pub(in crate::programs) struct Violation {
     pub(in crate::programs) key: Option<Bytes>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(in crate::programs) enum RuleName {
     TwoLeaders,
     UnfencedWrite,
     NeverDecreases,
     AbandonedLock,
+    DeadSession,
+    StaleView,
+    LostView,
+    Unregistered,
     StuckWatch,
     BusyLoop,
     GaveUp,
@@ -110,6 +116,10 @@ impl RuleName {
             Self::UnfencedWrite => "unfenced-write",
             Self::NeverDecreases => "never-decreases",
             Self::AbandonedLock => "abandoned-lock",
+            Self::DeadSession => "dead-session",
+            Self::StaleView => "stale-view",
+            Self::LostView => "lost-view",
+            Self::Unregistered => "unregistered",
             Self::StuckWatch => "stuck-watch",
             Self::BusyLoop => "busy-loop",
             Self::GaveUp => "gave-up",
@@ -135,6 +145,19 @@ impl RuleName {
                  ended. Retry a free lock every few seconds, because no blocking query returns when a lock delay ends. \
                  If your program is just slow, raise --patience."
             }
+            Self::DeadSession => {
+                "Create a new session when a renewal returns 404, or when an acquisition fails with \"invalid session\"."
+            }
+            Self::StaleView => {
+                "Replace the whole view with each response, restart a watch after any error, and give every request a \
+                 timeout. If your program polls less than once a minute, raise --patience."
+            }
+            Self::LostView => "Keep the last good result when a request fails. An error is not an empty result.",
+            Self::Unregistered => {
+                "An agent that restarts without its data forgets its services. Register again when a check update fails, \
+                 or at least once a minute, and keep updating TTL checks after errors. If your agents always keep their \
+                 data, pass --allow unregistered:agent-restart."
+            }
             Self::StuckWatch => {
                 "If X-Consul-Index is lower than the index that you sent, restart the watch with index 0."
             }
@@ -143,8 +166,9 @@ impl RuleName {
                  and use 1 if it is 0."
             }
             Self::GaveUp => {
-                "Retry with a backoff after status 5xx or 429, a closed connection or a timeout. If your backoff is longer \
-                 than a minute, raise --patience. If a supervisor restarts your program, pass --skip gave-up."
+                "Give every request a timeout, and retry with a backoff after status 5xx or 429, a failed connection or a \
+                 timeout. If your backoff is longer than a minute, raise --patience. If a supervisor restarts your \
+                 program, pass --skip gave-up. For a short command, pass --job."
             }
             Self::Crashed => "Look for the cause in the last output of the copy that crashed.",
             Self::Check => {
@@ -156,6 +180,12 @@ impl RuleName {
 
 /// Returns how long a program may sleep between two attempts. With the default `--patience`, this is a little over a
 /// minute.
-pub(super) fn longest_sleep(patience: Duration) -> Duration {
+pub(in crate::programs) fn longest_sleep(patience: Duration) -> Duration {
     patience * 2 + patience / 6
+}
+
+/// Returns how long a program may take to try again after the latest faults. An exponential backoff grows to about the
+/// length of the disruption.
+pub(super) fn retry_limit(facts: &Facts, patience: Duration) -> Duration {
+    longest_sleep(patience).max(patience + facts.disruption)
 }

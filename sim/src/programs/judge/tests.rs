@@ -1,5 +1,8 @@
 //! Tests the boundaries of the rules in virtual time, by comparing each faulty behavior with the closest correct one.
 
+mod discovery;
+mod locks;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,18 +31,27 @@ fn request(copy: usize, kind: Kind) -> Request {
     Request { kind, key: Some(LOCK), session: Some(session(copy)), is_local: false, resource: kind as u64, ..base }
 }
 
+fn with_acts() -> Settings {
+    Settings { acts: Regex::new("^acting").ok(), has_acts: true, ..Settings::default() }
+}
+
 impl Scene {
     fn new(ttl: Option<Duration>) -> Self {
-        let (acts, patience) = (Regex::new("^acting").ok(), Duration::from_secs(30));
-        let settings = Settings { acts, patience, fenced: vec!["counter".to_owned()], ..Settings::default() };
-        let mut scene = Self(Judge::new(2, &settings));
-        for copy in 0..2 {
+        let settings = Settings { fenced: vec!["counter".to_owned()], ..with_acts() };
+        let mut scene = Self::started(2, ttl, settings);
+        scene.acquire(0);
+        scene.0.handle_fault(&[]);
+        scene
+    }
+
+    /// Starts copies that have a session each, but no lock.
+    fn started(copies: usize, ttl: Option<Duration>, settings: Settings) -> Self {
+        let mut scene = Self(Judge::new(copies, &Settings { patience: Duration::from_secs(30), ..settings }));
+        for copy in 0..copies {
             scene.0.handle_start(copy);
             scene.call(&request(copy, Kind::Read), Meaning::Data(None));
             scene.0.handle_session(copy, session(copy), ttl, Duration::ZERO);
         }
-        scene.acquire(0);
-        scene.0.handle_fault(&[]);
         scene
     }
 
@@ -274,6 +286,18 @@ fn watch_is_stuck_only_if_it_keeps_a_raised_index() {
         scene.call_for(&watch(7), Meaning::Data(None), Some(if was_given { INDEX_JUMP } else { 7 }));
         scene.call_for(&watch(INDEX_JUMP), Meaning::Data(None), Some(7));
         (0..5).for_each(|_| scene.call_for(&watch(next_index), Meaning::Data(None), Some(7)));
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn watch_that_never_advances_is_busy_even_on_a_slow_machine() {
+    for (index, pause_ms, broken) in [(7, 80, Some(RuleName::BusyLoop)), (7, 1_000, None), (8, 80, None)] {
+        let mut scene = Scene::started(1, None, Settings::default());
+        for _ in 0..100 {
+            scene.call_for(&Request { index, ..request(0, Kind::Watch) }, Meaning::Data(None), Some(8));
+            scene.pass(pause_ms);
+        }
         assert_eq!(scene.broken(), broken);
     }
 }

@@ -1,5 +1,7 @@
 //! The rule `two-leaders`: a copy of the program must stop acting as the leader when another copy holds the lock. The
 //! copy gets a short grace period, which starts as soon as it could have noticed the loss.
+//!
+//! For a semaphore, no more copies may act than its record's limit allows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lictor_core::id::SessionId;
 
-use super::facts::{Facts, Lock};
+use super::facts::{Facts, Lock, folder};
 use super::rule::{Event, Rule, RuleName, Verdict};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::text::{copy_name, quote, seconds};
@@ -60,6 +62,8 @@ struct State {
     /// The last time at which this process acted as the leader while another copy of the program held the lock. Acting
     /// means printing a line that matches `--acts`.
     last_overlap: Option<Duration>,
+    /// Whether the process has acted since its last acquisition.
+    has_acted: bool,
 }
 
 #[derive(Debug)]
@@ -69,19 +73,46 @@ impl TwoLeaders {
     pub(super) fn new(copies: usize) -> Self {
         Self(vec![State::default(); copies])
     }
+
+    /// Checks that a semaphore's record does not admit more acting copies than its limit.
+    fn check_limit(&self, facts: &Facts, record: &Bytes, limit: usize) -> Result<(), Verdict> {
+        let is_working = |copy: &usize| {
+            self.0[*copy].has_acted
+                && facts.lock_of(*copy).is_some_and(|(_, lock)| facts.now > lock.since + PERSISTENCE)
+        };
+        let working = facts.slot_holders(record).into_iter().filter(is_working).count();
+        if working <= limit {
+            return Ok(());
+        }
+        let text =
+            format!("{working} copies acted as holders of the semaphore {}, whose limit is {limit}", quote(record));
+        Err(RuleName::TwoLeaders.violated(None, Some(record), text))
+    }
+}
+
+/// Returns the number of copies that hold a slot of a semaphore, or act without any lock.
+fn occupancy(facts: &Facts, record: &Bytes) -> usize {
+    let acts = |copy: usize| facts.copies[copy].is_recent(facts.copies[copy].acted_at, SUSPECT_TIME);
+    facts.slot_holders(record).len() + facts.running().filter(|copy| acts(*copy) && !facts.is_holder(*copy)).count()
 }
 
 impl State {
     /// Searches the locks that this process wants for one held by another running copy of the program. Returns the key,
-    /// the lock and the holder.
+    /// the lock and the holder. A slot counts only while its semaphore is over the limit.
     fn rival<'f>(&self, facts: &'f Facts) -> Option<(&'f Bytes, &'f Lock, usize)> {
-        let mut locks = facts.locks.iter().filter(|(key, _)| self.keys.contains(*key));
+        let mut locks = facts.locks.iter().filter(|(key, lock)| match &lock.semaphore {
+            Some(record) => {
+                self.keys.iter().any(|own| folder(own) == folder(record))
+                    && occupancy(facts, record) > facts.semaphores[record]
+            }
+            None => self.keys.contains(*key),
+        });
         locks.find_map(|(key, lock)| Some((key, lock, facts.holder(lock)?)))
     }
 
     /// Checks whether a response shows that the process does not hold the lock. If so, returns a description of the
     /// evidence.
-    fn evidence(&self, request: &Request, answer: &Answer) -> Option<&'static str> {
+    fn evidence(&self, facts: &Facts, request: &Request, answer: &Answer) -> Option<&'static str> {
         let (key, session) = self.former.as_ref().map(|(key, session)| (key, *session)).unzip();
         let is_about_lock = key.is_some() && request.key.as_ref() == key;
         match answer.meaning {
@@ -90,6 +121,9 @@ impl State {
             }
             Meaning::Refused if request.kind == Kind::Acquire && (is_about_lock || key.is_none()) => {
                 Some("its attempt to acquire the lock was refused")
+            }
+            Meaning::Refused if request.key.as_ref().is_some_and(|key| facts.semaphores.contains_key(key)) => {
+                Some("its attempt to take a slot was refused")
             }
             Meaning::Data(shown) if is_about_lock && shown != session => {
                 Some("a read showed that it does not hold the lock")
@@ -110,7 +144,14 @@ impl State {
             return Ok(());
         }
         let (name, rival, shown, late) = (copy_name(copy), copy_name(rival), quote(key), seconds(awake - known_at));
-        let text = format!("{name} was still acting {late} after {why}, while {rival} held the lock {shown}");
+        let conflict = match &lock.semaphore {
+            Some(record) => {
+                let (users, limit) = (occupancy(facts, record), facts.semaphores[record]);
+                format!("so {users} copies used the semaphore {}, whose limit is {limit}", quote(record))
+            }
+            None => format!("while {rival} held the lock {shown}"),
+        };
+        let text = format!("{name} was still acting {late} after {why}, {conflict}");
         Err(RuleName::TwoLeaders.violated(Some(copy), Some(key), text))
     }
 }
@@ -141,6 +182,7 @@ impl Rule for TwoLeaders {
                 });
             }
             Event::Tick(_) => {
+                facts.semaphores.iter().try_for_each(|(record, limit)| self.check_limit(facts, record, *limit))?;
                 // If the session has no TTL, a cut-off process has no deadline by which it must assume that the lock is
                 // lost.
                 for (state, process) in self.0.iter_mut().zip(&facts.copies).filter(|(_, process)| process.is_cut_off) {
@@ -152,12 +194,13 @@ impl Rule for TwoLeaders {
             Event::Answer(request, answer, _) if !facts.is_holder(request.copy) => {
                 let (state, awake) = (&mut self.0[request.copy], facts.copies[request.copy].awake);
                 if let Some(why) =
-                    state.evidence(request, answer).filter(|_| state.knows.is_none_or(|(at, _)| at > awake))
+                    state.evidence(facts, request, answer).filter(|_| state.knows.is_none_or(|(at, _)| at > awake))
                 {
                     (state.knows, state.is_untimed) = (Some((awake, why)), false);
                 }
             }
             Event::Acts(copy) if !facts.is_holder(copy) => return self.0[copy].handle_act(facts, copy, notes),
+            Event::Acts(copy) => self.0[copy].has_acted = true,
             _ => {}
         }
         Ok(())

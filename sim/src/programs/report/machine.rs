@@ -31,9 +31,19 @@ pub(in crate::programs) fn json(summary: &Summary) -> String {
     let runs = summary.runs.iter().map(|run| {
         let ((rule, message), verdict) = (parts(run.verdict.as_ref()), status_name(Status::of(run.verdict.as_ref())));
         let seconds = run.duration.as_millis() as f64 / 1e3;
-        json!({ "seed": run.seed, "verdict": verdict, "rule": rule, "message": message, "seconds": seconds, "faults": run.faults })
+        json!({
+            "seed": run.seed,
+            "plan_file": run.file.as_ref().map(|file| file.to_string_lossy()),
+            "verdict": verdict,
+            "rule": rule,
+            "message": message,
+            "seconds": seconds,
+            "faults": run.faults,
+            "takeovers": run.takeovers,
+            "checked": run.checked.iter().map(|rule| rule.name()).collect::<Vec<_>>(),
+        })
     });
-    let (rule, message) = parts(summary.failure.as_ref().and_then(|failure| failure.shrunk.outcome.verdict.as_ref()));
+    let (rule, message) = parts(summary.failures.first().and_then(|failure| failure.shrunk.outcome.verdict.as_ref()));
     let result = json!({
         "verdict": status_name(summary.status()),
         "rule": rule,
@@ -41,7 +51,9 @@ pub(in crate::programs) fn json(summary: &Summary) -> String {
         "planned_runs": summary.planned,
         "runs": runs.collect::<Vec<_>>(),
         "notes": summary.notes,
-        "failure": summary.failure.as_ref().map(failure_json),
+        "failure": summary.failures.first().map(failure_json),
+        "failures": summary.failures.iter().map(failure_json).collect::<Vec<_>>(),
+        "checked": summary.rules(true),
     });
     format!("{result:#}\n")
 }
@@ -49,8 +61,12 @@ pub(in crate::programs) fn json(summary: &Summary) -> String {
 fn failure_json(failure: &Failure) -> Value {
     let (shrunk, files) = (&failure.shrunk, failure.files.as_ref());
     let plan: Value = serde_json::from_str(&shrunk.plan.to_json("copies")).expect("a plan should be valid JSON");
+    let (rule, message) = parts(shrunk.outcome.verdict.as_ref());
     json!({
         "seed": shrunk.plan.seed,
+        "rule": rule,
+        "message": message,
+        "fault": shrunk.outcome.cause,
         "story": story(&shrunk.outcome).lines().collect::<Vec<_>>(),
         "remedy": shrunk.outcome.rule().map(|rule| rule.remedy()),
         "plan": plan,
@@ -73,8 +89,8 @@ pub(in crate::programs) fn junit(summary: &Summary) -> String {
         summary.inconclusive_reason.or((summary.status() == Status::Interrupted).then_some("the test was interrupted"));
     let (tests, extra) = (summary.runs.len(), usize::from(problem.is_some()));
     let (program, time) = (xml_text(&summary.program), format!("{:.3}", summary.elapsed.as_secs_f64()));
-    let details = |seed: u64| {
-        let failure = summary.failure.as_ref().filter(|failure| failure.shrunk.plan.seed == seed);
+    let details = |name: &str| {
+        let failure = summary.failures.iter().find(|failure| failure.shrunk.plan.name() == name);
         failure.map(|failure| xml_text(&failure.text())).unwrap_or_default()
     };
     let document = html! {
@@ -84,10 +100,10 @@ pub(in crate::programs) fn junit(summary: &Summary) -> String {
                 errors=(with_status(Status::Untestable) + extra) time=(time) {
                 @for run in &summary.runs {
                     "\n"
-                    testcase classname="lictor-sim" name={ "seed " (run.seed) } time=(format!("{:.3}", run.duration.as_secs_f64())) {
+                    testcase classname="lictor-sim" name=(run.name) time=(format!("{:.3}", run.duration.as_secs_f64())) {
                         @match parts(run.verdict.as_ref()) {
-                            (Some(rule), Some(text)) => failure type=(rule) message={ (rule) ": " (xml_text(text)) } { (details(run.seed)) },
-                            (None, Some(why)) => error message=(xml_text(why)) { (details(run.seed)) },
+                            (Some(rule), Some(text)) => failure type=(rule) message={ (rule) ": " (xml_text(text)) } { (details(&run.name)) },
+                            (None, Some(why)) => error message=(xml_text(why)) { (details(&run.name)) },
                             _ => {},
                         }
                     }

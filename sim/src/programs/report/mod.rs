@@ -9,8 +9,10 @@ use std::fmt::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ValueEnum as _;
+
 use super::faults::name_of;
-use super::judge::Verdict;
+use super::judge::{RuleName, Verdict};
 use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk};
 use super::text::{count, seconds};
@@ -37,20 +39,33 @@ impl Status {
     }
 }
 
-/// The result of one seed.
+/// The result of one seed or plan.
 #[derive(Clone, Debug)]
 pub(super) struct RunSummary {
     pub(super) seed: u64,
+    pub(super) file: Option<PathBuf>,
+    name: String,
+    checked: BTreeSet<RuleName>,
+    takeovers: usize,
     verdict: Option<Verdict>,
     duration: Duration,
-    /// The names of the faults that have fired.
+    /// The names of the faults that had an effect.
     pub(super) faults: Vec<String>,
 }
 
 impl RunSummary {
     pub(super) fn of(outcome: &Outcome) -> Self {
-        let faults = outcome.fired.iter().map(|fault| name_of(&fault.action)).collect();
-        Self { seed: outcome.plan.seed, verdict: outcome.verdict.clone(), duration: outcome.duration, faults }
+        let faults = outcome.effective.iter().map(name_of).collect();
+        Self {
+            seed: outcome.plan.seed,
+            file: outcome.plan.file.clone(),
+            name: outcome.plan.name(),
+            checked: outcome.checked.clone(),
+            takeovers: outcome.takeovers,
+            verdict: outcome.verdict.clone(),
+            duration: outcome.duration,
+            faults,
+        }
     }
 }
 
@@ -63,7 +78,7 @@ impl fmt::Display for RunSummary {
             Some(Verdict::Untestable { .. }) => "could not test the program".to_owned(),
         };
         let faults = if self.faults.is_empty() { "no faults".to_owned() } else { self.faults.join(", ") };
-        write!(f, "seed {} {result} after {} ({faults})", self.seed, seconds(self.duration))
+        write!(f, "{} {result} after {} ({faults})", self.name, seconds(self.duration))
     }
 }
 
@@ -114,8 +129,13 @@ impl Failure {
             return format!("{headline}\n{}{story}", if story.is_empty() { "" } else { "\n" });
         };
         let faults: String = plan.faults.iter().map(|fault| format!("  {fault}\n")).collect::<Vec<_>>().concat();
+        let allow = outcome
+            .cause
+            .as_ref()
+            .map(|fault| format!("Accept: --allow {}:{fault}\n", violation.rule.name()))
+            .unwrap_or_default();
         format!(
-            "{headline}\n\n{story}\n{}\n{faults}Remedy: {}\nReplay: {}\nPage:   {}\n",
+            "{headline}\n\n{story}\n{}\n{faults}Remedy: {}\n{allow}Replay: {}\nPage:   {}\n",
             self.reproduction(),
             violation.rule.remedy(),
             files.replay,
@@ -128,7 +148,10 @@ impl Failure {
 fn headline(outcome: &Outcome) -> String {
     match &outcome.verdict {
         Some(Verdict::Violated(violation)) => {
-            format!("FAILED {}: {} (seed {})", violation.rule.name(), violation.text, outcome.plan.seed)
+            format!("FAILED {}: {} ({})", violation.rule.name(), violation.text, outcome.plan.name())
+        }
+        Some(Verdict::Untestable { why, .. }) if outcome.plan.file.is_some() => {
+            format!("CANNOT TEST: {why} ({})", outcome.plan.name())
         }
         Some(Verdict::Untestable { why, .. }) => format!("CANNOT TEST: {why}"),
         None => "PASSED".to_owned(),
@@ -142,7 +165,8 @@ pub(super) struct Summary {
     pub(super) planned: u64,
     pub(super) runs: Vec<RunSummary>,
     pub(super) notes: BTreeSet<String>,
-    pub(super) failure: Option<Failure>,
+    /// The distinct failures. Violations come first.
+    pub(super) failures: Vec<Failure>,
     /// Set if the runs passed but prove nothing. The text explains why.
     pub(super) inconclusive_reason: Option<&'static str>,
     pub(super) is_interrupted: bool,
@@ -150,8 +174,14 @@ pub(super) struct Summary {
 }
 
 impl Summary {
+    /// Returns the names of the rules that had something to check in any run, or of the others.
+    fn rules(&self, were_checked: bool) -> Vec<&'static str> {
+        let is_match = |rule: &&RuleName| self.runs.iter().any(|run| run.checked.contains(rule)) == were_checked;
+        RuleName::value_variants().iter().filter(is_match).map(|rule| rule.name()).collect()
+    }
+
     pub(super) fn status(&self) -> Status {
-        match &self.failure {
+        match self.failures.first() {
             Some(failure) => Status::of(failure.shrunk.outcome.verdict.as_ref()),
             None if self.inconclusive_reason.is_some() => Status::Untestable,
             None if self.is_interrupted => Status::Interrupted,
@@ -162,18 +192,18 @@ impl Summary {
 
 /// Formats the human-readable report.
 pub(super) fn text(summary: &Summary) -> String {
-    let mut text = match (&summary.failure, summary.inconclusive_reason) {
-        (Some(failure), _) => failure.text(),
+    let mut text = match (summary.failures.first(), summary.inconclusive_reason) {
+        (Some(_), _) => summary.failures.iter().map(Failure::text).collect::<Vec<_>>().join("\n"),
         (None, Some(why)) => format!("CANNOT TEST: {why}\n"),
         (None, None) if summary.is_interrupted => {
             format!("INTERRUPTED after {} of {} runs had passed\n", summary.runs.len(), summary.planned)
         }
         (None, None) => passed(summary),
     };
-    let failed: Vec<String> =
-        summary.runs.iter().filter(|run| run.verdict.is_some()).map(|run| run.seed.to_string()).collect();
+    let failed: Vec<&str> =
+        summary.runs.iter().filter(|run| run.verdict.is_some()).map(|run| run.name.as_str()).collect();
     if failed.len() > 1 {
-        let _ = writeln!(text, "{} of {} seeds failed: {}", failed.len(), summary.runs.len(), failed.join(", "));
+        let _ = writeln!(text, "\n{} of {} runs failed: {}", failed.len(), summary.runs.len(), failed.join(", "));
     }
     text.extend(summary.notes.iter().map(|note| format!("Note: {note}\n")));
     text
@@ -187,5 +217,11 @@ fn passed(summary: &Summary) -> String {
     let (runs, faults) = (count(summary.runs.len(), "run"), count(counts.values().sum(), "fault"));
     let kinds: Vec<String> = counts.iter().map(|(name, times)| format!("{name} {times}")).collect();
     let kinds = if kinds.is_empty() { String::new() } else { format!("Faults: {}\n", kinds.join(", ")) };
-    format!("PASSED: {runs} with {faults} in {}\n{kinds}", seconds(summary.elapsed))
+    let mut text = format!("PASSED: {runs} with {faults} in {}\n{kinds}", seconds(summary.elapsed));
+    let takeovers: usize = summary.runs.iter().map(|run| run.takeovers).sum();
+    text.extend((takeovers > 0).then(|| format!("Takeovers: {takeovers}\n")));
+    for (title, rules) in [("Checked", summary.rules(true)), ("Not checked", summary.rules(false))] {
+        text.extend((!rules.is_empty()).then(|| format!("{title}: {}\n", rules.join(", "))));
+    }
+    text
 }

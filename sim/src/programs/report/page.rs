@@ -57,7 +57,7 @@ pub(in crate::programs) fn page(failure: &Failure, program: &str) -> String {
         div.scroll tabindex="0" { (Diagram::new(outcome).render()) }
         p.faint {
             "Bars show faults and lock holders. Marks show output lines that match --acts (green), other output \
-             (gray), writes (blue), and errors or exits (red). Hover over a bar or a mark for details."
+             (gray), writes and views (blue), and errors or exits (red). Hover over a bar or a mark for details."
         }
         h2 { "Story" }
         pre { (story(outcome)) }
@@ -185,7 +185,7 @@ impl<'a> Diagram<'a> {
         }
         html! {
             @for (copy, entry) in marks {
-                @let row = if matches!(entry.topic, Topic::Acts | Topic::Output) { 22.0 } else { 31.0 };
+                @let row = if matches!(entry.topic, Topic::Acts | Topic::Probe | Topic::Output) { 22.0 } else { 31.0 };
                 rect class=(entry.topic.name()) x=(self.x(entry.at) - 1.0) y=(Self::top(copy) + row) width="3" height="8" {
                     title { (seconds(entry.at)) ": " (entry.text) }
                 }

@@ -34,13 +34,13 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
     let shows_requests = outcome.verdict.is_some() && !is_about_writes && rule != Some(RuleName::Check);
     let last_requests = entries.iter().rev().filter(is_request).take(LAST_REQUESTS).last().filter(|_| shows_requests);
     let is_relevant = |entry: &&Entry| match entry.topic {
-        Topic::Fault | Topic::Process | Topic::Lock => true,
-        Topic::Acts => !is_about_writes,
+        Topic::Fault | Topic::Process | Topic::Lock | Topic::Data => true,
+        Topic::Acts | Topic::Probe => !is_about_writes,
         Topic::Output => false,
         Topic::Write => {
             outcome.verdict.is_none() || rule == Some(RuleName::Check) || key.is_some() && entry.key.as_ref() == key
         }
-        Topic::Trouble => is_suspect(entry),
+        Topic::Trouble | Topic::View => is_suspect(entry),
         Topic::Request => {
             let is_read_of_key = is_about_writes && entry.key.as_ref() == key && entry.text.starts_with("GET");
             is_suspect(entry) && (is_read_of_key || last_requests.is_some_and(|first| entry.at >= first.at))
@@ -55,7 +55,12 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
         !is_early || entry.topic == Topic::Fault
     });
     text.extend(lines.into_iter().map(|(entry, similar)| line(outcome, entry, similar)));
-    let shows_output = matches!(rule, None | Some(RuleName::GaveUp | RuleName::Crashed | RuleName::Check));
+    let shows_output = matches!(
+        rule,
+        None | Some(
+            RuleName::StaleView | RuleName::Unregistered | RuleName::GaveUp | RuleName::Crashed | RuleName::Check
+        )
+    );
     if let Some((copy, tail)) =
         suspect.filter(|_| shows_output).and_then(|copy| outcome.timeline.tails.get_key_value(&copy))
     {
@@ -72,7 +77,7 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
 /// Returns the kept entries. The last entry of a series is paired with the number of omitted entries, and all others
 /// with 0.
 fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
-    let is_milestone = |entry: &Entry| entry.topic.is_major() || entry.topic == Topic::Lock;
+    let is_milestone = |entry: &Entry| entry.topic.is_major() || matches!(entry.topic, Topic::Lock | Topic::Data);
     let mut kept = Vec::new();
     for segment in entries.chunk_by(|one, next| !is_milestone(one) && !is_milestone(next)) {
         let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
@@ -98,7 +103,7 @@ fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
 }
 
 fn line(outcome: &Outcome, entry: &Entry, similar: usize) -> String {
-    let who = entry.copy.map_or_else(|| "fault".to_owned(), |copy| lane_name(outcome, copy));
+    let who = entry.copy.map_or_else(|| entry.topic.name().to_owned(), |copy| lane_name(outcome, copy));
     let verb = if entry.topic == Topic::Acts { "prints: " } else { "" };
     let similar = if similar > 0 { format!("  (after {similar} more like it)") } else { String::new() };
     format!("{:7.1}  {who:<7}  {verb}{}{similar}\n", entry.at.as_secs_f64(), entry.text)

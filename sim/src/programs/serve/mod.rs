@@ -3,7 +3,7 @@
 mod control;
 mod page;
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::task::Poll;
 use std::time::Duration;
@@ -59,20 +59,23 @@ pub(crate) fn serve(args: &Args) -> Result<(), String> {
 
 async fn run(args: &Args) -> Result<(), String> {
     let (sender, mut arrivals) = mpsc::channel::<Arrival>(QUEUE_LENGTH);
-    let mut live = Live::new(args.seed, args.servers, args.agents);
-    let mut addresses: Vec<SocketAddr> = Vec::new();
+    let mut live =
+        Live::new(args.seed, args.servers, args.agents).map_err(|why| format!("cannot start the cluster: {why}"))?;
+    let mut listeners = Vec::new();
     for (offset, number) in (0..).zip((1..=live.hosts as usize).chain([CONTROL])) {
         let port = if args.port == 0 { 0 } else { args.port + offset };
-        let address = port::listen(port, number, sender.clone()).await;
-        addresses.push(
-            address.map_err(|why| format!("cannot listen on port {port}: {why}. Choose another port with --port"))?,
+        let listener = port::listen((Ipv4Addr::LOCALHOST, port).into(), number, sender.clone());
+        listeners.push(
+            listener.map_err(|why| format!("cannot listen on port {port}: {why}. Choose another port with --port"))?,
         );
     }
+    let mut addresses: Vec<SocketAddr> = listeners.iter().map(|listener| listener.address).collect();
     let addresses =
         Addresses { control: addresses.pop().expect("the control port is the last one"), agents: addresses };
     show!("{}", page::banner(&addresses, &live, &args.output));
     let (seed, servers, copies) = (args.seed, args.servers, args.agents);
-    let plan = Plan { seed, servers, copies, duration: Duration::ZERO, faults: Vec::new(), fault_limit: None };
+    let plan =
+        Plan { seed, servers, copies, duration: Duration::ZERO, faults: Vec::new(), fault_limit: None, file: None };
     let mut control = Control::new(addresses, plan, args.output.clone());
     let mut open: Vec<(CallId, Question, Responder)> = Vec::new();
     while !is_interrupted() {
