@@ -65,10 +65,6 @@ pub(super) enum Route {
     DefaultRead,
 }
 
-impl Route {
-    pub(super) const ALL: [Self; 5] = [Self::Any, Self::Server, Self::Leader, Self::Watch, Self::DefaultRead];
-}
-
 /// What a request reads or changes, other than a single key or a session.
 #[derive(Clone, Debug)]
 pub(super) enum Scope {
@@ -208,6 +204,12 @@ impl Request {
         let mut resource = DefaultHasher::new();
         line.hash(&mut resource);
         Self { line: printable(line, MAX_LINE), resource: resource.finish(), is_dns: true, ..request }
+    }
+
+    pub(super) fn routes(&self) -> impl Iterator<Item = Route> {
+        [Route::Any, Route::Server, Route::Leader, Route::Watch, Route::DefaultRead]
+            .into_iter()
+            .filter(|route| self.is_on(*route))
     }
 
     pub(super) fn is_on(&self, route: Route) -> bool {

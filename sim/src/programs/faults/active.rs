@@ -136,7 +136,7 @@ impl Alteration {
 
 #[derive(Debug)]
 pub(super) struct Active {
-    pub(super) action: Action,
+    action: Action,
     /// Whether the fault has affected a request, a process, a session or a registration.
     pub(super) is_effective: bool,
     /// Whether the plan specifies `length`.

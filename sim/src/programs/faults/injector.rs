@@ -10,7 +10,6 @@
 //! A fault triggered by a write fires before the write reaches the agent, because a delayed write is the most likely
 //! to expose a bug. `drop-reply` is the exception, because it loses the response to a write that was applied.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lictor_core::rng::Rng;
@@ -51,8 +50,6 @@ pub(in crate::programs) struct Injector {
     active: Vec<(usize, Active)>,
     /// How long a fault waits for a request.
     request_wait: Duration,
-    /// The routes on which a fault has waited in vain, and which have had no request since.
-    idle_routes: BTreeSet<Route>,
     has_recovered: bool,
     has_raised_index: bool,
     commands: Vec<Command>,
@@ -71,7 +68,6 @@ impl Injector {
             awaited_since: None,
             active: Vec::new(),
             request_wait: longest_sleep(patience).max(GIVEN_WAIT),
-            idle_routes: BTreeSet::new(),
             has_recovered: false,
             has_raised_index: false,
             commands: Vec::new(),
@@ -123,11 +119,7 @@ impl Injector {
     /// trigger, injects it or skips it. `is_settled` says whether the tested program has recovered from all earlier
     /// faults.
     pub(in crate::programs) fn advance(&mut self, facts: &Facts, cluster: ClusterState, is_settled: bool) {
-        self.active.retain_mut(|(_, active)| {
-            let is_active = active.advance(facts, cluster, &mut self.commands);
-            self.idle_routes.extend(active.action.route().filter(|_| !is_active && !active.is_effective));
-            is_active
-        });
+        self.active.retain_mut(|(_, active)| active.advance(facts, cluster, &mut self.commands));
         self.expire_sessions(facts);
         self.has_recovered = is_settled && self.active.is_empty();
         let (now, is_drawn) = (facts.now, self.plan.fault_limit.is_some());
@@ -152,8 +144,7 @@ impl Injector {
             self.awaited_since.get_or_insert(now);
         }
         let Some(awaited_since) = self.awaited_since else { return };
-        let route = fault.action.route();
-        let is_idle = route.is_some_and(|route| !facts.routes.contains(&route) || self.idle_routes.contains(&route));
+        let is_idle = fault.action.route().is_some_and(|route| !self.is_used(route, facts));
         // A late outage would double the length of the run.
         let is_too_long =
             fault.action == Action::Outage && self.plan.fault_limit.is_some_and(|limit| elapsed > limit / 2 + overtime);
@@ -170,22 +161,30 @@ impl Injector {
             if !awaits_request(&fault) || is_exposed(fault.action, &targets.0, facts) || is_late && !is_drawn {
                 return self.begin(&fault, targets, "", facts);
             }
-            self.idle_routes.extend(route.filter(|_| is_late));
         }
-        if !is_late {
-            return;
-        }
-        if is_drawn && (fault.action, fault.target) == (Action::Pause, Target::Holder) && fault.on.is_some() {
-            // If the holder neither reads nor writes, pause it anyway without a trigger.
-            (self.plan.faults[self.next].on, self.awaited_since) = (None, None);
-        } else {
+        if is_late {
             self.skip(elapsed);
         }
+    }
+
+    /// Returns whether the program still sends requests on a route.
+    fn is_used(&self, route: Route, facts: &Facts) -> bool {
+        facts.routes.get(&route).is_some_and(|last| facts.now < *last + self.request_wait)
+            || route != Route::DefaultRead && facts.running().any(|copy| facts.copies[copy].open_watches > 0)
     }
 
     /// Skips the next fault. A generated plan starts over if no fault has applied yet, because a slow program may still send
     /// a suitable request.
     fn skip(&mut self, elapsed: Duration) {
+        let fault = &mut self.plan.faults[self.next];
+        // If the holder neither reads nor writes, pause it anyway without a trigger.
+        if self.plan.fault_limit.is_some()
+            && (fault.action, fault.target) == (Action::Pause, Target::Holder)
+            && fault.on.take().is_some()
+        {
+            self.awaited_since = None;
+            return;
+        }
         self.first_skipped.get_or_insert(self.next);
         self.move_to_next_fault();
         if self.plan.fault_limit.is_some() && self.effective().next().is_none() && elapsed < self.request_wait {
@@ -298,7 +297,6 @@ impl Injector {
 
     /// Handles a request before it is sent to the agent.
     pub(in crate::programs) fn handle_request(&mut self, facts: &Facts, cluster: ClusterState, request: &Request) {
-        self.idle_routes.retain(|route| !request.is_on(*route));
         let is_awaited = |fault: &&Fault| {
             awaits_request(fault)
                 && self.is_armed(fault, facts.now)

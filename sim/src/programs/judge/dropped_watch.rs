@@ -8,7 +8,8 @@ use super::facts::Facts;
 use super::rule::{Event, Rule, Verdict};
 use crate::programs::exchange::{Kind, Meaning};
 
-/// The time limit for a program to restart a failed watch. If the program takes longer, a note is added to the report.
+/// The time limit for a program to restart a failed watch. If the program takes longer, a note is added to the report
+/// until the watch does restart.
 const SILENCE: Duration = Duration::from_secs(25);
 
 /// The maximum number of failed watches that are tracked.
@@ -19,6 +20,10 @@ const MAX_NOTES: usize = 5;
 /// value is the time of the failure, on the copy's `awake` clock, and the request path.
 #[derive(Debug, Default)]
 pub(super) struct DroppedWatch(BTreeMap<(usize, u64), (Duration, String)>);
+
+fn note(path: &str) -> String {
+    format!("A copy of the program did not restart its watch {path} after an error. Check that it was meant to end.")
+}
 
 impl Rule for DroppedWatch {
     fn observe(&mut self, facts: &Facts, event: Event<'_>, notes: &mut BTreeSet<String>) -> Result<(), Verdict> {
@@ -32,20 +37,19 @@ impl Rule for DroppedWatch {
                         .insert((request.copy, request.resource), (facts.copies[request.copy].awake, path.to_owned()));
                 }
             }
-            Event::Request(request) => drop(self.0.remove(&(request.copy, request.resource))),
+            Event::Request(request) => {
+                if let Some((_, path)) = self.0.remove(&(request.copy, request.resource)) {
+                    notes.remove(&note(&path));
+                }
+            }
             // A copy whose role has changed may need different watches.
             Event::Started(copy) | Event::Acquired(copy) | Event::SessionLost(copy) | Event::Released { copy, .. } => {
                 self.0.retain(|(owner, _), _| *owner != copy);
             }
             Event::Tick(_) => {
-                for (_, (_, path)) in
-                    self.0.extract_if(.., |(copy, _), (failed, _)| facts.copies[*copy].awake > *failed + SILENCE)
-                {
-                    if notes.len() < MAX_NOTES {
-                        notes.insert(format!(
-                            "A copy of the program did not restart its watch {path} after an error. Check that the \
-                             watch was meant to end."
-                        ));
+                for ((copy, _), (failed, path)) in &self.0 {
+                    if facts.copies[*copy].awake > *failed + SILENCE && notes.len() < MAX_NOTES {
+                        notes.insert(note(path));
                     }
                 }
             }

@@ -31,8 +31,8 @@ pub(in crate::programs) struct Facts {
     pub(in crate::programs) calm_since: Option<Duration>,
     /// Whether any copy has acted.
     pub(in crate::programs) has_acted: bool,
-    /// The routes that the program has used.
-    pub(in crate::programs) routes: BTreeSet<Route>,
+    /// The time of the last request or response on each route.
+    pub(in crate::programs) routes: BTreeMap<Route, Duration>,
     /// The limit of each semaphore, by the key of its record.
     pub(in crate::programs) semaphores: BTreeMap<Bytes, usize>,
     /// The time at which the program had completed its startup.

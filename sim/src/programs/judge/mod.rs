@@ -28,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lictor_core::id::SessionId;
 
-use super::exchange::{Answer, INDEX_JUMP, Kind, Meaning, Request, Route, Scope};
+use super::exchange::{Answer, INDEX_JUMP, Kind, Meaning, Request, Scope};
 use super::host::guard::Exit;
 use super::text::{copy_name, quote, session_name};
 use super::timeline::{Timeline, Topic};
@@ -345,7 +345,7 @@ impl Judge {
         process.last_request = Some(process.awake);
         process.open_watches += usize::from(request.kind == Kind::Watch);
         process.unanswered.remove(&request.resource);
-        self.facts.routes.extend(Route::ALL.into_iter().filter(|route| request.is_on(*route)));
+        self.facts.routes.extend(request.routes().map(|route| (route, self.facts.now)));
         self.exercised.extend(matches!(request.scope, Scope::Register { .. }).then_some(RuleName::Unregistered));
         self.facts.kinds.insert(request.kind);
         if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {
@@ -368,6 +368,7 @@ impl Judge {
         if process.unanswered.remove(&request.resource).is_some() {
             process.troubled_at = Some(process.awake);
         }
+        self.facts.routes.extend(request.routes().map(|route| (route, self.facts.now)));
         self.exercised.extend((answer.index >= Some(INDEX_JUMP)).then_some(RuleName::StuckWatch));
         if answer.meaning == Meaning::Transient && self.facts.faults > 0 {
             self.exercised.extend((!self.facts.is_job).then_some(RuleName::GaveUp));

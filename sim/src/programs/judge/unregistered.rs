@@ -59,7 +59,7 @@ impl State {
                 self.services.retain(|old, service| old == name || service.id != *id);
                 if self.services.len() < MAX_SERVICES || self.services.contains_key(name) {
                     let service = self.services.entry(name.clone()).or_default();
-                    *service = Service { id: id.clone(), period: *period, is_lost: false, ..*service };
+                    *service = Service { id: id.clone(), period: *period, ..*service };
                 }
             }
             Scope::Report { check, is_critical: false } => drop(self.failed_checks.remove(check)),
@@ -119,8 +119,14 @@ impl Rule for Unregistered {
             Event::Acquired(copy) => self.copies[copy].services.values_mut().for_each(|it| it.waited = Duration::ZERO),
             Event::Wiped(copy) => self.copies[copy].services.values_mut().for_each(|service| service.is_lost = true),
             Event::Request(request) => {
-                if let Scope::Deregister(id) = &request.scope {
-                    self.copies[request.copy].services.retain(|_, service| service.id != *id);
+                let services = &mut self.copies[request.copy].services;
+                // These requests count even if their response is lost.
+                match &request.scope {
+                    Scope::Deregister(id) => services.retain(|_, service| service.id != *id),
+                    Scope::Register { name, .. } => {
+                        services.get_mut(name).into_iter().for_each(|it| it.is_lost = false)
+                    }
+                    _ => {}
                 }
             }
             Event::Answer(request, answer, _) if matches!(answer.meaning, Meaning::Applied | Meaning::Data(_)) => {
