@@ -232,7 +232,7 @@ fn check_names(option: &str, names: impl Iterator<Item = String>, limit: usize) 
     let mut seen = BTreeSet::new();
     for name in names {
         if let Some(name) = seen.replace(name) {
-            return Err(format!("--{option} is given twice for the name {name:?}"));
+            return Err(format!("--{option} is given twice for {name:?}"));
         }
     }
     if seen.len() > limit { Err(format!("--{option} may be given at most {limit} times")) } else { Ok(()) }

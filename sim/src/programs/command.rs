@@ -61,8 +61,8 @@ impl Results {
         let wants_faults = args.plan.is_none() && !args.actions().is_empty();
         if wants_faults && self.runs.iter().all(|run| run.faults.is_empty()) {
             Some(
-                "no fault had an effect, because the program exited or sent no request that the faults apply to. For a \
-                 short command, pass --job. For a program that polls less than once a minute, raise --patience",
+                "no fault had an effect, because the program exited or sent no request that the faults apply to. Choose \
+                 other --faults, pass --job for a short command, or raise --patience for a program that rarely polls",
             )
         } else if (settings.has_acts || self.wants_locks) && !self.has_locks {
             Some("nobody led: no copy acquired a lock in any run. If you pass --lock, check its prefix")

@@ -2,11 +2,15 @@
 //!
 //! The data changes once during each fault, and once more after the program has caught up. Changing it again any sooner
 //! could restore the state that a stuck program still shows.
+//!
+//! Keys also change before each fault, and keep that value for the fault's first seconds. Otherwise, a program that falls
+//! back to a default could not be told from one that keeps, or has just read, the same value.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -16,6 +20,7 @@ use lictor_core::id::CallId;
 use serde_json::json;
 use tokio::sync::mpsc::Sender;
 
+use super::faults::Injector;
 use super::host::port::{self, Arrival, Listener, plain};
 use super::input::Input;
 use super::judge::{Content, Health, Item};
@@ -33,6 +38,9 @@ pub(super) const FIRST_NUMBER: usize = 100;
 
 /// The number of items after which the addresses of removed instances are reused.
 const MAX_ITEMS: usize = 150;
+
+/// The time from the start of a fault until the keys change, unless the fault ends sooner.
+const KEY_DELAY: Duration = Duration::from_secs(4);
 
 /// The changes of each service, in a cycle: the new health of one or two instances. `Passing` adds an instance. The first
 /// two rounds cover all kinds of change, and the others change the number of instances.
@@ -60,6 +68,11 @@ pub(super) struct Data<'a> {
     /// The write of the current change, which is repeated until it succeeds.
     write: Option<(Call, Option<CallId>)>,
     rounds: usize,
+    key_rounds: usize,
+    /// The time at which the keys change during the current fault.
+    keys_due: Option<Duration>,
+    /// Whether the keys have changed in preparation for the next fault.
+    is_prepared: bool,
     /// The number of effective faults that have had their first change.
     faults: usize,
     /// The number of rounds that must follow once the program has caught up.
@@ -76,6 +89,9 @@ impl<'a> Data<'a> {
             queue: VecDeque::new(),
             write: None,
             rounds: 0,
+            key_rounds: 0,
+            keys_due: None,
+            is_prepared: false,
             faults: 0,
             owed,
         }
@@ -91,34 +107,43 @@ impl<'a> Data<'a> {
 
     fn queue_keys(&mut self) {
         for (key, mut values) in self.program.keys.iter().cloned() {
-            let current = self.rounds % values.len();
+            let current = self.key_rounds % values.len();
             values.rotate_left(current);
             self.queue.push_back(Change::Key(key, values));
         }
+        self.key_rounds += 1;
     }
 
     pub(super) fn is_changing(&self) -> bool {
         self.write.is_some() || !self.queue.is_empty()
     }
 
-    /// Queues a round of changes if one is due. `faults` counts the effective faults. `is_idle` says that the run has
-    /// time left, but no more faults.
-    pub(super) fn schedule(&mut self, faults: usize, is_settled: bool, is_idle: bool) {
+    /// Queues the changes that are due. `has_time` says that the run has not reached its minimum duration.
+    pub(super) fn schedule(&mut self, injector: &Injector, now: Duration, is_settled: bool, has_time: bool) {
+        let (faults, is_calm) = (injector.effective().count(), is_settled && !self.is_changing());
         if std::mem::replace(&mut self.faults, faults) < faults {
             // Overlapping faults share their first change.
-            if std::mem::replace(&mut self.owed, 1) > 0 {
-                return;
+            if std::mem::replace(&mut self.owed, 1) == 0 {
+                self.queue_services();
+                self.keys_due = Some(now + KEY_DELAY);
+                self.is_prepared = false;
             }
-        } else if is_settled && !self.is_changing() && (self.owed > 0 || is_idle) {
+        } else if self.keys_due.take_if(|due| now >= *due || !injector.has_active_faults()).is_some() {
+            self.queue_keys();
+        } else if is_calm && (self.owed > 0 || injector.is_done() && has_time) {
             self.owed = self.owed.saturating_sub(1);
-        } else {
-            return;
+            self.queue_services();
+            self.queue_keys();
+        } else if is_calm && !injector.is_done() && !std::mem::replace(&mut self.is_prepared, true) {
+            self.queue_keys();
         }
+    }
+
+    fn queue_services(&mut self) {
         for (name, _) in &self.program.services {
             self.queue.extend(ROUNDS[self.rounds % ROUNDS.len()].iter().map(|to| Change::Service(name.clone(), *to)));
         }
         self.rounds += 1;
-        self.queue_keys();
     }
 
     /// Makes the queued changes, one at a time.

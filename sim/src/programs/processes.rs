@@ -53,7 +53,7 @@ impl Execution {
     pub(super) fn failure(&self) -> String {
         let end = match &self.exit {
             Some(exit) if self.is_unrunnable() => {
-                format!("could not be run (check its path, mode and #! line, which must not end in CRLF): it {exit}")
+                format!("could not be run (is it installed, executable and free of CRLF?): it {exit}")
             }
             Some(exit) => exit.to_string(),
             None => "did not finish in time".to_owned(),

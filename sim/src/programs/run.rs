@@ -183,7 +183,7 @@ impl<'a> Run<'a> {
             injector.stop();
         }
         let has_time = judge.facts.ready_at.is_none_or(|ready| judge.facts.now < ready + self.plan.duration);
-        self.data.schedule(injector.effective().count(), judge.is_settled(), injector.is_done() && has_time);
+        self.data.schedule(injector, judge.facts.now, judge.is_settled(), has_time);
         let is_settled = judge.is_settled() && !self.data.is_changing();
         injector.advance(&judge.facts, cluster, is_settled);
         injector.is_done() && is_settled && !has_time
@@ -266,9 +266,9 @@ impl<'a> Run<'a> {
         let Parts { live, judge, injector } = &mut self.parts;
         live.step();
         let has_services = judge.exercised.contains(&RuleName::Unregistered);
-        for (copy, process) in judge.facts.copies.iter_mut().enumerate().filter(|_| has_services) {
+        for copy in (0..self.plan.copies).filter(|_| has_services) {
             if let Some(services) = live.services_of(live.host_of(copy)) {
-                process.services = services;
+                judge.handle_services(copy, services);
             }
         }
         judge.causes = injector.causes();

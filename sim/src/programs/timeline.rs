@@ -38,7 +38,7 @@ pub(super) enum Topic {
     Probe,
     /// Any other line of output.
     Output,
-    /// The test changes a service or a key.
+    /// The test changes a service or a key, or a copy's service changes in the catalog.
     Data,
     /// The view of a copy changes.
     View,

@@ -18,9 +18,6 @@ use super::port::{MAX_CONNECTIONS, REQUEST_INTERVAL};
 
 const MAX_UDP_BYTES: u16 = 8192;
 
-/// The number of answers in a UDP response without EDNS, as with Consul's default `udp_answer_limit`.
-const PLAIN_ANSWERS: usize = 3;
-
 /// The time after which an unanswered query or an idle connection is dropped.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -141,7 +138,8 @@ const fn kind(record: RecordType) -> Kind {
     }
 }
 
-/// Encodes a response with as many answers as the client accepts.
+/// Encodes a response with as many answers as the client accepts. Consul's default of three answers would make a correct
+/// client's view incomplete.
 fn encode(request: &Message, mut answer: Answer, is_udp: bool) -> Option<Vec<u8>> {
     let mut response = Message::response(request.metadata.id, OpCode::Query);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
@@ -155,8 +153,6 @@ fn encode(request: &Message, mut answer: Answer, is_udp: bool) -> Option<Vec<u8>
     response.queries.clone_from(&request.queries);
     if request.edns.is_some() {
         response.edns.insert(Edns::new()).set_max_payload(MAX_UDP_BYTES);
-    } else if is_udp {
-        answer.answers.truncate(PLAIN_ANSWERS);
     }
     response.authorities = answer.authority.iter().filter_map(record).collect();
     let limit = if is_udp { request.max_payload().min(MAX_UDP_BYTES) } else { u16::MAX };
@@ -168,6 +164,7 @@ fn encode(request: &Message, mut answer: Answer, is_udp: bool) -> Option<Vec<u8>
         if bytes.len() <= limit.into() || answer.answers.pop().is_none() {
             return Some(bytes);
         }
+        response.metadata.truncation = true;
     }
 }
 

@@ -64,9 +64,10 @@ fn describe_failure(program: &OsStr, error: &io::Error) -> String {
         io::ErrorKind::NotFound if !Path::new(program).exists() && program.as_encoded_bytes().contains(&b' ') => {
             ". Pass the program and each argument as separate words"
         }
-        io::ErrorKind::NotFound if Path::new(program).exists() => {
-            ". The file exists: write ./ before its name, and check its #! line, which must not end in CRLF"
-        }
+        io::ErrorKind::NotFound if Path::new(program).exists() => match program.as_encoded_bytes().contains(&b'/') {
+            true => ". The file exists: check its #! line, which must not end in CRLF",
+            false => ". The file exists: write ./ before its name",
+        },
         _ => "",
     };
     format!("cannot run {program:?}: {error}{hint}")

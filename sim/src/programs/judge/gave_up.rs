@@ -1,11 +1,12 @@
 //! The rule `gave-up`: the program under test must survive transient errors. After such an error, the program must keep
 //! sending requests and must not exit with a failure.
+//! A job may fail, but must succeed again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::facts::Facts;
-use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
+use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep, retry_limit};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::host::guard::Exit;
 use crate::programs::text::{copy_name, seconds};
@@ -21,6 +22,11 @@ const LASTING_ERRORS: Duration = Duration::from_secs(2);
 /// The grace period of a restarted process, measured from its first request. During this period, exiting because the
 /// cluster is unavailable does not count as a violation.
 const STARTUP_TIME: Duration = Duration::from_secs(1);
+
+/// The number of consecutive failures after which a job may count as broken.
+const JOB_FAILURES: u32 = 3;
+
+const QUIET_EXIT_NOTE: &str = "A copy exited with status 0 after an error, and was restarted. It needs a supervisor.";
 
 /// The state of one process of the program under test. All times are measured in the process's running time, which
 /// excludes pauses.
@@ -48,6 +54,8 @@ struct State {
 pub(super) struct GaveUp {
     patience: Duration,
     copies: Vec<State>,
+    /// The time at which a job last succeeded, and the number of its failures since then.
+    job: Option<(Duration, u32)>,
 }
 
 impl State {
@@ -83,7 +91,7 @@ impl State {
 
     fn handle_exit(&self, facts: &Facts, copy: usize, exit: &Exit) -> Result<(), Verdict> {
         let (process, name) = (&facts.copies[copy], copy_name(copy));
-        if *exit == Exit::Status(0) || facts.is_job || self.has_lost || process.is_recent(self.lost_at, CAUSE_TIME) {
+        if *exit == Exit::Status(0) || self.has_lost || process.is_recent(self.lost_at, CAUSE_TIME) {
             return Ok(());
         }
         if facts.faults == 0 {
@@ -118,7 +126,26 @@ impl State {
 
 impl GaveUp {
     pub(super) fn new(copies: usize, patience: Duration) -> Self {
-        Self { patience, copies: vec![State::default(); copies] }
+        Self { patience, copies: vec![State::default(); copies], job: None }
+    }
+
+    /// Checks that some copy of a job succeeds again after the faults.
+    fn handle_job_exit(&mut self, facts: &Facts, copy: usize, exit: &Exit) -> Result<(), Verdict> {
+        self.job = if *exit == Exit::Status(0) {
+            Some((facts.now, 0))
+        } else {
+            self.job.map(|(at, failures)| (at, failures + 1))
+        };
+        let (Some((succeeded, JOB_FAILURES..)), Some(calm)) = (self.job, facts.calm_since) else { return Ok(()) };
+        let waited = facts.now.saturating_sub(calm.max(succeeded).max(facts.delayed_until));
+        // The job may be waiting for a lock of an earlier execution to expire.
+        let will_expire = facts.locks.values().any(|lock| facts.sessions[&lock.session].ttl.is_some());
+        let has_recovered = succeeded > calm;
+        if facts.faults == 0 || has_recovered || will_expire || waited < retry_limit(facts, self.patience) {
+            return Ok(());
+        }
+        let text = format!("the job failed every time for {} after the last fault", seconds(waited));
+        Err(RuleName::GaveUp.violated(Some(copy), None, text))
     }
 
     fn check_silence(&mut self, facts: &Facts, copy: usize, notes: &mut BTreeSet<String>) -> Result<(), Verdict> {
@@ -151,6 +178,10 @@ impl Rule for GaveUp {
         match event {
             Event::Tick(_) => return facts.running().try_for_each(|copy| self.check_silence(facts, copy, notes)),
             Event::Started(copy) => self.copies[copy] = State::default(),
+            Event::Exited(copy, exit) if facts.is_job => return self.handle_job_exit(facts, copy, exit),
+            Event::Exited(copy, Exit::Status(0)) if self.copies[copy].is_silent() => {
+                notes.insert(QUIET_EXIT_NOTE.to_owned());
+            }
             Event::Exited(copy, exit) => return self.copies[copy].handle_exit(facts, copy, exit),
             Event::Request(request) => {
                 let (state, process) = (&mut self.copies[request.copy], &facts.copies[request.copy]);
@@ -173,6 +204,8 @@ impl Rule for GaveUp {
     }
 
     fn is_settled(&self, facts: &Facts) -> bool {
-        !facts.running().any(|copy| self.copies[copy].is_silent())
+        let is_failing =
+            facts.faults > 0 && self.job.is_some_and(|(at, failures)| failures > 0 && Some(at) <= facts.calm_since);
+        !is_failing && !facts.running().any(|copy| self.copies[copy].is_silent())
     }
 }

@@ -41,6 +41,11 @@ impl Item {
         !matches!(self.health(), Some(Health::Failing | Health::Removed))
     }
 
+    /// Returns the values of a key, beginning with the current one. An instance has none.
+    pub(super) fn values(&self) -> &[String] {
+        if let Content::Values(values) = &self.content { values } else { &[] }
+    }
+
     pub(super) fn is_read_by(&self, request: &Request) -> bool {
         match (&self.content, &request.scope) {
             (Content::Instance(..), Scope::Service { name, .. }) => name.eq_ignore_ascii_case(&self.name),
@@ -74,18 +79,24 @@ pub(super) enum Shown {
 pub(super) fn find(view: &str, items: &[Item]) -> Vec<Shown> {
     let has_ip = |item: &Item| matches!(item.content, Content::Instance(at, _) if has_word(view, &at.ip().to_string()));
     let uses_ports = !items.iter().any(has_ip);
+    // Keys with the same values change together, so each needs an occurrence of its own.
+    let twins = |values: &[String]| items.iter().filter(|item| item.values() == values).count();
     let find = |item: &Item| match &item.content {
         Content::Instance(address, _) if uses_ports && has_word(view, &address.port().to_string()) => Shown::Present,
         Content::Instance(..) if has_ip(item) => Shown::Present,
-        Content::Values(values) if has_word(view, &values[0]) => Shown::Present,
+        Content::Values(values) if occurrences(view, &values[0]) >= twins(values) => Shown::Present,
         Content::Values(values) if values.iter().any(|value| has_word(view, value)) => Shown::Outdated,
         _ => Shown::Absent,
     };
     items.iter().map(find).collect()
 }
 
-/// Returns whether `word` occurs in `text`, other than inside a longer word or a dotted number.
 pub(super) fn has_word(text: &str, word: &str) -> bool {
+    occurrences(text, word) > 0
+}
+
+/// Counts `word` in `text`, also with JSON's escapes, but not inside a longer word or a dotted number.
+fn occurrences(text: &str, word: &str) -> usize {
     fn continues(edge: Option<char>, mut beyond: impl Iterator<Item = char>) -> bool {
         match edge.zip(beyond.next()) {
             Some(('0'..='9', '.')) => beyond.next().is_some_and(|next| next.is_ascii_digit()),
@@ -94,10 +105,13 @@ pub(super) fn has_word(text: &str, word: &str) -> bool {
             None => false,
         }
     }
-    text.match_indices(word).any(|(at, _)| {
-        !continues(word.chars().next(), text[..at].chars().rev())
+    let is_whole = |(at, word): &(usize, &str)| {
+        !continues(word.chars().next(), text[..*at].chars().rev())
             && !continues(word.chars().next_back(), text[at + word.len()..].chars())
-    })
+    };
+    let count = |word: &str| text.match_indices(word).filter(is_whole).count();
+    let json = serde_json::Value::from(word).to_string();
+    count(word).max(count(&json[1..json.len() - 1]))
 }
 
 #[cfg(test)]
@@ -106,7 +120,9 @@ mod tests {
 
     #[test]
     fn parts_of_words_and_numbers_do_not_match() {
-        for (text, word) in [("level=info.", "info"), ("//127.1.1.10:80", "127.1.1.10"), ("wait 5s", "5")] {
+        for (text, word) in
+            [("level=info.", "info"), ("//127.1.1.10:80", "127.1.1.10"), ("wait 5s", "5"), (r#""[\"a\"]""#, r#"["a"]"#)]
+        {
             assert!(has_word(text, word), "{text}");
         }
         for (text, word) in [("information", "info"), ("127.1.1.101", "127.1.1.10"), ("127.5.0.1 15", "5")] {

@@ -22,7 +22,7 @@ mod unregistered;
 mod views;
 mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -148,12 +148,16 @@ impl Judge {
     pub(super) fn checked(&self) -> BTreeSet<RuleName> {
         let (facts, settings, has_faults) = (&self.facts, &self.settings, !self.causes.is_empty());
         let derived = [
-            (RuleName::TwoLeaders, facts.has_acted && self.takeovers > 0),
+            (
+                RuleName::TwoLeaders,
+                facts.has_acted
+                    && (self.takeovers > 0 || facts.semaphores.values().any(|limit| *limit < facts.copies.len())),
+            ),
             (RuleName::AbandonedLock, facts.has_acted && facts.last_lock.is_some() && has_faults),
             (RuleName::UnfencedWrite, self.has_watched_write && self.takeovers > 0),
             (RuleName::NeverDecreases, self.has_watched_write && !settings.never_decreases.is_empty()),
             (RuleName::StaleView, settings.has_view && facts.ready_at.is_some_and(|ready| facts.changed_at > ready)),
-            (RuleName::LostView, settings.has_view && has_faults),
+            (RuleName::LostView, settings.has_view && has_faults && !self.views.is_leader_only(facts)),
             (RuleName::BusyLoop, !facts.kinds.is_empty()),
             (RuleName::Crashed, !facts.is_job && !settings.skipped.contains(&RuleName::GaveUp)),
         ];
@@ -236,8 +240,20 @@ impl Judge {
         change.is_some() || self.views.is_suspect(&self.facts, copy)
     }
 
+    /// Records the services that the catalog has for a copy's node, and whether each passes its checks.
+    pub(super) fn handle_services(&mut self, copy: usize, services: BTreeMap<String, bool>) {
+        let old = std::mem::take(&mut self.facts.copies[copy].services);
+        let changed = services.keys().filter(|name| old.get(*name) != services.get(*name));
+        for name in changed.chain(old.keys().filter(|name| !services.contains_key(*name))) {
+            let state = services.get(name).map_or("gone", |passes| if *passes { "passing" } else { "critical" });
+            self.record(Some(copy), Topic::Data, None, &format!("its service {} is {state}", quote(name.as_bytes())));
+        }
+        self.facts.copies[copy].services = services;
+    }
+
     /// Records that a copy's agent has lost its registrations.
     pub(super) fn handle_wipe(&mut self, copy: usize) {
+        self.exercised.insert(RuleName::GaveUp);
         self.observe(Event::Wiped(copy));
     }
 
@@ -371,7 +387,7 @@ impl Judge {
         self.facts.routes.extend(request.routes().map(|route| (route, self.facts.now)));
         self.exercised.extend((answer.index >= Some(INDEX_JUMP)).then_some(RuleName::StuckWatch));
         if answer.meaning == Meaning::Transient && self.facts.faults > 0 {
-            self.exercised.extend((!self.facts.is_job).then_some(RuleName::GaveUp));
+            self.exercised.insert(RuleName::GaveUp);
             process.troubled_at = Some(process.awake);
         }
         if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {

@@ -132,7 +132,8 @@ impl RuleName {
         match self {
             Self::TwoLeaders => {
                 "Stop acting when a renewal returns 404, when the lock's key shows another session, or when no renewal \
-                 has succeeded for one TTL. Give every request a timeout."
+                 has succeeded for one TTL. Give every request a timeout. Take a semaphore's slot only with ?cas=, \
+                 and only while it has fewer holders than its limit."
             }
             Self::UnfencedWrite => {
                 "Write with ?cas=, or in a transaction that starts with a check-session operation on the lock's key. \
@@ -150,7 +151,8 @@ impl RuleName {
             }
             Self::StaleView => {
                 "Replace the whole view with each response, restart a watch after any error, and give every request a \
-                 timeout. If your program polls less than once a minute, raise --patience."
+                 timeout. Use ?passing to leave out failing instances. If your program polls less than once a minute, \
+                 raise --patience."
             }
             Self::LostView => "Keep the last good result when a request fails. An error is not an empty result.",
             Self::Unregistered => {

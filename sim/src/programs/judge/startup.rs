@@ -2,7 +2,7 @@
 
 use super::Judge;
 use super::rule::{Verdict, longest_sleep};
-use crate::programs::text::{copy_name, seconds};
+use crate::programs::text::{copy_name, quote, seconds};
 
 impl Judge {
     pub(super) fn check_startup(&mut self) {
@@ -26,7 +26,17 @@ impl Judge {
         let limit = if facts.faults == 0 { longest_sleep(patience) } else { self.recovery_limit() };
         let is_late = facts.calm_since.is_some_and(|calm| facts.now > calm + limit);
         match self.unfinished_startup(&format!("for {} after the start (see --patience)", seconds(limit))) {
-            None => self.facts.ready_at = Some(facts.now),
+            None => match self.views.blind_spot(facts) {
+                None => self.facts.ready_at = Some(facts.now),
+                Some((copy, key)) => {
+                    let (name, key) = (copy_name(copy), quote(key.name.as_bytes()));
+                    let why = format!(
+                        "the first view of {name} contains all values of {key}, so it cannot show a missed change: \
+                         choose values that occur nowhere else in the view"
+                    );
+                    self.conclude(Verdict::Untestable { copy: Some(copy), why });
+                }
+            },
             Some(verdict) if is_late => self.conclude(verdict),
             Some(_) => {}
         }

@@ -301,3 +301,18 @@ fn watch_that_never_advances_is_busy_even_on_a_slow_machine() {
         assert_eq!(scene.broken(), broken);
     }
 }
+
+#[test]
+fn job_may_fail_but_must_succeed_again() {
+    for (statuses, broken) in [([1, 1, 0, 1, 1], None), ([1; 5], Some(RuleName::GaveUp))] {
+        let mut scene = Scene::started(1, None, Settings { is_job: true, ..Settings::default() });
+        scene.0.handle_exit(0, &Exit::Status(0));
+        scene.0.handle_fault(&[]);
+        for status in statuses {
+            scene.act(&[], 20);
+            scene.0.handle_start(0);
+            scene.0.handle_exit(0, &Exit::Status(status));
+        }
+        assert_eq!(scene.broken(), broken);
+    }
+}

@@ -12,8 +12,7 @@ use crate::programs::text::{copy_name, quote, seconds};
 /// The maximum number of services that are tracked for each copy.
 const MAX_SERVICES: usize = 256;
 
-/// The time that a new service has to pass its checks before a note is added, beyond the checks' period.
-const FIRST_PASS: Duration = Duration::from_secs(5);
+const NEVER_PASSED_NOTE: &str = "In at least one run, no service of the program ever passed its health check.";
 
 #[derive(Clone, Debug, Default)]
 struct Service {
@@ -39,6 +38,7 @@ struct State {
 pub(super) struct Unregistered {
     patience: Duration,
     copies: Vec<State>,
+    has_any_passed: bool,
 }
 
 impl State {
@@ -73,7 +73,7 @@ impl State {
 
 impl Unregistered {
     pub(super) fn new(copies: usize, patience: Duration) -> Self {
-        Self { patience, copies: vec![State::default(); copies] }
+        Self { patience, copies: vec![State::default(); copies], has_any_passed: false }
     }
 
     fn check(
@@ -87,6 +87,11 @@ impl Unregistered {
         for (name, service) in &mut state.services {
             let passes = !service.is_lost && facts.copies[copy].services.get(name) == Some(&true);
             service.has_passed |= passes;
+            self.has_any_passed |= passes;
+            match self.has_any_passed {
+                true => notes.remove(NEVER_PASSED_NOTE),
+                false => notes.insert(NEVER_PASSED_NOTE.to_owned()),
+            };
             service.waited =
                 if passes || facts.calm_since.is_none() { Duration::ZERO } else { service.waited + elapsed };
         }
@@ -97,9 +102,6 @@ impl Unregistered {
                     let (name, owner, waited) = (quote(name.as_bytes()), copy_name(copy), seconds(service.waited));
                     let text = format!("the service {name} of {owner} {problem} for {waited} without faults");
                     return Err(RuleName::Unregistered.violated(Some(copy), None, text));
-                }
-                None if !service.has_passed && late > FIRST_PASS => {
-                    notes.insert("A service that the program registered did not pass its health check.".to_owned());
                 }
                 _ => {}
             }

@@ -44,6 +44,8 @@ struct State {
     told: BTreeMap<usize, (u64, Duration)>,
     /// The items that the view must keep, each with the time since which it has been missing.
     established: BTreeMap<usize, Option<Duration>>,
+    /// The index of each key's last change that the view lagged behind, and whether the view has caught up with it.
+    followed: BTreeMap<usize, (u64, bool)>,
     /// The time since which the view has been wrong.
     wrong_since: Option<Duration>,
 }
@@ -56,12 +58,20 @@ pub(super) struct Views {
     filters: BTreeMap<String, bool>,
     /// The keys whose last value came from the program and not from the test.
     overwritten: BTreeSet<usize>,
+    /// Whether only lock holders showed any item before the first fault. `None` until a copy shows one.
+    only_holders: Option<bool>,
 }
 
 impl Views {
     pub(super) fn new(copies: usize, settings: &Settings) -> Self {
         let copies = vec![State::default(); if settings.has_view { copies } else { 0 }];
-        Self { settings: settings.clone(), copies, filters: BTreeMap::new(), overwritten: BTreeSet::new() }
+        Self {
+            settings: settings.clone(),
+            copies,
+            filters: BTreeMap::new(),
+            overwritten: BTreeSet::new(),
+            only_holders: None,
+        }
     }
 
     /// Stores a copy's view. Returns a description if the view has different items than before.
@@ -80,6 +90,9 @@ impl Views {
                 (_, names) => format!("shows {names}"),
             }
         });
+        if shown.contains(&Shown::Present) && (facts.faults == 0 || self.only_holders.is_none()) {
+            *self.only_holders.get_or_insert(true) &= facts.is_holder(copy) || facts.copies[copy].acted_at.is_some();
+        }
         state.shown = shown;
         state.sample = Some(sample);
         description
@@ -128,6 +141,15 @@ impl Views {
         }
     }
 
+    /// Returns whether only the leader of this program has a view. It may drop that view whenever it steps down.
+    pub(super) fn is_leader_only(&self, facts: &Facts) -> bool {
+        self.only_holders == Some(true) && !facts.is_job
+    }
+
+    fn is_expected(&self, facts: &Facts, copy: usize) -> bool {
+        facts.is_job || facts.copies[copy].is_running && (facts.is_holder(copy) || !self.is_leader_only(facts))
+    }
+
     fn may_show_failing(&self, item: &Item) -> bool {
         !self.settings.is_view_healthy && self.filters.get(&item.name) != Some(&true)
     }
@@ -145,8 +167,16 @@ impl Views {
 
     /// Returns a copy whose view is not up to date, and the item that it is wrong about.
     pub(super) fn laggard(&self, facts: &Facts) -> Option<(usize, usize)> {
-        let mut copies = (0..self.copies.len()).filter(|copy| facts.is_job || facts.copies[*copy].is_running);
+        let mut copies = (0..self.copies.len()).filter(|copy| self.is_expected(facts, *copy));
         copies.find_map(|copy| Some((copy, self.mistake(facts, copy)?)))
+    }
+
+    /// Returns a copy and a key for which the view contains all values at once, and so could never be wrong.
+    pub(super) fn blind_spot<'f>(&self, facts: &'f Facts) -> Option<(usize, &'f Item)> {
+        self.copies.iter().enumerate().find_map(|(copy, state)| {
+            let (view, mut keys) = (state.text()?, facts.items.iter().filter(|item| item.health().is_none()));
+            Some((copy, keys.find(|key| key.values().iter().all(|value| has_word(view, value)))?))
+        })
     }
 
     /// Describes a copy's mistake about an item. `when` is inserted after the first clause.
@@ -165,7 +195,7 @@ impl Views {
                 )
             }
             Some(Err(why)) => format!("{name} had no view {when}: {why}"),
-            None if self.settings.view_line.is_some() => format!("{name} had printed no line for --view-line {when}"),
+            None if self.settings.view_line.is_some() => format!("no line of {name} matched --view-line {when}"),
             None => format!("{name} had no view {when}"),
         }
     }
@@ -180,14 +210,14 @@ impl Views {
         let mut verdicts = Vec::new();
         for copy in 0..self.copies.len() {
             let process = &facts.copies[copy];
-            let is_up = facts.is_job || process.is_running && process.is_ready();
+            let is_up = self.is_expected(facts, copy) && (facts.is_job || process.is_ready());
             if facts.ready_at.is_none() || !is_up || process.is_paused {
                 self.copies[copy].absent_at = facts.now;
                 self.copies[copy].established.values_mut().for_each(|since| *since = None);
                 continue;
             }
             self.add_notes(facts, &self.copies[copy], notes);
-            verdicts.extend(self.check_lost(facts, copy));
+            verdicts.extend(self.check_lost(facts, copy).filter(|_| !self.is_leader_only(facts)));
             verdicts.extend(self.check_stale(facts, copy));
         }
         verdicts
@@ -205,11 +235,14 @@ impl Views {
                     notes.insert(FAILING_NOTE.to_owned());
                 }
                 Content::Values(values) if facts.ready_at == Some(facts.now) => {
-                    let early =
-                        values.iter().find(|it| **it != values[0] && has_word(state.text().unwrap_or_default(), it));
-                    notes.extend(early.map(|value| {
+                    let others = facts.items.iter().map(Item::values).filter(|others| others != values);
+                    let is_ambiguous = |value: &&String| {
+                        **value != values[0] && has_word(state.text().unwrap_or_default(), value)
+                            || others.clone().flatten().any(|other| has_word(other, value))
+                    };
+                    notes.extend(values.iter().find(is_ambiguous).map(|value| {
                         let (key, value) = (quote(item.name.as_bytes()), quote(value.as_bytes()));
-                        format!("The view contained {value} before {key} had that value, which can hide a missed change. Choose another value.")
+                        format!("The value {value} of {key} also occurs elsewhere in the view, which can hide a bug.")
                     }));
                 }
                 _ => {}
@@ -224,10 +257,17 @@ impl Views {
         let is_steady = (facts.faults == 0 || facts.calm_since.is_some())
             && (facts.is_job || process.starts == 1 || !process.is_recent(process.first_request, WARM_UP));
         for (number, (item, shown)) in facts.items.iter().zip(&state.shown).enumerate() {
+            let has_followed = state.followed.get(&number).filter(|(index, _)| *index == item.index).map(|it| it.1);
+            match (shown, has_followed) {
+                (Shown::Outdated, None) => drop(state.followed.insert(number, (item.index, false))),
+                (Shown::Present, Some(false)) if is_steady => drop(state.followed.insert(number, (item.index, true))),
+                _ => {}
+            }
+            let has_reverted = *shown == Shown::Outdated && has_followed == Some(true) && facts.calm_since.is_none();
             if item.health().is_some_and(|health| health != Health::Passing) || self.overwritten.contains(&number) {
                 state.established.remove(&number);
             } else if let Some(since) = state.established.get_mut(&number) {
-                *since = (has_view && *shown == Shown::Absent).then(|| since.unwrap_or(facts.now));
+                *since = (has_view && (*shown == Shown::Absent || has_reverted)).then(|| since.unwrap_or(facts.now));
             } else if is_steady && *shown == Shown::Present {
                 state.established.insert(number, None);
             }

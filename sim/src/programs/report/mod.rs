@@ -73,6 +73,7 @@ impl RunSummary {
 impl fmt::Display for RunSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let result = match &self.verdict {
+            None if self.faults.is_empty() => "ended".to_owned(),
             None => "passed".to_owned(),
             Some(Verdict::Violated(violation)) => format!("violated {}", violation.rule.name()),
             Some(Verdict::Untestable { .. }) => "could not test the program".to_owned(),
@@ -220,7 +221,7 @@ fn passed(summary: &Summary) -> String {
     let mut text = format!("PASSED: {runs} with {faults} in {}\n{kinds}", seconds(summary.elapsed));
     let takeovers: usize = summary.runs.iter().map(|run| run.takeovers).sum();
     text.extend((takeovers > 0).then(|| format!("Takeovers: {takeovers}\n")));
-    for (title, rules) in [("Checked", summary.rules(true)), ("Not checked", summary.rules(false))] {
+    for (title, rules) in [("Checked", summary.rules(true)), ("Nothing to check", summary.rules(false))] {
         text.extend((!rules.is_empty()).then(|| format!("{title}: {}\n", rules.join(", "))));
     }
     text

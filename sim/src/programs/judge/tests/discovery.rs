@@ -115,3 +115,49 @@ fn silent_watch_must_time_out_after_its_wait() {
         assert_eq!(scene.broken(), broken);
     }
 }
+
+impl Scene {
+    fn set_key(&mut self, number: usize, values: [&str; 2], index: u64) {
+        let content = Content::Values(values.map(str::to_owned).into());
+        self.0.handle_item(number, Item { name: number.to_string(), content, index });
+    }
+}
+
+#[test]
+fn each_key_must_follow_and_must_not_fall_back_during_a_fault() {
+    for (before, during, broken) in [
+        ("off off", "off off", None),
+        ("off on", "off on", Some(RuleName::StaleView)),
+        ("off off", "on on", Some(RuleName::LostView)),
+    ] {
+        let mut scene = Scene::started(1, None, Settings { has_view: true, ..Settings::default() });
+        for (index, values) in [(1, ["on", "off"]), (2, ["off", "on"])] {
+            (0..2).for_each(|key| scene.set_key(key, values, index));
+            scene.show("on on", 3);
+        }
+        scene.show(before, 70);
+        scene.0.handle_view(0, Sample { text: Ok(during.to_owned()), taken: None });
+        (0..2).for_each(|_| scene.0.advance(scene.0.facts.now + Duration::from_secs(1), true));
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn view_with_all_values_is_untestable() {
+    let mut scene = Scene::started(1, None, Settings { has_view: true, ..Settings::default() });
+    scene.set_key(0, ["on", "off"], 1);
+    scene.show("on off", 1);
+    assert!(matches!(scene.0.verdict, Some(Verdict::Untestable { .. })));
+}
+
+#[test]
+fn standby_needs_no_view_until_it_leads() {
+    let mut scene = Scene::started(2, None, Settings { has_view: true, ..Settings::default() });
+    scene.set_key(0, ["on", "off"], 1);
+    scene.acquire(0);
+    scene.show("on", 100);
+    assert_eq!((scene.broken(), scene.0.is_settled()), (None, true));
+    scene.take_over();
+    scene.show("", 70);
+    assert_eq!(scene.broken(), Some(RuleName::StaleView));
+}
