@@ -299,7 +299,7 @@ impl<'a> Run<'a> {
             Input::Arrival(arrival) if is_served(arrival.port) => self.proxy.accept(&mut self.parts, *arrival),
             Input::Query(query) if is_served(query.port) => self.lookups.accept(&mut self.parts, *query),
             Input::Activity(slot, number, activity) if self.processes.record(slot, number, &activity, facts.now)? => {
-                self.handle_activity(slot, activity)
+                self.handle_activity(slot, activity);
             }
             _ => {}
         }

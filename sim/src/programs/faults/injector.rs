@@ -157,13 +157,13 @@ impl Injector {
         let targets = fault.on.is_none().then(|| self.targets(&fault, facts, cluster, None)).flatten();
         let wait = if is_drawn && (targets.is_none() || is_idle) { DRAWN_WAIT } else { self.request_wait };
         let is_late = now >= awaited_since + fault.after + wait;
-        if let Some(targets) = targets {
-            if !awaits_request(&fault) || is_exposed(fault.action, &targets.0, facts) || is_late && !is_drawn {
-                return self.begin(&fault, targets, "", facts);
-            }
-        }
-        if is_late {
-            self.skip(elapsed);
+        let may_begin = |copies: &[usize]| {
+            !awaits_request(&fault) || is_exposed(fault.action, copies, facts) || is_late && !is_drawn
+        };
+        match targets {
+            Some(targets) if may_begin(&targets.0) => self.begin(&fault, targets, "", facts),
+            _ if is_late => self.skip(elapsed),
+            _ => {}
         }
     }
 
@@ -173,8 +173,8 @@ impl Injector {
             || route != Route::DefaultRead && facts.running().any(|copy| facts.copies[copy].open_watches > 0)
     }
 
-    /// Skips the next fault. A generated plan starts over if no fault has applied yet, because a slow program may still send
-    /// a suitable request.
+    /// Skips the next fault. A generated plan starts over if no fault has applied yet, because a slow program may
+    /// still send a suitable request.
     fn skip(&mut self, elapsed: Duration) {
         let fault = &mut self.plan.faults[self.next];
         // If the holder neither reads nor writes, pause it anyway without a trigger.

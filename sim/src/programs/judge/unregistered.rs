@@ -126,7 +126,7 @@ impl Rule for Unregistered {
                 match &request.scope {
                     Scope::Deregister(id) => services.retain(|_, service| service.id != *id),
                     Scope::Register { name, .. } => {
-                        services.get_mut(name).into_iter().for_each(|it| it.is_lost = false)
+                        services.get_mut(name).into_iter().for_each(|it| it.is_lost = false);
                     }
                     _ => {}
                 }

@@ -185,6 +185,9 @@ impl Views {
         let problem = match item.health() {
             Some(Health::Removed) => "still showed the removed instance",
             Some(Health::Failing) => "still showed the failing instance",
+            None if facts.items.iter().filter(|it| it.values() == item.values()).count() > 1 => {
+                "lacked the value of one of several keys that equal"
+            }
             _ => "lacked",
         };
         match self.copies[copy].sample.as_ref().map(|sample| &sample.text) {
