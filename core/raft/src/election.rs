@@ -9,6 +9,8 @@
 //!   that has stepped down.
 //! - The election timer starts when a server's vote is durable, and **backs off** after each undecided election, so
 //!   that slow disks only delay the result. The vote block, and with it the lease, never grows.
+//! - A follower whose connection to the leader is reset **campaigns early**: as soon as its vote block ends, in the order
+//!   of the voters' IDs. A reset does not prove that the leader is dead, so the vote block never shrinks.
 //! - A leader **steps down** if it receives no replies from a majority for one election timeout (check-quorum, thesis
 //!   6.2).
 
@@ -22,12 +24,36 @@ use super::read::ReadIndexRounds;
 use super::{Configuration, Event, Leader, Payload, Raft, Role, StepDown, quorum};
 use lictor_base::bounds;
 use lictor_base::id::{PeerId, Term};
-use lictor_base::time::Instant;
+use lictor_base::time::{Duration, Instant};
 
 /// The number of times that the election timeout can double.
 const MAX_BACKOFF_STEPS: u32 = 4;
 
+/// The number of early campaigns after a reset. The first can fail, because the voters' blocks end at different times.
+const EARLY_CAMPAIGNS: u8 = 3;
+
 impl Raft {
+    /// Reports evidence that the leader has died, such as a connection reset. Unless the leader is heard from again, this
+    /// server campaigns as soon as voters may elect another one. A false report is harmless.
+    pub fn suspect_leader(&mut self, now: Instant) {
+        self.now = self.now.max(now);
+        self.suspected_until = self.now + self.config.heartbeat_interval;
+        self.arm_early_election();
+    }
+
+    fn arm_early_election(&mut self) {
+        let Some(leader) = self.leader.filter(|leader| *leader != self.id) else { return };
+        let earlier = self.membership.latest().voters().filter(|id| *id != leader && *id < self.id).count();
+        let due = self.votes_blocked_until + self.config.heartbeat_interval / 10 + self.turns(earlier);
+        self.election_deadline = self.election_deadline.min(due);
+        self.early_campaigns = EARLY_CAMPAIGNS;
+    }
+
+    /// Returns the time that `count` servers need to campaign one after another.
+    fn turns(&self, count: usize) -> Duration {
+        self.config.heartbeat_interval / 2 * u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
     /// Compares a message's term with the current term, and adopts it if it is higher. Returns whether the message
     /// should be processed.
     pub(super) fn accept_term(&mut self, from: PeerId, message: &Message) -> bool {
@@ -106,6 +132,9 @@ impl Raft {
         self.last_contact = self.now;
         self.votes_blocked_until = self.now + self.config.election_timeout;
         self.arm_election();
+        if self.now < self.suspected_until {
+            self.arm_early_election();
+        }
         true
     }
 
@@ -119,6 +148,7 @@ impl Raft {
 
     /// Resets the election deadline to a randomized timeout (thesis 3.4).
     pub(super) fn arm_election(&mut self) {
+        self.early_campaigns = 0;
         let timeout = self.config.election_timeout;
         self.election_wait = self.rng.duration(timeout, timeout + self.config.election_spread);
         self.election_deadline = self.now + self.election_wait;
@@ -188,7 +218,13 @@ impl Raft {
 
     /// Handles an election timeout by starting a pre-vote (thesis 9.6).
     pub(super) fn campaign(&mut self) {
+        let early = self.early_campaigns;
         self.arm_election();
+        if early > 1 {
+            lictor_base::reached!("a follower campaigns early after a connection reset");
+            self.early_campaigns = early - 1;
+            self.election_deadline = self.now + self.turns(self.membership.latest().voter_count().max(1));
+        }
         self.set_leader(None);
         if !self.may_lead() || self.is_vote_pending() {
             return;
@@ -246,6 +282,10 @@ impl Raft {
         let may_grant = !self.is_vote_blocked() && last.is_up_to_date_with(self.log.last());
         // A new term would void the election for which this server is still writing its vote.
         let granted = may_grant && !self.is_vote_pending() && !self.chooses_rarely(8);
+        if granted && self.early_campaigns > 0 {
+            // Give the candidate time to write its vote, which may take longer than one turn.
+            self.election_deadline = self.election_deadline.max(self.now + self.config.election_timeout / 2);
+        }
         let reply_term = if granted { term } else { self.term };
         self.outbox.push_back((from, Message { term: reply_term, kind: MessageKind::PreVoteReply { granted } }));
     }

@@ -266,6 +266,10 @@ pub struct Raft {
     first_commit: Index,
     /// The number of elections in which this server has voted since it last knew a leader.
     undecided_elections: u32,
+    /// The number of campaigns that may still start early, because the leader is suspected to be dead.
+    early_campaigns: u8,
+    /// The time until which a message from the suspected leader may have been sent before its death.
+    suspected_until: Instant,
     /// The election deadline. This server starts an election at this time, unless it hears from a leader first. A
     /// leader does not use this field.
     election_deadline: Instant,
@@ -371,6 +375,8 @@ impl Raft {
             leader_commit: Index(0),
             first_commit: Index(0),
             undecided_elections: 0,
+            early_campaigns: 0,
+            suspected_until: Instant::ZERO,
             election_deadline: now,
             election_wait: Duration::ZERO,
             last_contact: now,
