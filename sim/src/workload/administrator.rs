@@ -122,7 +122,10 @@ impl Administrator {
     }
 
     fn check_response(&mut self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
-        let is_server = |address: &SocketAddr| host_at(*address).is_some_and(|host| host < world.plan.servers());
+        let is_server = |address: &SocketAddr| {
+            // After an exchange of addresses, a server can have the first address of a client agent.
+            host_at(*address).is_some_and(|host| host < world.plan.servers() || world.mistakes.has_begun)
+        };
         let own = &world.hosts[call.host].config.datacenter;
         self.counts.changes += u64::from(self.done.is_some());
         let is_empty = matches!(response, Response::LocalChecks(all) if all.is_empty())
