@@ -24,6 +24,8 @@
 //!   and the [attribution](crate::api::audit::Attribution) of audited calls. The leader also shares the fetched keys of
 //!   auth methods through the log.
 //!   Key history ages on the expiry clock, and a reply reports if a deletion has discarded history.
+//!   Forwarded writes have IDs, under which log entries and snapshots record their results. Agents probe their servers
+//!   instead of resending calls, and large replies travel in chunks.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see

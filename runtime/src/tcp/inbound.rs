@@ -15,7 +15,7 @@ use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::protocol::Protocol;
-use lictor_core::rpc::{Body, Envelope};
+use lictor_core::rpc::Envelope;
 use lictor_core::wire::{Content, Malformed};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -318,8 +318,8 @@ impl Connection {
                         if self.is_on_trial() && (is_from_servers(&envelope.body) || port.is_server(envelope.from)) {
                             self.is_on_trial.store(false, Ordering::Relaxed);
                         }
-                        if let Body::Forward(forward) = &envelope.body {
-                            origin.get_or_init(|| forward.origin);
+                        if let Some(run) = packet.caller_run() {
+                            origin.get_or_init(|| run);
                         }
                         let is_claimed = claim.as_ref().is_some_and(|claim: &Claim| claim.address == envelope.address);
                         if !is_claimed && is_request(&envelope.body) && !self.is_on_trial() {
@@ -359,6 +359,7 @@ mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     use lictor_core::id::{CallId, PeerId};
+    use lictor_core::rpc::Body;
     use lictor_core::wire;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpSocket;

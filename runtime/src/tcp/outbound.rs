@@ -163,7 +163,7 @@ impl Peers {
             let to = self.destination_for_long(to);
             return self.send_long(to, packet);
         }
-        let (bulk, call) = (is_bulk(&envelope.body), envelope.body.unrepeatable_call());
+        let (bulk, call) = (is_bulk(&envelope.body) || packet.has_low_priority(), envelope.body.unrepeatable_call());
         let Some(mut frame) = encode(address, &packet) else { return };
         if let Some(queue) = self.open_queue(&to, envelope) {
             match queue.push_with_call(frame, bulk, call) {
@@ -178,7 +178,9 @@ impl Peers {
         }
     }
 
-    /// Chooses the connection for a long reply. Such replies normally use a second connection to the peer. If too few
+    /// Chooses the connection for a long reply to an agent before protocol 11, which cannot receive chunks.
+    ///
+    /// Such replies normally use a second connection to the peer. If too few
     /// connections are available, falls back to `shared`, which is the peer's regular connection.
     fn destination_for_long(&mut self, shared: Destination) -> Destination {
         let own = Destination { is_for_long: true, ..shared.clone() };

@@ -113,6 +113,11 @@ impl Cluster {
         self.world.net.set_latency(latency.start, latency.end.saturating_sub(latency.start));
     }
 
+    /// Limits the messages to a host, except gossip, to this many bytes per second. `None` removes the limit.
+    pub fn limit_bandwidth(&mut self, host: u64, bytes_per_s: Option<u64>) {
+        self.world.net.throttle(index(host), bytes_per_s);
+    }
+
     /// Sets the percentage of packets that are lost.
     pub fn set_packet_loss(&mut self, percent: u32) {
         self.change_lossy(|lossy| lossy.loss_ppm = ppm(percent));

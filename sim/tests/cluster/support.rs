@@ -28,6 +28,16 @@ pub(crate) fn put(key: &'static str, value: &'static str) -> kv::Request {
     kv::Request::Put { key: key.into(), value: value.into(), flags: 0, mode: kv::PutMode::Set }
 }
 
+/// Returns a write that succeeds only the first time that it is applied.
+pub(crate) fn create(number: usize) -> kv::Request {
+    kv::Request::Put {
+        key: format!("new/{number}").into(),
+        value: "x".into(),
+        flags: 0,
+        mode: kv::PutMode::Cas(Index(0)),
+    }
+}
+
 pub(crate) fn get(key: &'static str, consistency: Consistency) -> kv::Request {
     kv::Request::Get { key: key.into(), read: ReadOptions { consistency, ..ReadOptions::default() } }
 }

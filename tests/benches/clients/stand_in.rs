@@ -1,8 +1,8 @@
 //! A lightweight stand-in for a client agent. In each round, it forwards one blocking query and one write to the
 //! leader.
 //!
-//! The stand-in sends the same messages as a real agent, at the same intervals. See `agent/membership/router.rs` and
-//! `agent/serving/retry.rs` in the engine. The stand-in does not gossip, so it never learns that a server has failed.
+//! The stand-in sends the same messages as an agent of protocol 10, at the same intervals. It does not gossip, so it
+//! never learns that a server has failed.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -277,7 +277,7 @@ impl StandIn {
     fn send(&self, to: PeerId, body: Body) {
         let at = self.network.servers.iter().position(|server| server.id == to).expect("a known server");
         let (from, cluster) = (PeerId::numbered(u64::from(self.number) + 1), wire::cluster_tag("dc1"));
-        let (knows, reads) = (Protocol::NEWEST, Protocol::NEWEST);
+        let (knows, reads) = (Protocol::V10, Protocol::V10);
         let envelope = Envelope { from, to, address: self.address, cluster, body, knows, reads };
         let _ = self.links[at].send(wire::encode_frame(&envelope).into());
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Agent;
-use super::calls::{Caller, resend};
+use super::calls::{Caller, OpenCall, Stage};
 use super::journal::Journal;
 use super::raft_view::RaftView;
 use crate::agent::services::events;
@@ -11,12 +11,13 @@ use crate::api::history::Answer;
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
-use crate::peers::packet::Audit;
-use crate::peers::rpc::{Body, ForwardOutcome};
+use crate::peers::link::WriteNote;
+use crate::peers::packet::{Audit, Notes};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
 use crate::state::store::kv::Sweeping;
+use crate::state::store::results::Annotation;
 use crate::state::store::{Command, StoreChange, acl};
 use crate::time::Duration;
 
@@ -71,6 +72,7 @@ impl Agent {
         self.publish();
         self.storage.discard_obsolete_stores(&mut self.cx);
         self.send_replies();
+        self.answer_probes();
         // Send this notice after the replies, because the driver stops the agent when it receives the notice.
         self.membership.notify_left(&mut self.cx);
         self.flush_raft(ready.write);
@@ -94,6 +96,7 @@ impl Agent {
             self.leadership.become_leader(&self.cx, needed(unapplied).max(needed_by_id));
         } else {
             self.leadership.become_follower();
+            self.calls.settling.clear();
         }
         self.led_since = self.cx.now;
         if known.leader.is_some() {
@@ -117,18 +120,24 @@ impl Agent {
             self.storage.snapshots.note_applied(entry.size());
             let reply = self.apply(&entry);
             let has_discarded = self.warn_of_discarded_history();
+            if let Payload::Command(bytes) = &entry.payload
+                && let Some((annotation, _)) = Annotation::split(bytes)
+            {
+                self.record_result(entry.index, annotation, &reply, has_discarded);
+            }
             for (term, ticket) in self.calls.proposed_at(entry.index) {
                 if term == entry.term {
-                    let mut reply = self.redact(ticket, reply.clone());
-                    if has_discarded {
-                        reply = reply.map(|response| self.report_discarded_history(ticket, response));
-                    }
-                    self.calls.reply(ticket, reply);
+                    self.answer_applied(ticket, reply.clone(), has_discarded);
                 } else {
                     // Another leader's entry replaced the proposal, so the write never took effect and can be retried.
                     lictor_base::reached!("another leader's entry replaces a proposal");
                     self.restart(ticket);
                 }
+            }
+            if matches!(entry.payload, Payload::Noop) {
+                // No entry of an earlier term can follow this one.
+                let is_void = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if at.term < entry.term);
+                self.calls.in_stage(is_void).into_iter().for_each(|ticket| self.restart(ticket));
             }
         }
         self.advance_caught_up();
@@ -224,7 +233,7 @@ impl Agent {
     }
 
     fn send_replies(&mut self) {
-        for (caller, reply) in self.calls.take_replies() {
+        for (caller, reply, verdict) in self.calls.take_replies() {
             self.access.report_refusal(&mut self.cx, &reply);
             let attribution = if self.calls.audited.is_empty() { None } else { self.calls.audited.remove(&caller) };
             if let (Some(attribution), Caller::Client(id)) = (attribution, caller) {
@@ -237,13 +246,10 @@ impl Agent {
                 Caller::Internal(id) => {
                     self.calls.internal.handle_reply(id, Answer::write_response(&reply).map_or(reply, Ok));
                 }
-                Caller::Peer { peer, address, origin, id, knows, .. } => {
-                    let outcome = ForwardOutcome::Reply(resend::fit(reply, knows));
-                    let position = self.cx.output_position();
-                    self.cx.reply_to(peer, address, knows, Body::ForwardReply { id, origin, outcome });
-                    if let Some(attribution) = attribution {
-                        self.cx.add_audit(position, Audit::Decided(attribution));
-                    }
+                Caller::Peer { .. } => {
+                    let notes =
+                        Notes { audit: attribution.map(Audit::Decided), write: verdict.map(WriteNote::Verdict) };
+                    self.send_reply(caller, reply, notes);
                 }
             }
         }

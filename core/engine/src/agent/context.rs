@@ -19,7 +19,7 @@ use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
 use crate::id::{CallId, Index, PeerId};
 use crate::identity;
 use crate::io::{Notice, Outgoing, Output, PoolEvent};
-use crate::peers::packet::{Audit, Header, Packet};
+use crate::peers::packet::{Header, Packet};
 use crate::peers::rpc::{Body, Envelope};
 use crate::peers::wire;
 use crate::protocol::Protocol;
@@ -150,26 +150,30 @@ impl Context {
         self.outputs.push_back(Outgoing::Attribution(id, attribution));
     }
 
-    /// Returns the position of the next output, for [`add_audit`](Self::add_audit).
+    /// Returns the position of the next output, for [`amend`](Self::amend).
     pub(super) fn output_position(&self) -> usize {
         self.outputs.len()
     }
 
-    /// Adds `audit` to the messages that were queued since `position`. Their receiver must support protocol 11.
-    pub(super) fn add_audit(&mut self, position: usize, audit: Audit) {
-        let marked = |mut packet: Packet| {
-            packet.header.get_or_insert_default().audit = Some(audit);
-            Box::new(packet)
-        };
-        for outgoing in self.outputs.split_off(position) {
-            self.outputs.push_back(match outgoing {
-                Outgoing::Packet(to, packet) => Outgoing::Packet(to, marked(*packet)),
-                Outgoing::Output(Output::Message { to, envelope }) => Outgoing::Packet(to, marked(envelope.into())),
-                Outgoing::Output(Output::MessageAbroad { to, datacenter, envelope }) => {
-                    Outgoing::RemotePacket(to, datacenter, marked(envelope.into()))
+    /// Changes the headers of the messages that were queued since `position`. Their receiver must support protocol 11.
+    pub(super) fn amend(&mut self, position: usize, change: impl Fn(&mut Header)) {
+        for outgoing in self.outputs.range_mut(position..) {
+            let packet = |envelope: &mut Envelope| {
+                let body = std::mem::replace(&mut envelope.body, Body::Announce);
+                Box::new(Envelope { body, ..*envelope }.into())
+            };
+            match outgoing {
+                Outgoing::Output(Output::Message { to, envelope }) => {
+                    *outgoing = Outgoing::Packet(*to, packet(envelope));
                 }
-                other => other,
-            });
+                Outgoing::Output(Output::MessageAbroad { to, datacenter, envelope }) => {
+                    *outgoing = Outgoing::RemotePacket(*to, std::mem::take(datacenter), packet(envelope));
+                }
+                _ => {}
+            }
+            if let Outgoing::Packet(_, packet) | Outgoing::RemotePacket(_, _, packet) = outgoing {
+                change(packet.header.get_or_insert_default());
+            }
         }
     }
 

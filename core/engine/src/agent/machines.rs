@@ -25,7 +25,7 @@ impl Agent {
                 Action::Call(purpose, call) => {
                     let id = self.calls.internal.begin(purpose);
                     self.open_batch = true;
-                    self.admit(Caller::Internal(id), call, None);
+                    self.admit(Caller::Internal(id), call, None, None);
                 }
                 Action::Cancel(purpose) => self.cancel_internal_calls(|call| *call == purpose),
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
@@ -116,6 +116,7 @@ impl Agent {
             );
             return self.raft.step_aside();
         }
+        self.expire_results();
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
             self.propose_command(&command);
         }

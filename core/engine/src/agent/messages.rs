@@ -3,13 +3,16 @@
 use std::net::SocketAddr;
 
 use super::Agent;
+use super::calls::tracked::Tracked;
 use super::calls::{ANY_SERVER, Caller};
 use super::context::Origin;
 use super::raft_view::RaftView;
+use crate::api::Kind;
 use crate::id::PeerId;
 use crate::io::Notice;
-use crate::peers::packet::{Audit, Header};
-use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome};
+use crate::peers::link::{Signal, WriteNote};
+use crate::peers::packet::{Audit, Header, Notes};
+use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome, LeaderInfo};
 use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
 use crate::raft::{Change, Entry, Message, MessageKind, Payload};
@@ -32,6 +35,7 @@ impl Agent {
             return;
         }
         let Envelope { from, address, body, knows, .. } = envelope;
+        self.calls.links.note_sign_of_life(from);
         if origin == Origin::Remote {
             self.membership.note_remote_contact(self.cx.now, from);
         } else if self.cx.config.server {
@@ -39,6 +43,10 @@ impl Agent {
         } else if self.membership.router.handle_sign_of_life(self.cx.now, from) {
             self.advance_held();
         }
+        let remote = origin == Origin::Remote;
+        let caller = |origin, id| Caller::Peer { peer: from, address, origin, id, remote, knows };
+        let notes = header.map(|header| header.notes).unwrap_or_default();
+        let signal = header.and_then(|header| header.signal.as_ref());
         match body {
             // A client agent does not take part in raft or in bootstrapping.
             Body::Raft(_) | Body::Moved { .. } | Body::Bootstrap(_) | Body::LeaderQuery if !self.cx.config.server => {}
@@ -65,18 +73,18 @@ impl Agent {
                 }
             }
             Body::Forward(forward) => {
-                let remote = origin == Origin::Remote;
-                let caller =
-                    Caller::Peer { peer: from, address, origin: forward.origin, id: forward.id, remote, knows };
-                let is_audited = header.is_some_and(|header| header.audit == Some(Audit::Requested))
-                    && knows.min(self.cx.config.protocol) >= Protocol::V11;
-                self.handle_forward((from, address), caller, forward, is_audited);
+                self.handle_forward((from, address), caller(forward.origin, forward.id), forward, notes);
             }
-            Body::ForwardReply { id, origin, outcome } => {
-                if let Some(Audit::Decided(attribution)) = header.and_then(|header| header.audit) {
-                    self.handle_attribution(from, id, origin, attribution);
+            Body::ForwardReply { origin, outcome, .. } if origin != self.calls.run_id => self.discard_answer(outcome),
+            Body::ForwardReply { id, outcome, .. } => {
+                if let Some(Audit::Decided(attribution)) = notes.audit {
+                    self.handle_attribution(from, id, attribution);
                 }
-                self.handle_answer(from, id, origin, outcome);
+                let verdict = if let Some(WriteNote::Verdict(verdict)) = notes.write { Some(verdict) } else { None };
+                match signal {
+                    Some(Signal::Chunk(chunk)) => self.handle_chunk(from, id, chunk, verdict),
+                    _ => self.handle_answer(from, id, outcome, verdict),
+                }
             }
             Body::Announce => {}
             Body::NoSpace if self.raft.members().is_member(from) => self.leadership.note_no_space(self.cx.now, from),
@@ -86,24 +94,35 @@ impl Agent {
                 self.note_address(id, address, None);
             }
             Body::Moved { .. } => {}
-            Body::CancelForward { id, origin: run } => {
-                let remote = origin == Origin::Remote;
-                self.hang_up(Caller::Peer { peer: from, address, origin: run, id, remote, knows });
-            }
-            Body::LeaderQuery => self.cx.send_to(from, address, Body::LeaderReply(self.known_leader())),
-            Body::LeaderReply(leader) if !self.cx.config.server => {
-                if leader.is_some_and(|leader| leader.id == from) {
-                    self.cx.leader_protocol = Some((from, knows));
-                }
-                self.learn_leader(from, leader);
-            }
-            Body::LeaderReply(_) => {}
+            Body::CancelForward { id, origin } => self.hang_up(caller(origin, id)),
+            Body::LeaderQuery => match signal {
+                Some(Signal::Probe(probe)) => self.calls.probes.push((caller(probe.run_id, probe.up_to), *probe)),
+                Some(Signal::Pull { run_id, call, chunks }) => self.handle_pull(caller(*run_id, *call), chunks),
+                _ => self.send_status(from, address, knows, None),
+            },
+            Body::LeaderReply(leader) => self.handle_status(from, knows, leader, signal),
             Body::Bootstrap(message) => {
                 let raft = RaftView::of(&self.raft);
                 self.membership.handle_bootstrap(&mut self.cx, &raft, &mut self.rng, (from, address), message);
             }
             Body::Exec(message) => self.services.handle_exec(&self.cx, from, address, message),
         }
+    }
+
+    /// Handles a server's answer to a leader query or to a probe.
+    fn handle_status(&mut self, from: PeerId, knows: Protocol, leader: Option<LeaderInfo>, signal: Option<&Signal>) {
+        let (standing, report) = match signal {
+            Some(Signal::Status(standing, report)) => (Some(*standing), report.as_ref()),
+            _ => (None, None),
+        };
+        self.handle_report(from, report);
+        if !self.cx.config.server {
+            if leader.is_some_and(|leader| leader.id == from) {
+                self.cx.leader_protocol = Some((from, knows));
+            }
+            self.learn_leader(from, leader, standing);
+        }
+        self.handle_standing(from, leader.is_some(), standing);
     }
 
     /// Truncates the entries of an incoming append message to those that fit on the disk. Returns whether all of them
@@ -150,7 +169,7 @@ impl Agent {
         (from, address): (PeerId, SocketAddr),
         caller: Caller,
         mut forward: Forward,
-        is_audited: bool,
+        notes: Notes,
     ) {
         // Ignore a retransmission of a call that is still open.
         if self.calls.by_caller(&caller).is_some() {
@@ -175,10 +194,12 @@ impl Agent {
             return self.cx.send_to(from, address, Body::ForwardReply { id, origin, outcome });
         }
         if is_idempotent || self.calls.seen.is_new(from, &forward, &RaftView::of(&self.raft)) {
-            if is_audited {
+            self.calls.uploads.remove(caller);
+            if notes.audit == Some(Audit::Requested) && self.cx.config.protocol >= Protocol::V11 {
                 self.calls.audited.entry(caller).or_default();
             }
-            self.admit(caller, forward.call, term);
+            let is_write = matches!(forward.call.request.kind(), Kind::Write);
+            self.admit(caller, forward.call, term, notes.write.filter(|_| is_write).and_then(Tracked::received));
         }
     }
 

@@ -292,7 +292,7 @@ impl Agent {
             input => matches!(input, Input::Call { .. }),
         };
         match input {
-            Input::Call { id, call } => self.admit(Caller::Client(id), call, None),
+            Input::Call { id, call } => self.admit(Caller::Client(id), call, None, None),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
             Input::Message(envelope) => self.handle_message(envelope, header),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),
@@ -315,7 +315,7 @@ impl Agent {
             Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
             Input::Backups(report) => self.membership.show_backups(&self.cx, report),
-            Input::ReadDone(outcome) => self.handle_read_done(outcome),
+            Input::ReadDone(outcome) => self.handle_task_done(outcome),
             Input::Timeout => {}
         }
         self.perform_actions();
@@ -336,6 +336,8 @@ impl Agent {
         self.services.handle_timeout(now);
         self.poll_membership();
         self.poll_servers();
+        self.check_links();
+        self.calls.uploads.expire(now);
         while let Some(ticket) = self.calls.pop_due(now) {
             self.handle_deadline(ticket);
         }

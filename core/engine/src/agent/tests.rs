@@ -472,7 +472,7 @@ fn unanswered_query_is_resent_indefinitely_with_capped_backoff() {
         if !server.drain().is_empty() {
             asked.push(server.now);
         }
-        server.now = server.now + Duration::from_millis(100);
+        server.now = server.now + Duration::from_millis(50);
         server.hear(2, 2, heartbeat());
         server.agent.handle_input(server.now, Input::Timeout);
     }

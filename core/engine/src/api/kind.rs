@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{ReadOptions, Request, acl, catalog, session, txn};
+use super::{ReadOptions, Request, acl, catalog, operator, session, txn};
 use crate::id::Index;
 use crate::protocol::Protocol;
 
@@ -168,6 +168,13 @@ impl Request {
     /// Returns whether the request is safe to execute twice.
     pub(crate) fn is_idempotent(&self) -> bool {
         matches!(self.kind(), Kind::Datacenters | Kind::AnyServer | Kind::Read(..) | Kind::Renewal)
+    }
+
+    /// Returns whether the request changes nothing that a repetition could disturb. Unlike
+    /// [`is_idempotent`](Self::is_idempotent), this covers the queries that agents forward like writes.
+    pub(crate) fn is_harmless(&self) -> bool {
+        self.is_idempotent()
+            || matches!(self, Self::Operator(operator::Request::AutopilotHealth) | Self::Acl(acl::Request::Replication))
     }
 
     /// Returns whether the request changes the gossip keys of all agents.

@@ -3,6 +3,7 @@
 
 pub mod keyring;
 pub(crate) mod layout;
+pub(crate) mod link;
 pub(crate) mod packet;
 pub(crate) mod pool_view;
 pub(crate) mod reply_size;

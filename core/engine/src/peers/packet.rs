@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::audit::Attribution;
 use crate::identity::{Cluster, LogIdentity};
-use crate::peers::rpc::Envelope;
+use crate::peers::link::{Probe, Signal, WriteNote};
+use crate::peers::rpc::{Body, Envelope};
 use crate::raft::Annotation;
 
 /// A message together with the data that protocol 11 adds to it. A driver routes a packet like its envelope, and
@@ -22,7 +23,15 @@ pub(crate) struct Header {
     /// The sender's log, or `None` if the sender is a client agent.
     pub(crate) log: Option<LogIdentity>,
     pub(crate) annotation: Option<Annotation>,
+    pub(crate) notes: Notes,
+    pub(crate) signal: Option<Signal>,
+}
+
+/// The additions to a forwarded call or to its reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Notes {
     pub(crate) audit: Option<Audit>,
+    pub(crate) write: Option<WriteNote>,
 }
 
 /// The addition to the messages of a call that an audit log records.
@@ -39,6 +48,27 @@ impl Packet {
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
+    }
+
+    /// Returns whether other packets should overtake this one on a busy connection. Such packets should stay in order
+    /// among themselves, or the agent takes delayed chunks of a large reply for lost ones.
+    #[must_use]
+    pub fn has_low_priority(&self) -> bool {
+        matches!(self.signal(), Some(Signal::Chunk(_) | Signal::Status(_, Some(_))))
+    }
+
+    /// Returns the sender's [run ID](crate::rpc::Forward::origin) if the packet forwards a call, or asks about one.
+    #[must_use]
+    pub fn caller_run(&self) -> Option<u64> {
+        match (&self.envelope.body, self.signal()) {
+            (Body::Forward(forward), _) => Some(forward.origin),
+            (_, Some(Signal::Probe(Probe { run_id, .. }) | Signal::Pull { run_id, .. })) => Some(*run_id),
+            _ => None,
+        }
+    }
+
+    fn signal(&self) -> Option<&Signal> {
+        self.header.as_ref()?.signal.as_ref()
     }
 }
 

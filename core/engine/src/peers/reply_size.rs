@@ -1,17 +1,23 @@
 //! The size limit of a reply to another agent.
 
 use super::wire;
-use crate::api::history::Answer;
 use crate::api::{Error, Reply, Response};
 
-/// Checks that a reply fits into one message.
+/// An upper bound on the encoded size of a KV entry in bytes, excluding its key and value.
+const OVERHEAD: usize = 96;
+
+/// Checks that a reply fits into one message, and returns its [`estimate`].
 ///
 /// # Errors
 /// Fails with [`Error::AnswerTooLarge`] if the reply is too large.
-pub(crate) fn check(reply: &Reply) -> Result<(), Error> {
-    /// An upper bound on the encoded size of a KV entry in bytes, excluding its key and value.
-    const OVERHEAD: usize = 96;
-    let size: usize = match reply {
+pub(crate) fn check(reply: &Reply) -> Result<usize, Error> {
+    let size = estimate(reply);
+    if size + OVERHEAD > wire::MAX_BODY_BYTES { Err(Error::AnswerTooLarge { size }) } else { Ok(size) }
+}
+
+/// Estimates the encoded size of a reply. Returns 0 for the kinds of reply that are always small.
+pub(crate) fn estimate(reply: &Reply) -> usize {
+    match reply {
         Ok(Response::KvEntries(read)) => {
             read.value.iter().map(|entry| entry.key.len() + entry.value.len() + OVERHEAD).sum()
         }
@@ -31,10 +37,12 @@ pub(crate) fn check(reply: &Reply) -> Result<(), Error> {
             | Response::AclRecords(_)
             | Response::Executed(_)
             | Response::Changes(_)
+            | Response::KvPage(_)
+            | Response::History(_)
+            | Response::AclChanges(_)
+            | Response::SnapshotPiece(_)
             | Response::Collected(_),
         ) => wire::size(reply),
-        Ok(Response::History(read)) if matches!(read.value, Answer::Discarded { .. }) => wire::size(reply),
         Ok(_) | Err(_) => 0,
-    };
-    if size + OVERHEAD > wire::MAX_BODY_BYTES { Err(Error::AnswerTooLarge { size }) } else { Ok(()) }
+    }
 }

@@ -1,11 +1,13 @@
-//! Work that takes too long for the agent's thread: reads of many rows, freeing their results, and building key
-//! history.
+//! Work that takes too long for the agent's thread: reads of many rows, encoding, decoding and freeing their results,
+//! and building key history.
 //!
 //! A read runs on a clone of the store, with the same functions that the agent calls for a short read. The outcome
 //! depends only on the task, so the driver may run a task on any thread and at any time.
 
 use std::any::Any;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::changes::{self, Journal, Source};
 use super::store::history::Checkpoint;
@@ -14,8 +16,8 @@ use super::view::read::{Evaluation, IfUnchanged, Reader, evaluate};
 use crate::api::changes::{Batch, Scope};
 use crate::api::refined::Refinement;
 use crate::api::{self, Error, ReadMeta, Reply, Request};
-use crate::id::Index;
-use crate::peers::reply_size;
+use crate::id::{Index, Ticket};
+use crate::peers::{layout, reply_size};
 use crate::rules::acl::Authority;
 
 /// A computation without I/O that the driver runs outside the agent's thread.
@@ -28,6 +30,8 @@ enum Work {
     Table(Box<TableRead>),
     Changes(Box<ChangesRead>),
     History(Checkpoint),
+    Encode(Box<Reply>),
+    Decode(Ticket, u64, Vec<Bytes>),
     Free(Arc<dyn Any + Send + Sync>),
 }
 
@@ -39,6 +43,19 @@ pub struct ReadOutcome(pub(crate) Box<Outcome>);
 /// The contents of a [`ReadOutcome`].
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
+    Read(Evaluated),
+    Encoded(Bytes),
+    /// The reply that a transfer has delivered, or `None` if it is invalid.
+    Decoded {
+        ticket: Ticket,
+        transfer: u64,
+        reply: Option<Reply>,
+    },
+}
+
+/// The result of a read of the store.
+#[derive(Clone, Debug)]
+pub(crate) enum Evaluated {
     /// The evaluation of a table read. The second field holds the unfiltered result if [`TableRead::others_wait`] was
     /// set.
     Table(Evaluation, Option<Arc<QueryResult>>),
@@ -77,12 +94,26 @@ impl BackgroundTask {
         Self(Work::History(checkpoint))
     }
 
+    /// Returns a task that encodes a reply for another agent.
+    pub(crate) fn encode(reply: Reply) -> Self {
+        Self(Work::Encode(Box::new(reply)))
+    }
+
+    /// Returns a task that decodes the chunks of a reply.
+    pub(crate) const fn decode(ticket: Ticket, transfer: u64, chunks: Vec<Bytes>) -> Self {
+        Self(Work::Decode(ticket, transfer, chunks))
+    }
+
     /// Runs the task. Returns the outcome, or `None` if the agent does not wait for this kind of task.
     #[must_use]
     pub fn run(self) -> Option<ReadOutcome> {
         let outcome = match self.0 {
-            Work::Table(read) => read.run(),
-            Work::Changes(read) => read.run(),
+            Work::Table(read) => Outcome::Read(read.run()),
+            Work::Changes(read) => Outcome::Read(read.run()),
+            Work::Encode(reply) => Outcome::Encoded(layout::encode_reply(&reply)),
+            Work::Decode(ticket, transfer, chunks) => {
+                Outcome::Decoded { ticket, transfer, reply: layout::decode_reply(&chunks.concat()) }
+            }
             Work::History(checkpoint) => {
                 checkpoint.build();
                 return None;
@@ -115,7 +146,7 @@ pub(crate) struct TableRead {
 }
 
 impl TableRead {
-    fn run(&self) -> Outcome {
+    fn run(&self) -> Evaluated {
         let reader = Reader { authority: &self.authority, secret: &self.secret, refinement: self.refinement.as_ref() };
         let mut fresh = None;
         let mut evaluation = evaluate(&self.store, reader, &self.request, self.meta, self.if_unchanged, |query| {
@@ -131,7 +162,7 @@ impl TableRead {
         {
             *reply = Err(error);
         }
-        Outcome::Table(evaluation, fresh)
+        Evaluated::Table(evaluation, fresh)
     }
 
     /// Applies the request's filter and the reply size limit, so that the discarded rows are freed on the background
@@ -141,7 +172,7 @@ impl TableRead {
         if let (Some(refinement), Ok(response)) = (&self.refinement, &mut *reply) {
             refinement.filter(response)?;
         }
-        if self.is_forwarded { reply_size::check(reply) } else { Ok(()) }
+        if self.is_forwarded { reply_size::check(reply).map(drop) } else { Ok(()) }
     }
 }
 
@@ -170,7 +201,7 @@ struct ChangesRead {
 }
 
 impl ChangesRead {
-    fn run(&self) -> Outcome {
+    fn run(&self) -> Evaluated {
         let source = Source {
             store: &self.store,
             journal: &self.journal,
@@ -180,6 +211,6 @@ impl ChangesRead {
             rules_changed: self.rules_changed,
             batch_bytes: self.batch_bytes,
         };
-        Outcome::Changes(changes::read(&source, self.request.position.as_ref(), true), self.meta)
+        Evaluated::Changes(changes::read(&source, self.request.position.as_ref(), true), self.meta)
     }
 }

@@ -52,29 +52,20 @@ pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
         let error = if is_write { Error::LeaderUnreachable } else { Error::ShuttingDown };
         let state = (cluster.agents[host].has_unfinished(), cluster.agents[host].shutdown_error(id));
         same!("shutdown/error", state, (is_write, error), "the state of {what}");
-        same!("forward/timeout", cluster.wait(id)?, (patience, Err(Error::LeaderUnreachable)), "the end of {what}");
+        let error = if is_write { Error::LeaderUnreachable } else { Error::NoLeader };
+        same!("forward/timeout", cluster.wait(id)?, (patience, Err(error)), "the end of {what}");
         same!("metrics/operations", cluster.operations(host), [Operation::Rpc, Operation::RpcFailed], "{what}");
         let (times, servers) =
             (attempts(&cluster, host, start), cluster.forwards().map(|(sent, _)| sent.to).collect::<Vec<_>>());
         let has_changed = cluster.agents[leader].store().kv_changed() != before;
         same!("forward/effect", has_changed, is_write && loses_reply, "whether {what} changed a key");
-        same!(
-            "forward/cancel",
-            cancellations(&cluster),
-            if is_stale { times.len() } else { 1 },
-            "cancellations of {what}"
-        );
+        same!("forward/cancel", cancellations(&cluster), 1, "cancellations of {what}");
         if is_write {
             same!("forward/write-sent-once", times, [Duration::ZERO], "the attempts of {what}");
-        } else if is_stale {
-            same!("forward/resend", times, schedule(millis(500), millis(500), patience), "the attempts of {what}");
-            let rotates = servers.windows(3).all(|next| next[0] != next[1] && next[0] != next[2]);
-            require!(rotates, "forward/next-server", "{what} went to the servers {servers:?}");
-        } else if host == follower {
-            same!("forward/resend", times, schedule(millis(500), millis(4_000), patience), "the attempts of {what}");
         } else {
-            // A client agent first asks the servers for the leader, and resends one heartbeat interval later.
-            same!("forward/resend", times.get(1), Some(&millis(600)), "the second attempt of {what}");
+            let stays = servers.iter().all(|server| *server == servers[0]);
+            require!(stays, "forward/next-server", "{what} left a server that answers probes: {servers:?}");
+            same!("forward/resend", times, schedule(millis(500), millis(4_000), patience), "the attempts of {what}");
         }
     }
 

@@ -119,8 +119,8 @@ pub(super) fn silent_server(rng: &mut Rng) -> CheckOutcome {
     cluster.sent.clear();
     let start = cluster.now;
     cluster.send(2, Call::new(blocking(get("k", stale()), index, None)));
-    // The timeouts are due after 0.5 s, 1.5 s and 3.5 s. Any reply shows that the server is alive.
-    let (healthy, switch) = [(0, 1_500), (600, 3_500)][rng.below(2) as usize];
+    // The query moves 1 s after the first unanswered probe, which follows the last read by 0.25 s.
+    let (healthy, switch) = [(0, 1_250), (600, 1_850)][rng.below(2) as usize];
     cluster.run(millis(healthy));
     cluster.must(2, get("k", stale()))?;
     let server = cluster.forwards().next().map(|(sent, _)| sent.to);

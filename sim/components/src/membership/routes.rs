@@ -159,6 +159,7 @@ pub(super) fn relays(rng: &mut Rng) -> CheckOutcome {
     let (mut cluster, leader, relay) = (start(peers::client(US), &SERVERS, rng), Some((10, 5)), Some((11, 0)));
     report(&mut cluster, 10, leader);
     for (responsive, expected) in [(10, leader), (11, None)] {
+        cluster.message(10, Body::Announce);
         let id = cluster.send(US, read(Consistency::Default));
         cluster.run(millis(499));
         cluster.message(responsive, Body::Announce);

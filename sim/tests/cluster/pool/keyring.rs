@@ -320,8 +320,9 @@ fn assert_succeeds(cluster: &mut Cluster, call: CallId) {
 }
 
 #[test]
-fn change_that_is_resent_while_it_runs_is_not_started_again() {
+fn slow_change_is_sent_once_and_runs_once_despite_duplicates() {
     let mut cluster = start_single_server(9);
+    cluster.set_packet_duplication(100);
     cluster.record_messages();
     let call = cluster.call(2, Request::Use(NEW.to_owned()));
     // By this point the server has confirmed its run ID. The change then waits for agent 2, which does not answer the
@@ -344,7 +345,7 @@ fn change_that_is_resent_while_it_runs_is_not_started_again() {
             _ => {}
         }
     }
-    assert!(copies.len() >= 2, "the change was not resent");
+    assert_eq!(copies.len(), 1);
 }
 
 #[test]

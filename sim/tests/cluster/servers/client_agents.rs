@@ -10,9 +10,9 @@ use lictor_sim::cluster::{address, client, peer_id};
 
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, value};
 
-const ME: u64 = 9;
+pub(super) const ME: u64 = 9;
 
-fn with_client(seed: u64) -> Cluster {
+pub(super) fn with_client(seed: u64) -> Cluster {
     let mut cluster = three_servers(seed);
     cluster.start(client(ME));
     cluster.join(ME, 1);

@@ -9,6 +9,7 @@ mod client_agents;
 mod commits;
 mod exec;
 mod expiry;
+mod failover;
 mod filters;
 mod full_disks;
 mod guarded;

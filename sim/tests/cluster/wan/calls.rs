@@ -15,7 +15,7 @@ use lictor_sim::cluster::{address, peer_id};
 use uuid::Uuid;
 
 use super::joined_datacenters;
-use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
+use crate::support::{ClusterExt as _, DONE, SECOND, create, get, put, value};
 
 #[test]
 fn calls_reach_their_target_datacenter() {
@@ -46,6 +46,40 @@ fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
         }
         (1..=4).for_each(|at| assert_eq!(cluster.ask_in(at, "dc2", put("k", "2")), DONE, "seed {seed}, at {at}"));
     }
+}
+
+#[test]
+fn writes_in_flight_succeed_once_whichever_server_is_killed() {
+    let mut cluster = joined_datacenters(1, |_| {});
+    for (round, victim) in [1, 2, 3, 11, 12, 13].into_iter().enumerate() {
+        cluster.run(SECOND * 3);
+        let mut calls = Vec::new();
+        for n in 0..40 {
+            calls.push(cluster.call_in([4, victim % 3 + 1][n % 2], "dc2", create(round * 100 + n)));
+            cluster.run(SECOND / 1000);
+        }
+        cluster.kill(victim);
+        calls.into_iter().for_each(|call| assert_eq!(cluster.wait_for_reply(call), DONE, "{victim}"));
+        cluster.power_on(victim);
+    }
+}
+
+#[test]
+fn calls_leave_a_remote_server_that_has_lost_its_leader() {
+    let mut cluster = joined_datacenters(1, |_| {});
+    assert_eq!(cluster.put_at(14, "k", "1"), DONE);
+    let read = ReadOptions { index: cluster.agent(11).raft().log().last().index.next(), ..ReadOptions::default() };
+    cluster.record_messages();
+    let waiting = cluster.call_in(1, "dc2", kv::Request::Get { key: "k".into(), read });
+    cluster.run(SECOND);
+    let sent = cluster.take_messages();
+    let is_used = |n: &u64| sent.iter().any(|(_, it)| (it.from, it.to) == (peer_id(1), peer_id(*n)));
+    let (used, others): (Vec<u64>, Vec<u64>) = (11..=13).partition(is_used);
+    cluster.partition(&used, &others);
+    assert_eq!(cluster.ask_in(1, "dc2", create(1)), DONE);
+    assert_eq!(cluster.put_at(others[0], "k", "2"), DONE);
+    cluster.run(SECOND);
+    assert_eq!(value(&cluster.take_reply(waiting).unwrap().1).as_deref(), Some("2"));
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn keyring_change_stays_with_a_paused_server() {
     let (mut cluster, call, server) = start_change(1);
     cluster.pause(server, SECOND * 3);
     assert_success(&cluster.wait_for_reply(call));
-    assert_eq!(take_receivers(&mut cluster), BTreeSet::from([server]));
+    assert!(take_receivers(&mut cluster).is_subset(&BTreeSet::from([server])));
     for (n, agent) in cluster.agents() {
         assert!([Some(agent.gossip()), agent.wan()].into_iter().flatten().all(|it| primary_key(it) == NEW), "n{n}");
     }

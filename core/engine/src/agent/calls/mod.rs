@@ -2,12 +2,16 @@
 //!
 //! | file | subject |
 //! |---|---|
+//! | `open.rs` | an open call, its caller and its stages |
 //! | `target.rs` | where a request runs: on this agent, on any server, or on the leader |
 //! | `limits.rs` | size limits, which are checked before routing; `limits/` has the limits on rates and memory |
 //! | `write/` | the final checks before a write enters the log, and its conversion to a command |
 //! | `failover.rs` | failover of prepared queries to other datacenters |
 //! | `shared.rs` | sharing the result of an expensive read between identical requests |
-//! | `resend.rs` | the policy for unresponsive servers, and the limits on a reply |
+//! | `resend.rs` | the attempts to forward a call, and the limits on a reply |
+//! | `links.rs` | the liveness of the servers that have forwarded calls |
+//! | `transfers.rs` | large replies that travel in chunks |
+//! | `tracked.rs` | the IDs with which forwarded writes take effect exactly once |
 //! | `tokens.rs` | token resolution on agents that do not store tokens |
 //! | `token_cache.rs` | the bounded map in which `tokens.rs` caches its answers |
 //! | `replica_lag.rs` | the check that replicated policies still follow the primary datacenter |
@@ -23,6 +27,8 @@ mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
 mod limits;
+mod links;
+mod open;
 mod permissions;
 pub(super) mod replica_lag;
 pub(super) mod resend;
@@ -30,33 +36,32 @@ pub(super) mod shared;
 pub(super) mod target;
 mod token_cache;
 pub(super) mod tokens;
+pub(super) mod tracked;
+pub(super) mod transfers;
 pub(super) mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use activity::Activity;
 use dedup::Deduplication;
-use failover::Failover;
 use internal::InternalCalls;
 pub(super) use limits::check_copies;
 pub(super) use limits::memory::{Charge, SMALL_READ_BYTES};
+pub(super) use open::{Caller, OpenCall, Stage};
 use permissions::PermissionWatches;
 use resend::Attempt;
 use tokens::KnownTokens;
+use tracked::Tracked;
 
 use super::action::Served;
 use crate::api::audit::Attribution;
-use crate::api::event::Event;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, ReadOptions, Reply};
 use crate::error::Busy;
-use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term, Ticket};
-use crate::protocol::Protocol;
-use crate::raft::Position;
+use crate::id::{Index, Round, Term, Ticket};
+use crate::peers::link::{Probe, Verdict, WriteId};
 use crate::rng::Rng;
-use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::StoreChange;
 use crate::state::watch::{Interest, StreamWatch, Watches};
@@ -65,117 +70,6 @@ use crate::time::{Deadlines, Instant};
 /// The sentinel term for a forwarded call that any server may handle. Calls that need the leader carry the leader's
 /// term instead.
 pub(super) const ANY_SERVER: Term = Term(0);
-
-/// The originator of a call. The reply is sent to this caller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Caller {
-    /// A client of this agent.
-    Client(CallId),
-    /// This agent itself.
-    Internal(InternalCallId),
-    /// Another agent that forwarded the call. The reply goes to the call's source address, because the agent may be
-    /// outside the raft configuration or in another datacenter. `knows` is the newest protocol version that the
-    /// forwarding agent can read.
-    Peer { peer: PeerId, address: SocketAddr, origin: u64, id: CallId, remote: bool, knows: Protocol },
-}
-
-impl Caller {
-    /// Returns whether the caller is another agent in this datacenter.
-    ///
-    /// Such an agent must find the leader itself. If it mistakes this server for the leader, this server rejects the
-    /// call instead of forwarding it.
-    pub(super) const fn is_neighbour(self) -> bool {
-        matches!(self, Self::Peer { remote: false, .. })
-    }
-
-    /// Returns whether the caller is another agent. Such a caller has already chosen the wait time of a blocking query.
-    pub(super) const fn is_agent(self) -> bool {
-        matches!(self, Self::Peer { .. })
-    }
-
-    /// Returns whether the caller is a server in another datacenter. This server finds the leader on behalf of such a
-    /// caller, and never forwards the caller's requests to a third datacenter.
-    pub(super) const fn is_remote(self) -> bool {
-        matches!(self, Self::Peer { remote: true, .. })
-    }
-}
-
-/// The event that an open call is waiting for.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Stage {
-    /// Waiting for a leader to be known.
-    Held,
-    /// Waiting for the reply of another agent.
-    Forwarded(Attempt),
-    /// Waiting for the entry at this log position to be applied.
-    Proposed(Position),
-    /// Waiting for a quorum to confirm that this server is still the leader.
-    Confirming(Round),
-    /// Waiting for the query's result to change.
-    Blocked,
-    /// The call is waiting in the queue of expensive reads. The value is its sequence number in that queue. The agent
-    /// evaluates one queued read per batch of inputs.
-    Queued(u64),
-    /// Waiting for the store to apply this index.
-    CatchingUp(Index),
-    /// Waiting for leadership to be transferred to another server.
-    Transferring,
-    /// Waiting for the other servers to learn who the new leader is.
-    SteppingDown,
-    /// Waiting for gossip to deliver the call's user event back to this agent.
-    Firing(Box<Event>),
-    /// Waiting for the call's prepared query to be executed in other datacenters.
-    FailingOver(Box<Failover>),
-    /// Waiting for one of this agent's state machines to answer.
-    Pending,
-    /// Waiting for a server to resolve the token with this ID.
-    Authorizing(String),
-    /// Waiting for the driver to read the ACL bootstrap reset file.
-    ReadingReset,
-    /// Waiting for the keys of an auth method to be fetched.
-    FetchingKeys,
-    /// Waiting to be restarted as a read from the leader, because the first answer was too stale.
-    TooStale,
-}
-
-/// An open call.
-#[derive(Clone, Debug)]
-pub(super) struct OpenCall {
-    pub(super) caller: Caller,
-    pub(super) call: Call,
-    /// The filter and the maximum staleness, if the request specified them.
-    pub(super) refinement: Option<Box<Refinement>>,
-    pub(super) stage: Stage,
-    /// The time at which the call arrived.
-    pub(super) opened: Instant,
-    /// The time at which the call stops waiting for a leader.
-    pub(super) leader_deadline: Instant,
-    /// The deadline of a blocking query. It includes jitter and is chosen only once.
-    pub(super) block_until: Option<Instant>,
-    /// A hash of the filtered result, taken when the query blocked. It is `None` if neither the token nor a filter
-    /// hides any data.
-    pub(super) seen: Option<u64>,
-    /// Whether a blocked call must be re-evaluated regardless of the store's indexes. Set when its permissions change,
-    /// or when an event or a cached response arrives.
-    pub(super) is_outdated: bool,
-    /// The caller's permissions, if the call concerns this agent's local state.
-    pub(super) authority: Option<Authority>,
-    /// For a call that was forwarded to the leader, the term in which the sender expects the call to be handled. `None`
-    /// if the call was not forwarded, or if any server may handle it.
-    pub(super) asked_in: Option<Term>,
-    /// The index in the ACL reset file, once the file has been read for this call.
-    pub(super) reset_index: Option<Index>,
-    /// The memory that is charged for a large read until the call is closed.
-    pub(super) charge: Option<Charge>,
-}
-
-impl OpenCall {
-    /// Returns whether the call is a write that may have taken effect or may still do so.
-    pub(super) fn may_have_written(&self) -> bool {
-        let has_left = matches!(self.stage, Stage::Forwarded(Attempt { is_inquiry: false, .. }) | Stage::Proposed(_));
-        has_left && self.call.request.read_options().is_none()
-    }
-}
 
 /// A queued read that has been handed to a background task. The call stays in the queue, and the queue is paused until
 /// the task finishes.
@@ -201,6 +95,13 @@ pub(super) struct Calls {
     pub(super) run_id: u64,
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
+    pub(super) links: links::Links,
+    pub(super) uploads: transfers::Uploads,
+    /// The probes of the current batch, each with the caller of the last call that it covers.
+    pub(super) probes: Vec<(Caller, Probe)>,
+    pub(super) write_ids: tracked::WriteIds,
+    /// The writes whose settlement this leader has proposed, but not yet applied.
+    pub(super) settling: BTreeSet<WriteId>,
     pub(super) tokens: KnownTokens,
     pub(super) replica_lag: replica_lag::ReplicaLag,
     pub(super) permissions: PermissionWatches,
@@ -230,7 +131,7 @@ pub(super) struct Calls {
     last_woken: Ticket,
     /// The replies produced during the current batch of inputs. The agent publishes the updated view of its state
     /// before it sends them.
-    replies: Vec<(Caller, Reply)>,
+    replies: Vec<(Caller, Reply, Option<Verdict>)>,
 }
 
 impl Calls {
@@ -255,7 +156,7 @@ impl Calls {
         call: Call,
         refinement: Option<Box<Refinement>>,
         (opened, leader_deadline): (Instant, Instant),
-        asked_in: Option<Term>,
+        (asked_in, write): (Option<Term>, Option<Tracked>),
     ) -> Ticket {
         let ticket = self.last.next();
         self.last = ticket;
@@ -274,9 +175,28 @@ impl Calls {
             asked_in,
             reset_index: None,
             charge: None,
+            write,
+            settle_until: None,
+            download: None,
+            has_met_outdated: false,
         };
         self.open.insert(ticket, Box::new(open));
         ticket
+    }
+
+    /// Gives a call that is not a read of the store a new ticket, in the stage `Held`.
+    pub(super) fn renumber(&mut self, ticket: Ticket) -> Ticket {
+        self.enter(ticket, Stage::Held, None);
+        let Some(open) = self.open.remove(&ticket) else { return ticket };
+        self.last = self.last.next();
+        self.by_caller.insert(open.caller, self.last);
+        self.open.insert(self.last, open);
+        self.last
+    }
+
+    /// Returns the callers in a range that have open calls.
+    pub(super) fn callers(&self, range: RangeInclusive<Caller>) -> impl Iterator<Item = Caller> {
+        self.by_caller.range(range).map(|(caller, _)| *caller)
     }
 
     pub(super) fn get(&self, ticket: Ticket) -> Option<&OpenCall> {
@@ -330,6 +250,7 @@ impl Calls {
             Stage::Proposed(at) => set(&mut self.proposed, (at.index, at.term), is_present.then_some(ticket)),
             Stage::Confirming(round) => set(&mut self.confirming, (*round, ticket), is_present.then_some(())),
             Stage::CatchingUp(index) => set(&mut self.catching_up, (*index, ticket), is_present.then_some(())),
+            Stage::Forwarded(attempt) => set(&mut self.links.calls, (attempt.to, ticket), is_present.then_some(())),
             Stage::Queued(turn) => set(&mut self.queued, (*turn, ticket), is_present.then_some(())),
             _ => {}
         }
@@ -531,6 +452,9 @@ impl Calls {
         if let Some(charge) = open.charge {
             self.memory.release(charge);
         }
+        if let Some(write) = open.write.as_ref().filter(|write| write.is_own()) {
+            self.write_ids.release(write.id);
+        }
         self.deadlines.clear(&ticket);
         self.list(ticket, &open.stage, false);
         Some(open)
@@ -538,9 +462,13 @@ impl Calls {
 
     /// Answers a call and closes it. The caller's filter is applied to every reply. A reply about this agent's local
     /// state is also filtered by the caller's permissions. If the reply is too stale for the caller, the call stays
-    /// open and is sent to the leader instead.
+    /// open and is sent to the leader instead. A write also stays open if this agent can still settle or repeat it.
     pub(super) fn reply(&mut self, ticket: Ticket, mut reply: Reply) {
-        if self.refetch_if_too_stale(ticket, &mut reply) {
+        let Some(open) = self.get(ticket) else { return };
+        if open.write.as_ref().is_some_and(|write| write.withholds(&reply)) {
+            return self.enter(ticket, Stage::Unsettled, Some(Instant::ZERO));
+        }
+        if open.refinement.is_some() && self.refetch_if_too_stale(ticket, &mut reply) {
             return;
         }
         if let Some(open) = self.remove(ticket) {
@@ -554,8 +482,17 @@ impl Calls {
             if open.caller.is_agent() && open.call.request.changes_keyring() {
                 self.seen.store_key_reply(open.caller, reply.clone());
             }
-            self.replies.push((open.caller, reply));
+            let verdict = open.write.as_ref().filter(|write| !write.is_own()).and_then(|write| write.verdict);
+            self.replies.push((open.caller, reply, verdict));
         }
+    }
+
+    /// Answers a write that has an ID, with a verdict.
+    pub(super) fn conclude(&mut self, ticket: Ticket, verdict: Verdict, reply: Reply) {
+        if let Some(OpenCall { write: Some(write), .. }) = self.get_mut(ticket) {
+            write.verdict = Some(verdict);
+        }
+        self.reply(ticket, reply);
     }
 
     /// If the reply is older than `?max_stale` allows, converts the call into a read from the leader. Returns whether
@@ -574,11 +511,11 @@ impl Calls {
 
     /// Queues a reply for a call that was never added to the table of open calls.
     pub(super) fn reply_to(&mut self, caller: Caller, reply: Reply) {
-        self.replies.push((caller, reply));
+        self.replies.push((caller, reply, None));
     }
 
     /// Removes and returns the replies of this batch.
-    pub(super) fn take_replies(&mut self) -> Vec<(Caller, Reply)> {
+    pub(super) fn take_replies(&mut self) -> Vec<(Caller, Reply, Option<Verdict>)> {
         std::mem::take(&mut self.replies)
     }
 
@@ -587,7 +524,8 @@ impl Calls {
             Some(Instant::ZERO)
         } else {
             let tokens = Instant::earlier(self.tokens.poll_timeout(), self.permissions.poll_timeout());
-            Instant::earlier(self.deadlines.next(), Instant::earlier(tokens, self.replica_lag.poll_timeout()))
+            let calls = Instant::earlier(self.deadlines.next(), self.links.poll_timeout());
+            Instant::earlier(calls, Instant::earlier(tokens, self.replica_lag.poll_timeout()))
         }
     }
 

@@ -1,8 +1,5 @@
-//! The resend policy, which applies when a server does not answer a forwarded call. This module also adapts replies to
-//! the size limit and to the caller's protocol version.
-//!
-//! A client agent chooses among the servers of its datacenter, and a server chooses among the servers of a remote
-//! datacenter. Both use [`Silence::remedy`].
+//! The attempts to forward a call, and their timeouts. This module also adapts replies to the size limit and to the
+//! caller's protocol version.
 
 use std::net::SocketAddr;
 
@@ -14,15 +11,18 @@ use crate::peers::{layout, reply_size};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
-/// The initial timeout of a forwarded call. The timeout doubles with each resend.
+/// The time within which a server must answer a call or a probe.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// The initial resend timeout for calls to another datacenter. It allows for a network latency of half a second.
+/// The same timeout for calls to another datacenter. It allows for a network latency of half a second.
 pub(crate) const RESEND_REMOTE_AFTER: Duration = Duration::from_secs(2);
 
-/// The maximum time to wait before resending a call. This limits how late a blocking query can wake up after a
-/// partition heals.
+/// The maximum time to wait before resending a call to a server before protocol 11. This limits how late a blocking
+/// query can wake up after a partition heals.
 pub(crate) const LONGEST_RESEND: Duration = Duration::from_secs(4);
+
+/// The longest tolerated silence of a link that is busy with large messages.
+pub(crate) const CONGESTION: Duration = Duration::from_secs(3);
 
 /// An attempt to forward a call to one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,9 @@ pub(crate) struct Attempt {
     pub(crate) term: Option<Term>,
     /// The time at which the call fails.
     pub(crate) give_up: Instant,
-    /// The current timeout.
+    /// The time at which the call was last sent.
+    pub(crate) sent: Instant,
+    /// The time after which the call is resent, if the server does not report lost calls.
     pub(crate) resend: Duration,
     /// Whether this attempt only asks for the server's [run ID](crate::rpc::Forward::run), which changes when the
     /// server restarts. Such an attempt sends the call without a run ID. The server then replies with its run ID and
@@ -44,66 +46,19 @@ pub(crate) struct Attempt {
     pub(crate) address: Option<SocketAddr>,
 }
 
-/// The facts that determine how to react when a forwarded call times out.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Silence {
-    /// Whether only the leader can handle the call.
-    pub(crate) is_for_leader: bool,
-    /// Whether any other message arrived from the server while the call was waiting for its reply.
-    pub(crate) was_heard: bool,
-    /// Whether this is the attempt's first timeout. If so, the server has not been probed yet.
-    pub(crate) is_first: bool,
-    /// Whether a slow reply is expected even from a healthy server. This is the case for a blocking query, or if the
-    /// server must wait for other agents.
-    pub(crate) is_slow: bool,
-    /// Whether the call is safe to send again.
-    pub(crate) may_repeat: bool,
-    /// Whether the call targets a remote datacenter that has gone silent. A datacenter is silent if none of its servers
-    /// has sent a message within `limits.leader_wait`.
-    pub(crate) is_datacenter_silent: bool,
-}
-
-/// The reaction to a [`Silence`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
-    /// Doubles the timeout, and resends the call if that is safe.
-    Wait,
-    /// Keeps waiting for the call's reply, and sends a probe to check that the server is alive.
-    Probe,
-    /// Keeps waiting for the current server's reply, because the call may have taken effect there. Later calls go to
-    /// other servers.
-    Deprioritize,
-    /// Sends this call and later ones to the next server.
-    Switch,
-    /// Asks the servers which one is the leader.
-    SuspectLeader,
-    /// Fails the call because the datacenter is unreachable.
-    Fail,
-}
-
-impl Silence {
-    /// Returns the action to take after the timeout.
-    pub(crate) const fn remedy(self) -> Remedy {
-        match self {
-            Self { was_heard: true, is_for_leader: true, .. } | Self { was_heard: true, is_slow: false, .. } => {
-                Remedy::Wait
-            }
-            Self { is_for_leader: true, .. } => Remedy::SuspectLeader,
-            Self { is_datacenter_silent: true, may_repeat: true, .. } => Remedy::Fail,
-            Self { is_slow: true, .. } if self.was_heard || self.is_first => Remedy::Probe,
-            Self { may_repeat: true, .. } => Remedy::Switch,
-            Self { may_repeat: false, .. } => Remedy::Deprioritize,
-        }
-    }
-}
-
 /// Adapts a reply to the caller's protocol version, which is given in `reads`. Replaces an oversized reply with an
-/// error. If an error is too new for the caller to decode, substitutes an older kind of error.
-pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
+/// error. Also returns the estimated size.
+pub(crate) fn fit(reply: Reply, reads: Protocol) -> (Reply, usize) {
+    let reply = downgrade(reply, reads);
+    reply_size::check(&reply).map_or_else(|error| (Err(error), 0), |size| (reply, size))
+}
+
+/// Substitutes an older kind of reply if the caller cannot decode this one.
+fn downgrade(reply: Reply, reads: Protocol) -> Reply {
     if reads < Protocol::V11
         && let Some(response) = Answer::write_response(&reply)
     {
-        return fit(Ok(response), reads);
+        return Ok(response);
     }
     match &reply {
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),
@@ -123,7 +78,7 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
         Err(error) if layout::needed(error) > reads => return Err(Error::BadQuery(error.to_string())),
         Ok(_) | Err(_) => {}
     }
-    reply_size::check(&reply).and(reply)
+    reply
 }
 
 #[cfg(test)]
@@ -134,26 +89,6 @@ mod tests {
     use crate::api::{Read, ReadMeta, Response, kv};
     use crate::id::Index;
     use crate::peers::wire;
-
-    #[test]
-    fn slow_call_switches_servers_only_after_an_unanswered_probe() {
-        let blocked = Silence { is_slow: true, may_repeat: true, ..Silence::default() };
-        assert_eq!(Silence { is_first: true, ..blocked }.remedy(), Remedy::Probe);
-        assert_eq!(Silence { was_heard: true, ..blocked }.remedy(), Remedy::Probe);
-        assert_eq!(blocked.remedy(), Remedy::Switch);
-        assert_eq!(Silence { is_datacenter_silent: true, ..blocked }.remedy(), Remedy::Fail);
-    }
-
-    #[test]
-    fn write_that_may_have_taken_effect_stays_with_its_server() {
-        for bits in 0..32 {
-            let [is_for_leader, was_heard, is_first, is_slow, is_datacenter_silent] =
-                [1, 2, 4, 8, 16].map(|bit| bits & bit != 0);
-            let write =
-                Silence { is_for_leader, was_heard, is_first, is_slow, may_repeat: false, is_datacenter_silent };
-            assert!(!matches!(write.remedy(), Remedy::Switch | Remedy::Fail), "{write:?}");
-        }
-    }
 
     #[test]
     fn oversized_reply_becomes_an_error() {
@@ -170,16 +105,16 @@ mod tests {
             Ok(Response::KvEntries(Read { meta: ReadMeta::default(), value: vec![Arc::clone(&entry); entries] }))
         };
         assert!(
-            matches!(fit(answer(128), Protocol::default()), Err(Error::AnswerTooLarge { size }) if size > 64 << 20)
+            matches!(fit(answer(128), Protocol::default()).0, Err(Error::AnswerTooLarge { size }) if size > 64 << 20)
         );
-        let fits = fit(answer(127), Protocol::default()).expect("it fits");
+        let fits = fit(answer(127), Protocol::default()).0.expect("it fits");
         assert!(wire::encode(&fits).len() < wire::MAX_BODY_BYTES);
     }
 
     #[test]
     fn report_of_discarded_history_becomes_a_plain_success_for_older_agents() {
         let reply = Ok(Answer::Discarded { outcome: None }.into_response(crate::api::ReadMeta::default()));
-        assert_eq!(fit(reply.clone(), Protocol::V11), reply);
-        assert_eq!(fit(reply, Protocol::V10), Ok(crate::api::Response::Done(true)));
+        assert_eq!(downgrade(reply.clone(), Protocol::V11), reply);
+        assert_eq!(downgrade(reply, Protocol::V10), Ok(crate::api::Response::Done(true)));
     }
 }

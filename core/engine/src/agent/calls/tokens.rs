@@ -27,6 +27,10 @@ use crate::time::{Duration, Instant};
 /// How long a call waits for its token to be resolved.
 const WAIT: Duration = Duration::from_secs(3);
 
+/// How long a call waits for the leader to confirm a token, if the server that has answered has long been without a
+/// leader. A later answer from the leader still replaces the cached one.
+pub(crate) const LEADERLESS_WAIT: Duration = Duration::from_millis(600);
+
 /// The token resolution timeout on a client agent in a secondary datacenter. The agent asks a local server, which waits
 /// up to [`WAIT`] for the primary datacenter before it falls back to its replicated tokens. This timeout must therefore
 /// be longer than `WAIT`.
@@ -310,6 +314,13 @@ impl KnownTokens {
         self.awaiting_leader.remove(id);
         self.insert(sources, id, answer);
         false
+    }
+
+    /// Returns whether only its age keeps a local server's answer about a token from being accepted, and that server knows
+    /// no leader.
+    pub(crate) fn expects_no_leader(&self, config: &Config, id: &str) -> bool {
+        let answer = self.awaiting_leader.get(id).and_then(Option::as_ref);
+        authorize::keeps_tokens(config) && answer.is_some_and(|answer| answer.token.is_some() && !answer.known_leader)
     }
 
     /// Caches a token as deleted after a logout. Evicting the token from the cache would not be enough, because the

@@ -15,6 +15,7 @@ mod node_ids;
 mod reap;
 mod reconcile;
 mod restoration;
+mod result_expiry;
 mod session_timers;
 mod token_copies;
 mod token_expiry;
@@ -64,6 +65,7 @@ pub(super) struct Leadership {
     known: KnownLeader,
     tasks: Option<LeaderTasks>,
     pub(super) lock_delays: LockDelays,
+    pub(super) result_expiry: result_expiry::ResultExpiry,
     key_expiry: KeyExpiry,
 }
 

@@ -459,6 +459,12 @@ impl Membership {
         if config.server { self.wan.as_mut()?.router_mut(datacenter?) } else { Some(&mut self.router) }
     }
 
+    /// Returns the router that lists a server.
+    pub(super) fn router_of(&mut self, config: &Config, server: PeerId) -> Option<&mut ServerRouter> {
+        let remote = self.wan.iter_mut().flat_map(|wan| wan.routers_mut());
+        remote.chain((!config.server).then_some(&mut self.router)).find(|router| router.heard(server).is_some())
+    }
+
     /// Notifies all routers that the connection to an address was closed.
     pub(super) fn handle_disconnected(&mut self, address: SocketAddr) {
         let remote = self.wan.iter_mut().flat_map(|wan| wan.routers_mut());

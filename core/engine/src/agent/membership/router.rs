@@ -14,13 +14,13 @@
 //! a recent confirmation before it sends a write: a leader must have confirmed its term, or a server its run ID. An
 //! idle agent must request the confirmation first, which costs a round trip.
 //!
-//! The servers may still report the suspect leader after an election timeout has passed. In that case, the leader is
-//! alive and only this agent cannot reach it. One of the servers then relays this agent's calls until the leader
-//! responds again.
+//! If another server is still in contact with the suspect leader, only this agent cannot reach the leader. That server
+//! then relays this agent's calls until the leader responds again. A server before protocol 11 does not report its
+//! contact, so it must still name the leader after an election timeout.
 
 use std::net::SocketAddr;
 
-use crate::id::{PeerId, Term};
+use crate::id::{Index, PeerId, Term};
 use crate::peers::rpc::LeaderInfo;
 use crate::peers::server_info::ServerInfo;
 use crate::rng::Rng;
@@ -51,6 +51,17 @@ struct KnownServer {
     run: u64,
     /// The time at which the server last confirmed that `run` is still its run ID, meaning that it has not restarted.
     run_confirmed: Instant,
+    /// The server's last report on its data: the time of arrival, the freshness, and the applied index if it is known.
+    report: Option<(Instant, Freshness, Option<Index>)>,
+}
+
+/// How recently a server has heard from a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    Current,
+    /// Neither worth leaving nor worth moving to.
+    Doubtful,
+    Outdated,
 }
 
 /// The servers to which an agent can forward calls, and the leader among them.
@@ -70,6 +81,8 @@ pub(crate) struct ServerRouter {
     former: Option<LeaderInfo>,
     /// The time of the last leader query.
     asked: Option<Instant>,
+    /// The start of the last search for a current server.
+    surveyed: Option<Instant>,
     /// The latest leadership confirmation: the server that sent it, the term, and the time.
     confirmed: Option<(PeerId, Term, Instant)>,
     /// The times at which this agent first and last asked the leader to confirm its term, or `None` if no confirmation
@@ -88,6 +101,7 @@ impl ServerRouter {
             relay: None,
             former: None,
             asked: None,
+            surveyed: None,
             confirmed: None,
             confirming: None,
         }
@@ -246,6 +260,7 @@ impl ServerRouter {
                     heard: Instant::ZERO,
                     run: 0,
                     run_confirmed: Instant::ZERO,
+                    report: None,
                 };
                 self.list.insert(usize::try_from(place).unwrap_or(0), known);
             }
@@ -353,6 +368,60 @@ impl ServerRouter {
         asked
     }
 
+    /// Returns the servers to ask for their freshness, and the time at which they were last asked. They are asked at most
+    /// once per `interval`.
+    pub(crate) fn survey(&mut self, now: Instant, interval: Duration) -> (Vec<PeerId>, Instant) {
+        if let Some(began) = self.surveyed.filter(|began| now < *began + interval) {
+            return (Vec::new(), began);
+        }
+        self.surveyed = Some(now);
+        (self.poll_leader_query(now, Duration::ZERO), now)
+    }
+
+    /// Records a server's report on its data. Returns the outdated servers that the preferred server now replaces. Reports
+    /// count for `fresh_for`, and a replacement has applied at least as many entries.
+    pub(crate) fn handle_freshness(
+        &mut self,
+        now: Instant,
+        fresh_for: Duration,
+        from: PeerId,
+        freshness: Freshness,
+        applied: Option<Index>,
+    ) -> Vec<PeerId> {
+        if let Some(known) = self.list.iter_mut().find(|known| known.id == from) {
+            known.report = Some((now, freshness, applied));
+        }
+        let reporting = |wanted| {
+            self.list.iter().filter_map(move |known| {
+                let (at, freshness, applied) = known.report?;
+                (freshness == wanted && now.since(at) <= fresh_for).then_some((known.id, applied))
+            })
+        };
+        let Some(needed) = reporting(Freshness::Outdated).map(|(_, applied)| applied).max() else { return Vec::new() };
+        let better = reporting(Freshness::Current).find(|(_, applied)| applied.is_none() || *applied >= needed);
+        let Some((better, _)) = better else { return Vec::new() };
+        let left: Vec<PeerId> = reporting(Freshness::Outdated).map(|(id, _)| id).collect();
+        self.list.sort_by_key(|known| (left.contains(&known.id), known.id != better));
+        self.list.iter_mut().filter(|known| left.contains(&known.id)).for_each(|known| known.report = None);
+        left
+    }
+
+    /// Prefers a server that has answered a leader query after `since`. Returns `false` if there is none.
+    pub(crate) fn prefer_responsive(&mut self, since: Instant) -> bool {
+        let found = self.list.iter().position(|known| known.report.is_some_and(|(at, ..)| at >= since));
+        found.inspect(|at| self.list[..=*at].rotate_right(1)).is_some()
+    }
+
+    /// Returns whether there is more than one server.
+    pub(crate) const fn has_choice(&self) -> bool {
+        self.list.len() > 1
+    }
+
+    /// Returns whether this server is the suspect leader.
+    pub(crate) fn suspects(&self, id: PeerId) -> bool {
+        self.suspect.is_some_and(|(suspect, _)| suspect.id == id)
+    }
+
     /// Marks the leader as suspect because its response is overdue.
     pub(crate) fn suspect_leader(&mut self, now: Instant) {
         if let Some(leader) = self.leader.filter(|_| !self.is_leader_suspect()) {
@@ -360,8 +429,8 @@ impl ServerRouter {
         }
     }
 
-    /// Handles a server's answer to a leader query. `timeout` is the maximum election timeout. Returns whether there is
-    /// a new route to the leader.
+    /// Handles a server's answer to a leader query. The server can become the relay once the leader has been suspect
+    /// for `timeout`. Returns whether there is a new route to the leader.
     pub(crate) fn handle_leader(
         &mut self,
         now: Instant,

@@ -6,6 +6,7 @@ use super::resolution::{Relay, is_about_one_token};
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
+use crate::agent::calls::tracked::Tracked;
 use crate::agent::calls::{Caller, OpenCall, Stage, check_copies};
 use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
@@ -14,6 +15,7 @@ use crate::error::Busy;
 use crate::id::{Index, PeerId, Term, Ticket};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
+use crate::state::store::Command;
 use crate::state::view;
 use crate::time::{Duration, Instant};
 
@@ -52,6 +54,8 @@ enum Step {
     Read(Authority),
     /// Propose the write, or perform the operation on the leader.
     Write(Authority),
+    /// Propose the settlement of an earlier attempt to write.
+    Settle,
 }
 
 impl Step {
@@ -64,8 +68,14 @@ impl Step {
 
 impl Agent {
     /// Accepts a new call and starts processing it. If the call was forwarded to the leader of a specific term,
-    /// `asked_in` is that term.
-    pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, asked_in: Option<Term>) {
+    /// `asked_in` is that term. `write` holds the ID that another agent has given to a write.
+    pub(in crate::agent) fn admit(
+        &mut self,
+        caller: Caller,
+        mut call: Call,
+        asked_in: Option<Term>,
+        write: Option<Tracked>,
+    ) {
         if let Some(datacenter) = &mut call.datacenter {
             // Datacenter names are always lowercase in the configuration.
             datacenter.make_ascii_lowercase();
@@ -78,9 +88,13 @@ impl Agent {
             call.request.name_this_agent(&self.cx.config.name);
             self.add_token(caller, &mut call);
         }
-        self.locate_token(caller, &mut call);
+        let is_settling = write.as_ref().is_some_and(|write| write.is_settling);
+        self.locate_token(caller, &mut call, is_settling);
         self.reveal_lag(&mut call);
-        if let Some(reply) = self.answer_immediately(caller, &call) {
+        // Only the record of results can answer a settlement.
+        if (!is_settling || self.remote_datacenter(&call).is_some())
+            && let Some(reply) = self.answer_immediately(caller, &call)
+        {
             return self.calls.reply_to(caller, reply);
         }
         let limit = self.cx.config.limits.open_calls;
@@ -89,13 +103,14 @@ impl Agent {
             return self.calls.reply_to(caller, Err(busy));
         }
         if self.cx.config.limits.rates.is_on()
+            && !is_settling
             && let Err(busy) = self.calls.check_rate(&self.cx, (&self.raft, &self.membership.gossip), caller, &call)
         {
             return self.calls.reply_to(caller, Err(busy));
         }
         let deadline = self.leader_deadline();
         let is_read = call.request.read_options().is_some();
-        let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), asked_in);
+        let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), (asked_in, write));
         if is_read && let Err(busy) = self.charge_read(ticket) {
             return self.calls.reply(ticket, Err(busy));
         }
@@ -113,7 +128,7 @@ impl Agent {
                     self.note_decision(ticket, Some(authority));
                 }
                 // The permissions of a cached read may be those of a prepared query's own token.
-                Step::Fail(_) | Step::Cached(_) => self.note_decision(ticket, None),
+                Step::Fail(_) | Step::Cached(_) | Step::Settle => self.note_decision(ticket, None),
                 _ => {}
             }
         }
@@ -155,6 +170,7 @@ impl Agent {
             }
             Step::Read(authority) => self.serve_read(ticket, &authority),
             Step::Write(authority) => self.serve_write(ticket, &authority),
+            Step::Settle => self.append(ticket, &Command::NOTHING),
         }
     }
 
@@ -190,8 +206,11 @@ impl Agent {
         let kind = call.request.kind();
         let is_write = matches!(kind, Kind::Write | Kind::Operate);
         let (needed, deadline) = match kind {
-            // Until the first entry of its term is applied, a leader may not know that a token was deleted.
-            _ if is_write && config.acl.is_on() => (self.raft.term_start_index(), Some(open.leader_deadline)),
+            // Until the first entry of its term is applied, a leader may not know that a token was deleted, or that a
+            // write was cancelled.
+            _ if is_write && (config.acl.is_on() || open.write.is_some()) => {
+                (self.raft.term_start_index(), Some(open.leader_deadline))
+            }
             // Catch up first. Once later entries are committed, raft no longer has the configuration that belongs to
             // the applied index. The wait ends within this batch.
             Kind::Read(Source::Cluster, _) => (Some(self.raft.log().commit()), None),
@@ -199,6 +218,12 @@ impl Agent {
         };
         if let Some(index) = needed.filter(|index| self.store.index() < *index) {
             return Step::AwaitApplied(index, deadline);
+        }
+
+        if open.is_settling() {
+            // The write was authorized when it was applied. The token only determines what the reply may show.
+            let needs_token = matches!(call.request, Request::Txn(_)) && self.authorize(call).is_none();
+            return if needs_token { Step::AwaitToken } else { Step::Settle };
         }
 
         // 4. Does this datacenter store the token that the call refers to?
@@ -338,6 +363,27 @@ impl Agent {
             self.calls.enter(ticket, Stage::Held, None);
         }
         self.advance(ticket);
+    }
+
+    /// Takes a forwarded call away from its server, and routes it again. A write is settled first. Returns `false` if the
+    /// call must stay, because nothing can tell whether it has taken effect.
+    pub(super) fn withdraw(&mut self, ticket: Ticket) -> bool {
+        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return true };
+        if attempt.is_inquiry || open.call.request.is_idempotent() {
+            self.abandon(attempt.to, ticket);
+            self.restart(ticket);
+        } else if open.call.request.is_harmless() {
+            self.abandon(attempt.to, ticket);
+            let ticket = self.calls.renumber(ticket);
+            self.restart(ticket);
+        } else if open.write.is_some() {
+            // This error makes the agent that has assigned the ID settle the write.
+            self.calls.reply(ticket, Err(self.lost_contact(&open.call)));
+            self.abandon(attempt.to, ticket);
+        } else {
+            return false;
+        }
+        true
     }
 
     /// Advances the calls that are waiting for a leader or for any server.

@@ -31,9 +31,8 @@ impl Agent {
     }
 
     /// Handles the attribution that accompanies the reply to a forwarded call.
-    pub(in crate::agent) fn handle_attribution(&mut self, from: PeerId, id: CallId, run_id: u64, decided: Attribution) {
+    pub(in crate::agent) fn handle_attribution(&mut self, from: PeerId, id: CallId, decided: Attribution) {
         if let Some((&OpenCall { caller, .. }, attempt)) = self.calls.forwarded(Ticket(id.0))
-            && run_id == self.calls.run_id
             && attempt.to == from
         {
             self.calls.audited.entry(caller).and_modify(|known| known.update(decided));

@@ -3,13 +3,16 @@
 use crate::agent::Agent;
 use crate::agent::action::InternalCall;
 use crate::agent::calls::resend::{Attempt, RESEND_AFTER, RESEND_REMOTE_AFTER};
+use crate::agent::calls::target::Target;
+use crate::agent::calls::tracked::Tracked;
 use crate::agent::calls::{ANY_SERVER, Caller, OpenCall, Stage};
 use crate::agent::membership::key_operations;
-use crate::api::{Call, Error, operator};
+use crate::api::{Call, Error, Kind, Request, operator, prepared};
 use crate::id::{CallId, PeerId, Term, Ticket};
-use crate::peers::layout;
-use crate::peers::packet::Audit;
+use crate::peers::link::Verdict;
+use crate::peers::packet::{Audit, Notes};
 use crate::peers::rpc::{Body, Forward, ForwardOutcome};
+use crate::peers::{layout, wire};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
@@ -34,16 +37,22 @@ impl Agent {
 
     /// Starts an attempt to forward a call. The attempt times out at `give_up`.
     pub(super) fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>, give_up: Instant) {
-        let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
-        // A write is never resent, but a client agent still needs the timeout to detect that the leader is gone.
-        let has_timeout = call.request.is_idempotent() || call.request.changes_keyring() || !self.cx.config.server;
-        let resend = self.first_resend(call);
-        let due = if has_timeout { give_up.min(self.cx.now + resend) } else { give_up };
-        self.calls.enter(
-            ticket,
-            Stage::Forwarded(Attempt { to, term, give_up, resend, is_inquiry: false, run: 0, address: None }),
-            Some(due),
-        );
+        let Some(open) = self.calls.get(ticket) else { return };
+        let (sent, resend) = (self.cx.now, self.first_resend(&open.call));
+        let give_up = open.settle_until.filter(|_| open.is_settling()).unwrap_or(give_up);
+        if open.write.is_none() && matches!(open.call.request.kind(), Kind::Write) && self.cx.reads(to) >= Protocol::V11
+        {
+            let datacenter = self.remote_datacenter(&open.call).unwrap_or_default();
+            let tag = wire::cluster_tag(datacenter);
+            if let Some(id) = self.calls.write_ids.assign(sent, tag, &mut self.rng)
+                && let Some(open) = self.calls.get_mut(ticket)
+            {
+                open.write = Some(Tracked::new(id, true));
+                open.settle_until.get_or_insert(give_up);
+            }
+        }
+        let attempt = Attempt { to, term, give_up, sent, resend, is_inquiry: false, run: 0, address: None };
+        self.calls.enter(ticket, Stage::Forwarded(attempt), Some(give_up));
         self.send_forward(ticket);
     }
 
@@ -51,6 +60,9 @@ impl Agent {
     pub(super) fn send_forward(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
         let Stage::Forwarded(attempt) = &mut open.stage else { return };
+        attempt.sent = self.cx.now;
+        open.download = None;
+        let write = open.write.as_ref().map(Tracked::note);
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
             read.wait = Some(until.since(self.cx.now));
@@ -78,6 +90,10 @@ impl Agent {
             };
             return self.calls.reply(ticket, Err(error));
         }
+        if write.is_some() && supported < Protocol::V11 {
+            self.membership.router_of(&self.cx.config, to).into_iter().for_each(|router| router.deprioritize(to));
+            return self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
+        }
         // If a call carries no term, it needs the server's run ID. Otherwise a delayed duplicate could take effect
         // again after the server has restarted.
         let needs_run = attempt.term.is_none() && !call.request.is_idempotent();
@@ -96,13 +112,18 @@ impl Agent {
             // release answer it with their run ID.
             call.request = operator::Request::AutopilotHealth.into();
         }
+        let attempt = *attempt;
+        let timeout = self.first_resend(&call);
+        let probe_at = self.cx.now + if self.is_slow(&call, attempt) { timeout } else { timeout / 2 };
         let term = attempt.term.unwrap_or(ANY_SERVER);
         let forward = Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call };
         let position = self.cx.output_position();
         let address = self.send(to, Body::Forward(forward));
-        if supported >= Protocol::V11 && self.calls.is_audited(ticket) {
-            self.cx.add_audit(position, Audit::Requested);
+        let audit = (supported >= Protocol::V11 && self.calls.is_audited(ticket)).then_some(Audit::Requested);
+        if audit.is_some() || write.is_some() {
+            self.cx.amend(position, |header| header.notes = Notes { audit, write });
         }
+        self.calls.links.note_call(to, address, timeout / 2, probe_at);
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.get_mut(ticket) {
             // Record no address for a resend. Even if the resend is never sent, the original may have arrived (see
             // `handle_disconnected`).
@@ -115,9 +136,25 @@ impl Agent {
         call.datacenter.as_deref().filter(|datacenter| *datacenter != self.cx.config.datacenter)
     }
 
-    /// Returns how long to wait for a reply before a forwarded call is first resent.
+    /// Returns the time within which the server of a forwarded call must show a sign of life.
     pub(super) fn first_resend(&self, call: &Call) -> Duration {
-        if self.cx.config.server && self.remote_datacenter(call).is_some() { RESEND_REMOTE_AFTER } else { RESEND_AFTER }
+        if self.remote_datacenter(call).is_some() { self.timeout_of_routed() } else { RESEND_AFTER }
+    }
+
+    /// Returns the same time for the servers that a router chooses. A server's routers choose remote servers.
+    pub(super) fn timeout_of_routed(&self) -> Duration {
+        if self.cx.config.server { RESEND_REMOTE_AFTER } else { RESEND_AFTER }
+    }
+
+    /// Returns whether a call can be slow even on a healthy server. Such a call may have to wait for a change, for all
+    /// agents, or for other servers.
+    pub(super) fn is_slow(&self, call: &Call, attempt: Attempt) -> bool {
+        let (config, request) = (&self.cx.config, &call.request);
+        let is_relayed = !config.server
+            && attempt.term.is_none()
+            && (self.remote_datacenter(call).is_some() || Target::of(config, request) == Target::Leader);
+        let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
+        is_relayed || may_fail_over || request.is_blocking() || request.changes_keyring()
     }
 
     /// Returns the deadline of a blocking query, or `None` for any other call. The deadline is computed on first use
@@ -178,6 +215,7 @@ impl Agent {
 
     /// Closes a call whose caller has disconnected.
     pub(in crate::agent) fn hang_up(&mut self, caller: Caller) {
+        self.calls.uploads.remove(caller);
         let Some(ticket) = self.calls.by_caller(&caller) else { return };
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.close(ticket).map(|open| *open) {
             self.abandon(attempt.to, ticket);
@@ -211,8 +249,9 @@ impl Agent {
     /// Returns the error for a forwarded call that received no answer.
     pub(in crate::agent) fn lost_contact(&self, call: &Call) -> Error {
         match self.remote_datacenter(call).map(str::to_owned) {
-            Some(datacenter) if call.request.is_idempotent() => Error::DatacenterUnreachable(datacenter),
+            Some(datacenter) if call.request.is_harmless() => Error::DatacenterUnreachable(datacenter),
             Some(datacenter) => Error::DatacenterSilent(datacenter),
+            None if call.request.is_harmless() => Error::NoLeader,
             None => Error::LeaderUnreachable,
         }
     }

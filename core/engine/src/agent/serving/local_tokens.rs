@@ -15,6 +15,7 @@ use crate::agent::calls::{Caller, OpenCall, Stage};
 use crate::api::acl::{self, AuthChange, Subject};
 use crate::api::{Call, Consistency, Error, Reply, Request, Response};
 use crate::id::{Index, Ticket};
+use crate::peers::link::Verdict;
 use crate::protocol::Protocol;
 use crate::state::authorize;
 
@@ -45,7 +46,7 @@ impl Agent {
 
     /// Decides which datacenter to try first for a request about an ACL token. Also fills in defaults for any values
     /// that the caller omitted.
-    pub(super) fn locate_token(&self, caller: Caller, call: &mut Call) {
+    pub(super) fn locate_token(&self, caller: Caller, call: &mut Call, is_settling: bool) {
         let config = &self.cx.config;
         if !matches!(call.request, Request::Acl(_)) || caller.is_remote() {
             return;
@@ -60,6 +61,13 @@ impl Agent {
         let is_elsewhere = !is_for_primary && self.remote_datacenter(call).is_some();
         let is_global = |token: &acl::Token| is_elsewhere && !token.is_stored_locally();
         let try_local_first = match subject {
+            // The store may have changed since the write, so a settlement visits each datacenter that can have got it.
+            Subject::NewLocal(_) | Subject::Secret(_) | Subject::Accessor(_) if is_settling => {
+                if !is_for_primary || !self.is_secondary_server() {
+                    return;
+                }
+                true
+            }
             Subject::NewLocal(_) if self.remote_datacenter(call).is_some_and(is_lost) && !is_for_primary => false,
             // Send a request for a global token to the primary datacenter. The token must stay manageable even while
             // the datacenter in `?dc=` is down.
@@ -156,16 +164,24 @@ impl Agent {
         }
     }
 
-    /// Returns whether `reply` means that the call's target datacenter does not store the token. This applies only to
-    /// calls that were forwarded to a remote secondary datacenter.
-    pub(super) fn is_stored_elsewhere(&self, call: &Call, reply: &Reply) -> bool {
+    /// Returns whether a write that a secondary datacenter has not applied may have been redirected to the primary one.
+    pub(super) fn may_have_gone_to_primary(&self, call: &Call) -> bool {
         let config = &self.cx.config;
-        matches!(reply, Err(Error::NoPathToDatacenter))
-            && subject_of(call).is_some_and(|subject| !matches!(subject, Subject::Agent | Subject::Methods))
+        let asked = call.datacenter.as_ref().unwrap_or(&config.datacenter);
+        subject_of(call).is_some_and(|subject| !matches!(subject, Subject::Agent | Subject::Methods))
             && config.server
             && config.acl.is_on()
-            && self.remote_datacenter(call).is_some()
-            && call.datacenter != config.acl.datacenter
+            && config.acl.datacenter.as_ref() != Some(asked)
+    }
+
+    /// Returns whether the reply of a remote secondary datacenter sends a call on to the primary datacenter. The secondary
+    /// either does not store the token, or has not applied the write that the call settles.
+    pub(super) fn continues_in_primary(&self, open: &OpenCall, reply: &Reply, verdict: Option<Verdict>) -> bool {
+        let is_elsewhere = match open.is_settling() {
+            true => verdict == Some(Verdict::NotApplied),
+            false => matches!(reply, Err(Error::NoPathToDatacenter)),
+        };
+        is_elsewhere && self.remote_datacenter(&open.call).is_some() && self.may_have_gone_to_primary(&open.call)
     }
 
     /// Sets a call's destination to the primary datacenter. The call must then be restarted for the new destination to

@@ -4,7 +4,11 @@
 //! | file | subject |
 //! |---|---|
 //! | `wake.rs` | wakes calls on a deadline, a store change, a leader change, a quorum or a resolved token |
+//! | `probes.rs` | probes servers, and repairs lost messages |
+//! | `chunks.rs` | sends and receives large replies |
+//! | `settle.rs` | applies forwarded writes exactly once |
 //! | `retry.rs` | handles the outcome of a forwarded call: an answer, a timeout or a lost server |
+//! | `outdated.rs` | leaves a server that has lost its leader |
 //! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
 //! | `budget.rs` | charges large reads to a memory budget |
 //! | `cached.rs` | serves cached reads |
@@ -28,14 +32,18 @@ mod authorization;
 mod budget;
 mod cached;
 mod changes;
+mod chunks;
 mod forward;
 mod local;
 mod local_tokens;
 mod offload;
+mod outdated;
+mod probes;
 mod read;
 mod resolution;
 mod retry;
 mod revocation;
+mod settle;
 mod stale_replica;
 mod wake;
 mod write;

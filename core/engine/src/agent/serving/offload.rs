@@ -48,7 +48,7 @@ impl Agent {
 
     /// Drops a server's answer that is no longer needed, such as the second answer to a resent read. A large answer is
     /// freed in the background.
-    pub(super) fn discard_answer(&mut self, outcome: ForwardOutcome) {
+    pub(in crate::agent) fn discard_answer(&mut self, outcome: ForwardOutcome) {
         if matches!(&outcome, ForwardOutcome::Reply(reply) if reply.as_ref().is_ok_and(Response::is_long)) {
             self.free_in_background(outcome);
         }

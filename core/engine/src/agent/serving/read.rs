@@ -14,7 +14,7 @@ use crate::api::{
 use crate::id::{Index, Ticket};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
-use crate::state::background::{BackgroundTask, Outcome, ReadOutcome, TableRead};
+use crate::state::background::{BackgroundTask, Evaluated, TableRead};
 use crate::state::store::{LONG_QUERY, StoreQuery};
 use crate::state::view::read::{Evaluation, IfUnchanged, Reader, evaluate};
 use crate::state::view::{AgentStatistics, View, queries};
@@ -131,10 +131,10 @@ impl Agent {
 
     /// Resumes a read after its background task has finished. The read's preconditions are not checked again, because
     /// they already held for the state that the task used.
-    pub(in crate::agent) fn handle_read_done(&mut self, ReadOutcome(outcome): ReadOutcome) {
+    pub(super) fn handle_read_done(&mut self, read: Evaluated) {
         let waiting = self.calls.finish_offloaded();
-        match *outcome {
-            Outcome::Table(evaluation, result) => {
+        match read {
+            Evaluated::Table(evaluation, result) => {
                 let is_current = self.shared_result.finish_read(result);
                 let Some((ticket, read_at)) = waiting else { return self.free_in_background(evaluation) };
                 let query = self.calls.get(ticket).and_then(|open| StoreQuery::of(&open.call.request));
@@ -148,7 +148,7 @@ impl Agent {
                 let until = self.block_until(ticket).unwrap_or(self.cx.now);
                 self.settle_read(ticket, evaluation, until, None);
             }
-            Outcome::Changes(batch, meta) => match waiting {
+            Evaluated::Changes(batch, meta) => match waiting {
                 Some((ticket, read_at)) => self.settle_changes(ticket, batch, read_at, meta, None),
                 None => self.free_in_background(batch),
             },

@@ -1,31 +1,41 @@
 //! Handles the outcome of a forwarded call: the server answers, rejects the call, times out or disappears.
 //!
 //! A call is retried on another server only if it is idempotent, or if the first server is known not to have executed
-//! it.
+//! it. `settle.rs` establishes that for writes.
 //!
-//! A keyring change can take a minute, so the sender cannot distinguish a lost message from a slow operation. The
-//! sender therefore resends the change to the same server, with the same run ID. The server executes the change only
-//! once, and repeats its reply.
+//! A keyring change is resent only to the same server, with the same run ID. The server executes the change only once,
+//! and repeats its reply.
 
 use std::net::SocketAddr;
 
 use crate::agent::Agent;
-use crate::agent::calls::resend::{Attempt, LONGEST_RESEND, Remedy, Silence};
-use crate::agent::calls::target::Target;
+use crate::agent::calls::resend::{Attempt, CONGESTION};
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
-use crate::api::{Error, Request, Response, prepared};
+use crate::api::{Error, Response};
 use crate::id::{CallId, PeerId, Ticket};
+use crate::peers::link::{Standing, Verdict};
 use crate::peers::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
 use crate::protocol::Protocol;
+use crate::time::Duration;
 
 impl Agent {
-    /// Handles the answer to a forwarded call.
-    pub(in crate::agent) fn handle_answer(&mut self, from: PeerId, id: CallId, run_id: u64, outcome: ForwardOutcome) {
+    /// Handles the answer to one of this run's forwarded calls.
+    pub(in crate::agent) fn handle_answer(
+        &mut self,
+        from: PeerId,
+        id: CallId,
+        mut outcome: ForwardOutcome,
+        verdict: Option<Verdict>,
+    ) {
         let ticket = Ticket(id.0);
-        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return self.discard_answer(outcome) };
-        if run_id != self.calls.run_id || attempt.to != from {
+        let is_expected = self.calls.forwarded(ticket).is_some_and(|(_, attempt)| attempt.to == from);
+        let is_outdated = match &mut outcome {
+            ForwardOutcome::Reply(reply) if is_expected => self.hold_if_outdated(ticket, from, reply),
+            _ => false,
+        };
+        let Some((open, attempt)) = self.calls.forwarded(ticket).filter(|_| is_expected && !is_outdated) else {
             return self.discard_answer(outcome);
-        }
+        };
         let has_state = self.cx.config.server && self.remote_datacenter(&open.call).is_none();
         match outcome {
             ForwardOutcome::Reply(Ok(Response::CaughtUpAt(index))) if has_state => {
@@ -39,12 +49,19 @@ impl Agent {
                 let server = server.or_else(|| self.membership.find_remote_server(from).map(|(_, address)| address));
                 self.calls.reply(ticket, Err(server.map_or(Error::NoServers, |at| Error::NoStateHere(at.ip()))));
             }
-            ForwardOutcome::Reply(reply) if self.is_stored_elsewhere(&open.call, &reply) => {
+            ForwardOutcome::Reply(reply) if self.continues_in_primary(open, &reply, verdict) => {
                 self.direct_to_primary(ticket);
                 self.restart(ticket);
             }
-            ForwardOutcome::Reply(reply) => {
-                if attempt.term.is_none() && matches!(reply, Err(Error::NoLeader | Error::LeaderUnreachable)) {
+            ForwardOutcome::Reply(mut reply) => {
+                if open.call.request.is_harmless() && reply.as_ref().is_err_and(Error::is_outcome_unknown) {
+                    // Older servers report a lost read like a lost write.
+                    reply = Err(self.lost_contact(&open.call));
+                }
+                if attempt.term.is_none()
+                    && verdict.is_none()
+                    && matches!(reply, Err(Error::NoLeader | Error::LeaderUnreachable))
+                {
                     // Prefer another server next time, because it may be able to reach the leader.
                     self.membership.router.deprioritize(from);
                 }
@@ -65,7 +82,10 @@ impl Agent {
                 if self.cx.config.acl.is_on() {
                     self.note_deleted_token(ticket, &reply);
                 }
-                self.calls.reply(ticket, reply);
+                match verdict {
+                    Some(verdict) => self.calls.conclude(ticket, verdict, reply),
+                    None => self.calls.reply(ticket, reply),
+                }
                 if has_waiting_calls {
                     self.advance_held();
                 }
@@ -96,8 +116,10 @@ impl Agent {
     /// another server is available.
     pub(in crate::agent) fn handle_disconnected(&mut self, address: SocketAddr, unsent: &[SentCall]) {
         self.membership.handle_disconnected(address);
+        self.calls.links.handle_disconnected(self.cx.now, address);
         if self.raft.leader_address().is_some_and(|(_, leader)| leader == address) {
             self.leader_disconnected = Some(self.cx.now);
+            self.raft.suspect_leader(self.cx.now);
         }
         for sent in unsent {
             let ticket = Ticket(sent.id.0);
@@ -131,7 +153,7 @@ impl Agent {
         } else if let Some(term) = term {
             self.renew_leader_deadline(ticket);
             self.membership.router.handle_not_leader(to, term);
-            self.learn_leader(to, leader);
+            self.learn_leader(to, leader, None);
             self.advance(ticket);
         } else {
             self.membership.router.deprioritize(to);
@@ -139,87 +161,65 @@ impl Agent {
         }
     }
 
-    /// Handles the timeout of a forwarded call.
+    /// Fails a forwarded call at its deadline, unless its reply may be among the chunks that are still arriving.
+    pub(super) fn handle_overdue(&mut self, ticket: Ticket) {
+        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return };
+        let last_chunk = self.calls.links.get(attempt.to).and_then(|link| link.last_chunk);
+        let give_up = last_chunk.map(|at| at + CONGESTION).filter(|until| self.cx.now < *until);
+        // On a congested link, even the first chunk can wait behind other replies.
+        let waited = self.cx.now.since(open.block_until.unwrap_or(open.opened));
+        let may_be_queued = open.call.request.is_idempotent() && waited < self.cx.config.limits.forward_wait * 4;
+        if let Some(give_up) = give_up.filter(|_| open.download.is_some() || may_be_queued) {
+            return self.calls.enter(ticket, Stage::Forwarded(Attempt { give_up, ..attempt }), Some(give_up));
+        }
+        let error = if attempt.is_inquiry { self.unreached(&open.call) } else { self.lost_contact(&open.call) };
+        self.fail_forwarded(ticket, attempt.to, error);
+    }
+
+    /// Looks for another route for a call whose server does not answer probes.
     pub(super) fn handle_silence(&mut self, ticket: Ticket) {
         let Some((open, attempt)) = self.calls.forwarded(ticket) else { return };
-        let (now, config, call) = (self.cx.now, &self.cx.config, &open.call);
-        let Attempt { to, give_up, .. } = attempt;
-        if give_up <= now {
-            let error = if attempt.is_inquiry { self.unreached(call) } else { self.lost_contact(call) };
-            return self.fail_forwarded(ticket, to, error);
+        let (now, config, to) = (self.cx.now, &self.cx.config, attempt.to);
+        let remote = self.remote_datacenter(&open.call);
+        // A follower has no router, because raft detects the loss of its leader.
+        let Some(router) = self.membership.router_for(config, remote) else { return };
+        if attempt.term.is_some() {
+            if router.last_leader().is_some_and(|leader| leader.id == to) {
+                router.suspect_leader(now);
+            }
+            if router.relay().is_some() && self.withdraw(ticket) {
+                lictor_base::reached!("another server forwards a call to a leader that this agent cannot reach");
+            }
+            return self.ask_for_leader();
         }
-        let may_repeat = attempt.is_inquiry || call.request.is_idempotent();
-        // An older server would execute a completed keyring change again.
-        let may_resend = may_repeat || call.request.changes_keyring() && self.cx.reads(to) >= Protocol::V10;
-        let is_first = attempt.resend == self.first_resend(call);
-        let remote = self.remote_datacenter(call);
-        let Some(router) = self.membership.router_for(config, remote) else {
-            // A server needs no router here, because raft detects the loss of its leader.
-            return self.back_off(ticket, attempt, may_resend);
-        };
-        let is_relayed = !config.server && (remote.is_some() || Target::of(config, &call.request) == Target::Leader);
+        let may_repeat = attempt.is_inquiry || open.call.request.is_idempotent();
         let silent_after = open.leader_deadline.max(router.last_heard() + config.limits.leader_wait);
-        let silence = Silence {
-            is_for_leader: attempt.term.is_some(),
-            was_heard: router.heard(to).is_some_and(|heard| now.since(heard) < attempt.resend),
-            is_first,
-            is_slow: is_relayed || is_slow(&call.request),
-            may_repeat,
-            is_datacenter_silent: config.server && now >= silent_after,
-        };
-        match silence.remedy() {
-            Remedy::Wait => self.back_off(ticket, attempt, may_resend),
-            Remedy::Probe => {
-                self.send(to, Body::LeaderQuery);
-                self.back_off(ticket, attempt, may_resend);
+        if may_repeat && config.server && now >= silent_after {
+            let datacenter = remote.unwrap_or_default().to_owned();
+            return self.fail_forwarded(ticket, to, Error::DatacenterUnreachable(datacenter));
+        }
+        router.deprioritize(to);
+        let has_id = open.write.is_some();
+        // If this agent's own link is congested, moving the call would only add another reply to the queue.
+        if self.cx.reads(to) >= Protocol::V11
+            && let Some(link) = self.calls.links.get_mut(to)
+            && !router.prefer_responsive(*link.searching_since.get_or_insert(now))
+        {
+            for id in router.poll_leader_query(now, config.raft.heartbeat_interval) {
+                self.send(id, Body::LeaderQuery);
             }
-            Remedy::Deprioritize => {
-                router.deprioritize(to);
-                self.back_off(ticket, attempt, may_resend);
-            }
-            Remedy::Switch => {
-                router.deprioritize(to);
-                let next = router.first();
+            return;
+        }
+        match router.first() {
+            Some(next) if next == to => {}
+            Some(next) if may_repeat => {
                 self.abandon(to, ticket);
-                match next {
-                    Some(next) => self.forward_until(ticket, next, None, give_up),
-                    None => self.advance(ticket),
-                }
+                self.forward_until(ticket, next, None, attempt.give_up);
             }
-            Remedy::SuspectLeader => self.suspect_leader(ticket, attempt, may_repeat),
-            Remedy::Fail => {
-                let datacenter = remote.unwrap_or_default().to_owned();
-                self.fail_forwarded(ticket, to, Error::DatacenterUnreachable(datacenter));
-            }
+            // Starting again would renew the deadline each time.
+            Some(_) if !has_id => {}
+            _ => drop(self.withdraw(ticket)),
         }
-    }
-
-    /// Doubles the timeout of an attempt, and sends the call to the same server again if `may_resend` is set.
-    fn back_off(&mut self, ticket: Ticket, attempt: Attempt, may_resend: bool) {
-        let resend = (attempt.resend * 2).min(LONGEST_RESEND);
-        let due = attempt.give_up.min(self.cx.now + resend);
-        self.calls.enter(ticket, Stage::Forwarded(Attempt { resend, ..attempt }), Some(due));
-        if may_resend {
-            self.send_forward(ticket);
-        }
-    }
-
-    /// Handles a leader that has left a client agent's call unanswered. Marks the leader as suspect, and looks for
-    /// another route to the leader.
-    fn suspect_leader(&mut self, ticket: Ticket, attempt: Attempt, may_repeat: bool) {
-        let router = &mut self.membership.router;
-        if router.last_leader().is_none_or(|leader| leader.id != attempt.to) {
-            return self.back_off(ticket, attempt, may_repeat);
-        }
-        router.suspect_leader(self.cx.now);
-        if may_repeat && router.relay().is_some() {
-            lictor_base::reached!("another server forwards a call to a leader that this agent cannot reach");
-            self.abandon(attempt.to, ticket);
-            return self.restart(ticket);
-        }
-        self.ask_for_leader();
-        let due = attempt.give_up.min(self.cx.now + self.cx.config.raft.heartbeat_interval);
-        self.calls.enter(ticket, Stage::Forwarded(attempt), Some(due));
     }
 
     fn fail_forwarded(&mut self, ticket: Ticket, to: PeerId, error: Error) {
@@ -238,9 +238,17 @@ impl Agent {
     }
 
     /// Records the leader that a server has reported, if any, and advances the calls that were waiting for it.
-    pub(in crate::agent) fn learn_leader(&mut self, from: PeerId, leader: Option<LeaderInfo>) {
+    pub(in crate::agent) fn learn_leader(
+        &mut self,
+        from: PeerId,
+        leader: Option<LeaderInfo>,
+        standing: Option<Standing>,
+    ) {
         let raft = &self.cx.config.raft;
-        let timeout = raft.election_timeout + raft.election_spread;
+        // A server that has just heard from a suspect leader can relay calls without waiting for an election.
+        let is_in_contact =
+            standing.is_some_and(|it| Duration::from_millis(it.contact_ms) <= raft.heartbeat_interval * 2);
+        let timeout = if is_in_contact { Duration::ZERO } else { raft.election_timeout + raft.election_spread };
         let (now, router) = (self.cx.now, &mut self.membership.router);
         let is_new = router.handle_leader(now, from, leader, timeout);
         let own_term = leader.filter(|leader| leader.id == from).map(|leader| leader.term);
@@ -264,26 +272,15 @@ impl Agent {
         self.services.registrations.handle_new_leader(self.cx.now);
     }
 
-    /// Restarts each forwarded call for which `is_lost` returns `true`. Skips any call that may already have taken
-    /// effect.
+    /// Withdraws each forwarded call for which `is_lost` returns `true`.
     pub(in crate::agent) fn reroute(&mut self, is_lost: impl Fn(&Attempt) -> bool) {
         for ticket in self.calls.in_stage(|open| matches!(&open.stage, Stage::Forwarded(attempt) if is_lost(attempt))) {
-            let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };
-            if attempt.is_inquiry || open.call.request.is_idempotent() {
-                self.abandon(attempt.to, ticket);
-                self.restart(ticket);
-            } else {
+            let Some((_, attempt)) = self.calls.forwarded(ticket) else { continue };
+            if !self.withdraw(ticket) {
                 // Give the server a short time to report the result of the write, in case it is still alive.
                 let give_up = attempt.give_up.min(self.cx.now + self.cx.config.raft.heartbeat_interval * 2);
                 self.calls.enter(ticket, Stage::Forwarded(Attempt { give_up, ..attempt }), Some(give_up));
             }
         }
     }
-}
-
-/// Returns whether a request can be slow even on a healthy server. Such a request may have to wait for a change, for
-/// all agents, or for other datacenters.
-fn is_slow(request: &Request) -> bool {
-    let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
-    request.is_blocking() || request.changes_keyring() || may_fail_over
 }

@@ -91,6 +91,12 @@ impl Agent {
     pub(in crate::agent) fn handle_token_reply(&mut self, question: Question, reply: &Reply) {
         let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
         if self.calls.tokens.handle_reply(sources, &question, reply) {
+            if self.calls.tokens.expects_no_leader(&self.cx.config, &question.id) {
+                let stage = Stage::Authorizing(question.id.clone());
+                for ticket in self.calls.in_stage(|open| open.stage == stage) {
+                    self.calls.enter(ticket, stage.clone(), Some(self.cx.now + tokens::LEADERLESS_WAIT));
+                }
+            }
             self.resolve_token(question.id, true);
         } else {
             self.handle_token(&question.id);
@@ -109,6 +115,8 @@ impl Agent {
         self.recheck_token(id);
         let waiting =
             self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
+        // This can run while a batch closes, after the services have been polled. A call may change them again.
+        self.open_batch |= !waiting.is_empty();
         for ticket in waiting {
             self.advance(ticket);
         }
@@ -217,9 +225,10 @@ impl Agent {
         let reply = match (&open.stage, &open.call.request) {
             (Stage::Firing(_), _) => return self.answer_firing(ticket),
             (Stage::Blocked, _) => return self.advance(ticket),
-            (Stage::TooStale | Stage::FetchingKeys, _) => return self.restart(ticket),
+            (Stage::TooStale | Stage::Surveying | Stage::FetchingKeys, _) => return self.restart(ticket),
             (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),
-            (Stage::Forwarded(_), _) => return self.handle_silence(ticket),
+            (Stage::Forwarded(_), _) => return self.handle_overdue(ticket),
+            (Stage::Unsettled, _) => return self.handle_unsettled(ticket),
             (Stage::FailingOver(failover), _) => return self.fail_over(ticket, failover.clone()),
             (Stage::Authorizing(id), _) => return self.handle_token_timeout(&id.clone()),
             (Stage::ReadingReset, _) => return self.handle_reset_file(&[]),

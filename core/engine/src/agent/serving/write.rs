@@ -13,18 +13,24 @@ use crate::api::{Error, Request, Response, acl, coordinate, history, operator};
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
+use crate::peers::link::Verdict;
 use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Entry, Position};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::Command;
 use crate::state::store::acl::{self as stored_acl, AuthCommand, Stamp};
+use crate::state::store::results::Annotation;
 
 impl Agent {
     /// Serves an authorized write on the leader.
     pub(super) fn serve_write(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get(ticket) else { return };
         match &open.call.request {
+            // Refuse early, because preparing some writes has side effects.
+            _ if open.write.is_some() && self.store.protocol() < Protocol::V11 => {
+                self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
+            }
             Request::Operator(operator::Request::AddPeer { id, address }) => self.add_peer(ticket, *id, *address),
             Request::Operator(operator::Request::RemovePeer(peer)) => self.remove_peer(ticket, peer.clone()),
             Request::Operator(operator::Request::TransferLeader { to }) => self.transfer_leadership(ticket, *to),
@@ -178,9 +184,21 @@ impl Agent {
 
     /// Appends a call's command to the log, unless the active protocol version or a limit prevents it.
     pub(super) fn append(&mut self, ticket: Ticket, command: &Command) {
-        let (bytes, needed) = command.encode();
+        let (mut bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));
+        }
+        let write = self.calls.get(ticket).and_then(|open| open.write.as_ref()).map(|it| (it.id, it.is_settling));
+        match write {
+            None => {}
+            Some(_) if self.store.protocol() < Protocol::V11 => {
+                return self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
+            }
+            Some((id, true)) => bytes = Annotation::Settle(id).prepend_to(&bytes),
+            Some((id, false)) if self.calls.settling.contains(&id) || self.store.results.outcome(id).is_some() => {
+                return self.calls.conclude(ticket, Verdict::NotApplied, Err(Error::NoLeader));
+            }
+            Some((id, false)) => bytes = Annotation::Write(id).prepend_to(&bytes),
         }
         let limit = self.cx.config.limits.uncommitted_bytes;
         if self.raft.uncommitted_bytes() + bytes.len() > limit {
@@ -191,7 +209,12 @@ impl Agent {
             return self.calls.reply(ticket, Err(error));
         }
         match self.raft.propose(bytes) {
-            Some(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
+            Some(position) => {
+                if let Some((id, true)) = write {
+                    self.calls.settling.insert(id);
+                }
+                self.calls.enter(ticket, Stage::Proposed(position), None);
+            }
             // A leadership transfer is in progress.
             None => self.hold(ticket),
         }

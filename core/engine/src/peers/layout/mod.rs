@@ -36,7 +36,7 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
-use crate::api::Request;
+use crate::api::{Reply, Request};
 use crate::protocol::Protocol;
 
 /// The error for bytes that do not encode a value of the expected type.
@@ -177,9 +177,26 @@ impl Protocol {
 /// # Errors
 /// Fails if the bytes are not a valid value in this version, or if there are trailing bytes.
 pub(crate) fn read<T: Layout>(bytes: &[u8], version: Protocol) -> Result<T, Invalid> {
+    let (value, rest) = read_prefix(bytes, version)?;
+    rest.is_empty().then_some(value).ok_or(Invalid)
+}
+
+/// Decodes the value at the start of `bytes`, and returns it with the remaining bytes.
+pub(crate) fn read_prefix<T: Layout>(bytes: &[u8], version: Protocol) -> Result<(T, &[u8]), Invalid> {
     let mut reader = Reader { rest: bytes, version };
-    let value = T::read(&mut reader)?;
-    reader.rest.is_empty().then_some(value).ok_or(Invalid)
+    Ok((T::read(&mut reader)?, reader.rest))
+}
+
+/// Encodes a reply on its own, for a transfer in chunks or for the record of results.
+pub(crate) fn encode_reply(reply: &Reply) -> bytes::Bytes {
+    let mut out = Writer::new(Vec::new(), Protocol::V11);
+    reply.write(&mut out);
+    out.bytes.into_boxed_slice().into()
+}
+
+/// Decodes the result of [`encode_reply`].
+pub(crate) fn decode_reply(bytes: &[u8]) -> Option<Reply> {
+    read(bytes, Protocol::V11).ok()
 }
 
 /// Implements [`Layout`] for structs. In `Type { a, b; V9: c }`, the fields `a` and `b` exist in all protocol versions,

@@ -66,6 +66,23 @@ fn frames_match_the_samples_of_each_version() {
 }
 
 #[test]
+fn annotations_of_log_entries_keep_their_encoding() {
+    use crate::peers::link::WriteId;
+    use crate::state::store::results::Annotation;
+
+    let id = WriteId { writer: 7, number: 6, oldest: 5 };
+    let expiry = (Annotation::Expire(crate::id::Index(9)), &[2, 9][..]);
+    for (annotation, bytes) in [expiry, (Annotation::Write(id), &[0, 7, 6, 5]), (Annotation::Settle(id), &[1, 7, 6, 5])]
+    {
+        let entry = annotation.prepend_to(&Command::NOTHING.encode().0);
+        assert_eq!(entry, [&[14, 11, 200], bytes, &[6, 0]].concat());
+        assert_eq!(Annotation::split(&entry), Some((annotation, &[6, 0][..])));
+        assert_eq!(Command::decode(&entry, Protocol::V11), Ok(Command::NOTHING));
+        assert!(Command::decode(&entry, Protocol::V10).is_err());
+    }
+}
+
+#[test]
 fn packets_match_their_samples() {
     use crate::peers::packet::{Header, Packet};
     use crate::peers::wire::{Content, Malformed, decode_content, encode_packet};

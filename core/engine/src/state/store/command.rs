@@ -89,6 +89,9 @@ pub enum Command {
 }
 
 impl Command {
+    /// A command without any effect, for entries that only change the record of results.
+    pub(crate) const NOTHING: Self = Self::UpdateCoordinates(Vec::new());
+
     /// Encodes the command for the log. Also returns the oldest protocol version that can represent the command.
     #[must_use]
     pub fn encode(&self) -> (Bytes, Protocol) {

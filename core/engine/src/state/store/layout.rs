@@ -4,14 +4,39 @@
 //! more than the base protocol, its encoding therefore starts with the tag [`LATER`] and the required version. No
 //! `Command` variant uses that tag.
 
+use bytes::Bytes;
+
+use super::results::Annotation;
 use super::{Command, acl, expiry, kv, prepared, txn, v1};
 use crate::api::acl::KeyUrl;
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
+use crate::peers::link::WriteId;
 use crate::protocol::Protocol;
 
 /// The tag for commands that need a newer protocol version than the base version. The next byte holds the required
 /// version.
 const LATER: u8 = 14;
+
+/// The start of an entry that holds an [`Annotation`] and then an encoded command. No `Command` variant has the tag 200.
+const ANNOTATED: [u8; 3] = [LATER, 11, 200];
+
+impl Annotation {
+    /// Returns the log entry that consists of this annotation and an encoded command.
+    pub(crate) fn prepend_to(self, command: &[u8]) -> Bytes {
+        let mut bytes = Vec::with_capacity(command.len() + 32);
+        bytes.extend(ANNOTATED);
+        let mut out = Writer::new(bytes, Protocol::V11);
+        self.write(&mut out);
+        let mut bytes = out.finish().bytes;
+        bytes.extend_from_slice(command);
+        bytes.into()
+    }
+
+    /// Splits a log entry into its annotation and its encoded command.
+    pub(crate) fn split(entry: &[u8]) -> Option<(Self, &[u8])> {
+        layout::read_prefix(entry.strip_prefix(&ANNOTATED)?, Protocol::V11).ok()
+    }
+}
 
 /// Encodes a command in the oldest protocol version that can represent it. Returns the bytes and that version.
 pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
@@ -43,6 +68,7 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
 /// # Errors
 /// Fails if the bytes are not a valid command, or if the command has a newer version.
 pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> {
+    let bytes = Annotation::split(bytes).filter(|_| knows >= Protocol::V11).map_or(bytes, |(_, command)| command);
     match *bytes {
         [LATER, version, ref rest @ ..] => {
             let version = Protocol(version.into());
@@ -62,6 +88,7 @@ pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
 }
 
 structs! {
+    WriteId { writer, number, oldest }
     acl::Stamp { id, secret, time, reset_index }
     acl::VerifiedLogin { token, rules, method_created }
     acl::FetchedKeys { source, issuer, document }
@@ -74,6 +101,7 @@ structs! {
 }
 
 enums! {
+    Annotation { 0 Write(id), 1 Settle(id), 2 Expire(up_to) }
     Command {
         0 Kv(command),
         1 ReapTombstones { up_to },

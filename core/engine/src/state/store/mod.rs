@@ -57,6 +57,7 @@ pub mod prepared;
 mod query;
 mod reads;
 mod restore;
+pub(crate) mod results;
 mod rows;
 mod session;
 mod table;
@@ -117,6 +118,8 @@ pub struct Store {
     autopilot: Autopilot,
     /// The active protocol version.
     protocol: Protocol,
+    /// The results of forwarded writes. The agent updates them, because they are not part of a [`Command`].
+    pub(crate) results: results::WriteResults,
 }
 
 /// The result of applying a command.

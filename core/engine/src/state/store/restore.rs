@@ -255,6 +255,8 @@ impl Store {
             autopilot,
             // Keep the active version, which all servers of this cluster support.
             protocol: _,
+            // Keep the results of this log's writes, which agents may still ask for.
+            results: _,
         } = image;
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();

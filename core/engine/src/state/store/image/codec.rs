@@ -22,6 +22,7 @@ use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
 use crate::state::store::history::{Event, Gap, Mark, Stamp};
+use crate::state::store::results::{Outcome, Writer};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
@@ -414,6 +415,49 @@ impl<'a, T: Field<'a>> Field<'a> for Box<T> {
 
     fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
         T::decode(input).map(Self::new)
+    }
+}
+
+impl<'a> Field<'a> for Writer {
+    fn encode(&self, out: &mut impl Output) {
+        self.last.encode(out);
+        self.floor.encode(out);
+        self.results.iter().cloned().collect::<Vec<_>>().encode(out);
+    }
+
+    fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
+        Ok(Self { last: Field::decode(input)?, floor: Field::decode(input)?, results: Vec::decode(input)?.into() })
+    }
+}
+
+impl<'a> Field<'a> for (u64, Outcome) {
+    fn encode(&self, out: &mut impl Output) {
+        self.0.encode(out);
+        match &self.1 {
+            Outcome::Done => 0_u8.encode(out),
+            Outcome::Cancelled => 1_u8.encode(out),
+            Outcome::Unknown => 2_u8.encode(out),
+            Outcome::Replied { reply, has_discarded_history } => {
+                3_u8.encode(out);
+                has_discarded_history.encode(out);
+                <&[u8]>::encode(&&reply[..], out);
+            }
+        }
+    }
+
+    fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
+        let number = u64::decode(input)?;
+        let outcome = match u8::decode(input)? {
+            0 => Outcome::Done,
+            1 => Outcome::Cancelled,
+            2 => Outcome::Unknown,
+            3 => Outcome::Replied {
+                has_discarded_history: Field::decode(input)?,
+                reply: <&[u8]>::decode(input)?.to_vec().into(),
+            },
+            _ => return Err(BadRow::Malformed),
+        };
+        Ok((number, outcome))
     }
 }
 

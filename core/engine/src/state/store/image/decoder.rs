@@ -237,6 +237,8 @@ impl Decoder {
             Kind::HistoryMarks => self.store.protocol >= Protocol::V11 && (Kind::HistoryPrefix..=next).contains(&last),
             Kind::ExpiryClock => self.store.protocol >= Protocol::V10 && (Kind::Kv..next).contains(&last),
             Kind::Expiry => (Kind::ExpiryClock..=next).contains(&last),
+            Kind::Results => self.store.protocol >= Protocol::V11 && (Kind::Kv..next).contains(&last),
+            Kind::Writer => (Kind::Results..=next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -355,6 +357,8 @@ impl Decoder {
                 self.check_key_order(key)?;
                 self.store.kv.expiries.insert(key, Expiry { deadline, lifetime: Lifetime { ttl, expires_after } });
             }
+            Row::Results { has_dropped_writers } => self.store.results.has_dropped_writers = has_dropped_writers,
+            Row::Writer { id, writer } => self.store.results.load(id, writer.into_owned())?,
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())

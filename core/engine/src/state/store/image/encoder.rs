@@ -12,11 +12,11 @@ use super::row::Row;
 use crate::api::kv::Key;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
-use crate::state::store::Store;
 use crate::state::store::acl::RECORD_TOMBSTONE;
 use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::kv::Sweeping;
+use crate::state::store::{Store, table};
 
 /// The number of rows to sweep before encoding each chunk. The store applies large changes, such as tree deletions,
 /// lazily. Sweeping applies these pending changes to the rows.
@@ -73,6 +73,8 @@ enum Next {
     HistoryMarks(Option<Key>),
     ExpiryClock,
     Expiries(Option<Key>),
+    Results,
+    Writers(Option<u64>),
     End,
     Nothing,
 }
@@ -175,6 +177,7 @@ impl Encoder {
                     history_rows(&self.store, &self.next, &mut piece)
                 }
                 Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut piece),
+                Next::Results | Next::Writers(_) => result_rows(&self.store, &self.next, &mut piece),
                 _ => other_rows(&self.store, &self.next, &mut piece),
             };
         }
@@ -415,10 +418,27 @@ fn expiry_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             let rows = store.kv.expiries.after(after.as_ref()).map(|(key, &Expiry { deadline, lifetime })| {
                 (key, Row::Expiry { deadline, ttl: lifetime.ttl, expires_after: lifetime.expires_after, key })
             });
-            piece.fill(rows, after, Next::Expiries, Next::End)
+            piece.fill(rows, after, Next::Expiries, Next::Results)
         }
-        _ if changed == Index(0) => Next::End,
+        _ if changed == Index(0) => Next::Results,
         _ => piece.fill_one(Row::ExpiryClock { time, changed }, Next::ExpiryClock, Next::Expiries(None)),
+    }
+}
+
+/// Adds the results of forwarded writes to `piece` until the chunk is full. Returns the next position.
+fn result_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+    let results = &store.results;
+    match next {
+        Next::Writers(after) => {
+            let rows = table::after(&results.writers, after.as_ref());
+            let rows = rows.map(|(id, writer)| (id, Row::Writer { id: *id, writer: Cow::Borrowed(writer) }));
+            piece.fill(rows, after, Next::Writers, Next::End)
+        }
+        _ if results.writers.is_empty() => Next::End,
+        _ => {
+            let totals = Row::Results { has_dropped_writers: results.has_dropped_writers };
+            piece.fill_one(totals, Next::Results, Next::Writers(None))
+        }
     }
 }
 

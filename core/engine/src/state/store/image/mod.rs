@@ -71,6 +71,8 @@
 //! | 36 | `HistoryMarks` | from protocol 11 on: prefix; pairs of an index and a time on the expiry clock |
 //! | 38 | `ExpiryClock` | from protocol 10 on, if the clock was ever used: time of the expiry clock, index of its last reading |
 //! | 39 | `Expiry` | deadline on the expiry clock, TTL, wall-clock time for display, key |
+//! | 40 | `Results` | from protocol 11 on, if a forwarded write was recorded: whether writers were dropped |
+//! | 41 | `Writer` | ID, log index of its last entry, lowest decidable write, numbers and outcomes of its writes |
 //! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
 //! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and

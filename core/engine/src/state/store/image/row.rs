@@ -18,6 +18,7 @@ use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
 use crate::state::store::history::{Event, Gap, Mark};
+use crate::state::store::results::Writer;
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
@@ -102,6 +103,8 @@ rows! {
     36 HistoryMarks { prefix: &'a [u8], marks: Vec<Mark> }
     38 ExpiryClock { time: Duration, changed: Index }
     39 Expiry { deadline: Duration, ttl: Duration, expires_after: Option<Duration>, key: &'a [u8] }
+    40 Results { has_dropped_writers: bool }
+    41 Writer { id: u64, writer: Cow<'a, Writer> }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

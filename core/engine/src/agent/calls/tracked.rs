@@ -1,0 +1,96 @@
+//! The state of the writes that have a [`WriteId`]. `serving/settle.rs` describes the protocol.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::api::{Error, Reply};
+use crate::peers::link::{Verdict, WriteId, WriteNote};
+use crate::rng::Rng;
+use crate::time::{Duration, Instant};
+
+/// How long writes to a datacenter get no ID, after one of its servers has refused an ID.
+const UNSUPPORTED_FOR: Duration = Duration::from_secs(1);
+
+/// An open call's write ID and progress.
+#[derive(Clone, Debug)]
+pub(crate) struct Tracked {
+    pub(crate) id: WriteId,
+    /// Whether the call only asks for the outcome of an earlier attempt.
+    pub(crate) is_settling: bool,
+    /// The verdict that accompanies the call's next reply.
+    pub(crate) verdict: Option<Verdict>,
+    /// Whether this agent has assigned the ID.
+    is_own: bool,
+    /// The call's datacenter before it began to settle. Settling can visit several datacenters.
+    pub(crate) datacenter: Option<String>,
+}
+
+impl Tracked {
+    pub(crate) const fn new(id: WriteId, is_own: bool) -> Self {
+        Self { id, is_settling: false, verdict: None, is_own, datacenter: None }
+    }
+
+    /// Returns the state of a call that has arrived with this note.
+    pub(crate) fn received(note: WriteNote) -> Option<Self> {
+        match note {
+            WriteNote::Apply(id) => Some(Self::new(id, false)),
+            WriteNote::Settle(id) => Some(Self { is_settling: true, ..Self::new(id, false) }),
+            WriteNote::Verdict(_) => None,
+        }
+    }
+
+    pub(crate) const fn note(&self) -> WriteNote {
+        if self.is_settling { WriteNote::Settle(self.id) } else { WriteNote::Apply(self.id) }
+    }
+
+    pub(crate) const fn is_own(&self) -> bool {
+        self.is_own
+    }
+
+    /// Returns whether this agent must continue with the write instead of passing `reply` to the caller.
+    pub(crate) fn withholds(&self, reply: &Reply) -> bool {
+        self.is_own()
+            && match (self.verdict, reply) {
+                (Some(verdict), _) => verdict != Verdict::Final,
+                // Without a verdict, the reply says nothing about the earlier attempt.
+                (None, _) if self.is_settling => true,
+                // This leader could not commit a settlement either, and the error names the cause.
+                (None, Err(Error::CannotCommit { .. }) | Ok(_)) => false,
+                (None, Err(error)) => error.is_outcome_unknown(),
+            }
+    }
+}
+
+/// The source of this agent's write IDs.
+#[derive(Debug, Default)]
+pub(crate) struct WriteIds {
+    secret: Option<u64>,
+    last: u64,
+    /// The writer and number of each open write.
+    open: BTreeSet<(u64, u64)>,
+    /// The writers whose datacenters have refused an ID, each with the time of the next try.
+    unsupported: BTreeMap<u64, Instant>,
+}
+
+impl WriteIds {
+    /// Returns a new ID, unless the datacenter with this tag has recently refused one.
+    pub(crate) fn assign(&mut self, now: Instant, datacenter: u32, rng: &mut Rng) -> Option<WriteId> {
+        // Each datacenter has its own writer, so that a slow one does not keep results alive in the others.
+        let writer = *self.secret.get_or_insert_with(|| rng.u64()) ^ u64::from(datacenter);
+        if self.unsupported.get(&writer).is_some_and(|until| now < *until) {
+            return None;
+        }
+        self.last += 1;
+        self.open.insert((writer, self.last));
+        let &(_, oldest) = self.open.range((writer, 0)..).next()?;
+        Some(WriteId { writer, number: self.last, oldest })
+    }
+
+    pub(crate) fn release(&mut self, id: WriteId) {
+        self.open.remove(&(id.writer, id.number));
+    }
+
+    pub(crate) fn note_unsupported(&mut self, now: Instant, id: WriteId) {
+        self.unsupported.retain(|_, until| now < *until);
+        self.unsupported.insert(id.writer, now + UNSUPPORTED_FOR);
+    }
+}

@@ -1,0 +1,100 @@
+//! The additions of protocol 11 to the messages of forwarded calls. They travel in the header of a
+//! [packet](super::packet).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{CallId, Index};
+
+/// The identity of a forwarded write. It stays the same on every hop, and enters the log with the write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct WriteId {
+    /// A random number for one run of the first forwarding agent and one target datacenter. Only servers learn it, so
+    /// no other client agent can ask for a write's result.
+    pub(crate) writer: u64,
+    pub(crate) number: u64,
+    /// The writer's lowest open number. The writer no longer needs the results of earlier writes.
+    pub(crate) oldest: u64,
+}
+
+/// The part of a message that lets a write take effect exactly once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum WriteNote {
+    /// Asks the leader to apply the forwarded write and to record its result.
+    Apply(WriteId),
+    /// Asks the leader for the write's result. If there is none, the write must never take effect.
+    Settle(WriteId),
+    /// Qualifies a reply.
+    Verdict(Verdict),
+}
+
+/// What a server has established about a write that has an ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    /// The reply is the recorded result, or says that the result is no longer known.
+    Final,
+    /// The write has not taken effect, and never will under this ID.
+    NotApplied,
+    /// The message was not executed, because a server on its path cannot record results.
+    Unsupported,
+}
+
+/// The part of a message that maintains the link between an agent and a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Signal {
+    /// Accompanies a leader query.
+    Probe(Probe),
+    /// Accompanies the reply to a leader query. The reply to a probe includes a report.
+    Status(Standing, Option<Report>),
+    /// Replaces the outcome in the reply to a call.
+    Chunk(Chunk),
+    /// Requests chunks by number. It replaces a leader query.
+    Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
+}
+
+/// Asks a server whether it still has all calls that the sender is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    pub(crate) run_id: u64,
+    /// A reading of the sender's clock, which the server only echoes.
+    pub(crate) sent: u64,
+    /// The last call that the probe covers.
+    pub(crate) up_to: CallId,
+    /// The [`digest`] of the covered calls.
+    pub(crate) digest: u64,
+}
+
+/// The answer to a [`Probe`]. It follows all replies and chunks that the server has sent before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) probe: Probe,
+    /// The covered calls that the server has, in ascending order. `None` if they match the digest.
+    pub(crate) open: Option<Vec<CallId>>,
+    /// The covered calls whose replies the server is sending in chunks.
+    pub(crate) sending: Vec<CallId>,
+}
+
+/// How current a server's data is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    /// The time since the last message from a leader, in milliseconds.
+    pub(crate) contact_ms: u64,
+    pub(crate) applied: Index,
+}
+
+/// A part of an encoded reply.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Chunk {
+    /// The ID of the encoded reply. A resent call can get a different reply.
+    pub(crate) transfer: u64,
+    pub(crate) number: u32,
+    pub(crate) count: u32,
+    pub(crate) bytes: Bytes,
+}
+
+/// Hashes a set of calls, independently of their order.
+pub(crate) fn digest(calls: impl IntoIterator<Item = CallId>) -> u64 {
+    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mix = |word: u64| (word ^ word >> 31).wrapping_mul(ODD);
+    calls.into_iter().map(|CallId(id)| mix(mix(mix(id)))).fold(0, u64::wrapping_add)
+}
