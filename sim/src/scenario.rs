@@ -259,6 +259,8 @@ impl Plan {
         }
         if preset.has_mistakes {
             fault::mistakes::add(&mut rng, frame, &mut plan);
+        } else if name.name == mixed::NAME {
+            fault::connections::add(&mut rng, frame, &mut plan);
         }
         if plan.has(bootstrap::KIND.key) {
             fault::add_founding_crashes(&mut rng, &mut plan.faults);

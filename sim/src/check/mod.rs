@@ -16,6 +16,7 @@ pub(crate) mod elections;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod expiry;
+pub(crate) mod failover;
 pub(crate) mod fast_paths;
 pub(crate) mod filters;
 pub(crate) mod gossip;
@@ -37,6 +38,7 @@ pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
+pub(crate) mod slow_links;
 pub(crate) mod snapshot;
 pub(crate) mod stores;
 pub(crate) mod wakes;
@@ -72,6 +74,8 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
         Box::new(needless_failures::NeedlessFailures),
+        Box::new(failover::Failover::default()),
+        Box::new(slow_links::SlowLinks::default()),
         Box::new(identity::Identity),
         Box::new(expiry::Expiry::default()),
         Box::new(paging::Paging),

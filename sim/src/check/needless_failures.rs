@@ -55,7 +55,7 @@ impl Checker for NeedlessFailures {
 }
 
 /// Returns whether a call depends on another datacenter. This `World` does not know the state of other datacenters.
-fn involves_other_datacenters(world: &World, call: &OpenCall) -> bool {
+pub(super) fn involves_other_datacenters(world: &World, call: &OpenCall) -> bool {
     let is_named = call.remote.is_some() || call.call.datacenter.is_some();
     // A secondary datacenter resolves tokens in the primary datacenter.
     let is_implied = world.plan.is_secondary()

@@ -6,6 +6,7 @@
 
 pub mod aimed;
 pub mod catalog;
+pub(crate) mod connections;
 pub mod disks;
 mod draw;
 pub mod impostors;
@@ -196,7 +197,7 @@ pub(crate) use of_kind;
 
 /// Returns all fault types that can be generated from a seed and read from a plan.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.into_iter().chain(mistakes::KINDS)
+    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS)
 }
 
 /// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.

@@ -303,17 +303,18 @@ impl World {
         let server = self.hosts[from].server;
         assert_eq!(envelope.from, self.hosts[from].config.id, "an agent should send messages under its own ID");
         let there = self.host_with(to, |host| Some(host.address()));
+        self.outgoing_frame = wire::encode_packet(packet);
         let checked = self.record.raft.sent(server, envelope);
         checked
             .and_then(|()| self.each_checker(|checker, world| checker.handle_message(world, server, envelope)))
             .inspect_err(|_| {
-                self.log_message(from, there.ok_or(to), &envelope.body, [Some(self.now), None]);
+                self.log_message(from, there.ok_or(to), packet, [Some(self.now), None]);
                 self.blame_message();
             })?;
-        let frame = wire::encode_packet(packet);
+        let frame = std::mem::take(&mut self.outgoing_frame);
         let Some(to) = there else {
             // No host has this address any more.
-            self.log_message(from, Err(to), &envelope.body, [None; 2]);
+            self.log_message(from, Err(to), packet, [None; 2]);
             if self.border.is_foreign(to) {
                 return self.send_across(to, &envelope.body, frame);
             }
@@ -346,7 +347,7 @@ impl World {
         if let Some(call) = envelope.body.unrepeatable_call().filter(|_| self.hosts[to].agent.is_none())
             && !self.fault_rng.one_in(4)
         {
-            self.log_message(from, Ok(to), &envelope.body, [None; 2]);
+            self.log_message(from, Ok(to), packet, [None; 2]);
             self.stats.messages_lost += 1;
             self.report_disconnection(from, to, Some(call));
             return Ok(());
@@ -355,7 +356,7 @@ impl World {
         if let Body::Raft(message) = &envelope.body {
             self.stats.count_message(&message.kind);
         }
-        self.log_message(from, Ok(to), &envelope.body, fate.arrivals);
+        self.log_message(from, Ok(to), packet, fate.arrivals);
         match fate.arrivals {
             [None, _] => self.stats.messages_lost += 1,
             [_, Some(_)] => self.stats.messages_doubled += 1,
@@ -371,7 +372,7 @@ impl World {
 
     /// Notifies an agent that its connection to `peer` is closed. The notification arrives after one round trip. If a
     /// call could not be sent as a result, `unsent` identifies that call.
-    pub(super) fn report_disconnection(&mut self, host: usize, peer: usize, unsent: Option<SentCall>) {
+    pub(crate) fn report_disconnection(&mut self, host: usize, peer: usize, unsent: Option<SentCall>) {
         if self.hosts[host].agent.is_some() && self.net.is_open(peer, host) {
             let (generation, to, after) =
                 (self.hosts[host].generation, self.hosts[peer].address(), self.net.round_trip());

@@ -167,6 +167,8 @@ pub struct World {
     /// The host of each current or former server.
     pub(crate) host_of: Vec<usize>,
     pub(crate) net: Net,
+    /// The encoding of the message that the checkers are inspecting.
+    pub(crate) outgoing_frame: Bytes,
     pub(crate) fault_rng: Rng,
     phase: Phase,
     calls: Calls,
@@ -232,6 +234,7 @@ impl World {
             hosts: (0..hosts).map(|n| Host::new(plan, n, &configure)).collect(),
             host_of: (0..hosts).collect(),
             net: Net::new(&plan.network, hosts, stream(seed, Stream::Network)),
+            outgoing_frame: Bytes::new(),
             fault_rng: stream(seed, Stream::Faults),
             phase: Phase::Faults,
             calls: Calls::default(),

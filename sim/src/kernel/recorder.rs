@@ -288,13 +288,17 @@ impl World {
         &mut self,
         from: usize,
         to: Result<usize, SocketAddr>,
-        body: &Body,
+        packet: &lictor_core::io::Packet,
         arrivals: [Option<Instant>; 2],
     ) {
         if !self.records(Level::Messages) {
             return;
         }
+        let body = &packet.envelope().body;
         let (text, is_election) = match body {
+            Body::ForwardReply { id, .. } if packet.has_low_priority() => {
+                (format!("ForwardReply id={id} chunk"), false)
+            }
             Body::Raft(message) => (
                 message.to_string(),
                 matches!(

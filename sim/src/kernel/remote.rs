@@ -182,7 +182,7 @@ impl World {
     /// Sends a message to a server in another datacenter.
     pub(super) fn send_remote_message(&mut self, host: usize, to: SocketAddr, packet: &Packet) {
         let frame = wire::encode_packet(packet);
-        self.log_message(host, Err(to), &packet.envelope().body, [None; 2]);
+        self.log_message(host, Err(to), packet, [None; 2]);
         self.note(Mark::Message, host as u64);
         self.trace.bytes(&frame);
         self.send_parcel(Destination::Address(to), Parcel::Message { to, frame });
