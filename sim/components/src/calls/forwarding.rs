@@ -105,12 +105,18 @@ pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
     same!("shutdown/error", cluster.agents[0].shutdown_error(id), Error::ShuttingDown, "the error of an unsent write");
     same!("forward/timeout", cluster.wait(id)?, (patience, unreachable()), "the end of an unsent remote write");
 
+    // The call fails early only if the datacenter ignores probes as well.
+    let is_silent = rng.one_in(2);
+    if is_silent {
+        cluster.drops = Some(|body| matches!(body, Body::Forward(_) | Body::LeaderQuery));
+    }
     cluster.sent.clear();
     let (start, id) = (cluster.now, cluster.send(0, remote(get("k", stale()))));
-    let end = patience.min(Duration::from_secs(silence.as_secs().next_multiple_of(2)));
+    let end = if is_silent { patience.min(silence) } else { patience };
     same!("forward/timeout", cluster.wait(id)?, (end, unreachable()), "the end of a remote read");
-    same!("forward/resend", attempts(&cluster, 0, start), schedule(millis(2_000), millis(2_000), end), "a remote read");
+    same!("forward/resend", attempts(&cluster, 0, start), schedule(millis(2_000), millis(4_000), end), "a remote read");
 
+    cluster.drops = Some(|body| matches!(body, Body::Forward(_)));
     let id = cluster.send(1, remote(get("k", stale())));
     same!(
         "forward/timeout",
