@@ -9,8 +9,8 @@ use super::Agent;
 use super::own_log::Sender;
 use super::raft_view::RaftView;
 use crate::disk::file::FileName;
-use crate::id::Index;
-use crate::identity::{Event, LOG_ID_FILE, LogId, LogIdentity, LogOrigin, Side};
+use crate::id::{Index, PeerId};
+use crate::identity::{Cluster, Event, LOG_ID_FILE, LogId, LogIdentity, LogOrigin, Side};
 use crate::peers::packet::Header;
 use crate::peers::rpc::{Body, Envelope, ForwardOutcome};
 use crate::protocol::Protocol;
@@ -62,6 +62,9 @@ impl Agent {
                 let is_member = self.raft.members().is_member(from);
                 let sender = Sender { id: from, log, is_member, is_foreign };
                 if self.shares_log(sender) || self.rejoin_after_recovery(sender, body) {
+                    if own.datacenter.is_none() {
+                        self.learn_datacenter_id(from, other);
+                    }
                     return true;
                 }
                 if knows < Protocol::V11 && is_member {
@@ -87,6 +90,17 @@ impl Agent {
             self.membership.note_refusal(&mut self.cx, name, address.ip(), other);
         }
         false
+    }
+
+    /// Adopts the datacenter ID of a server with the same log, if gossip cannot deliver it. Otherwise this server would draw
+    /// a second ID once it is the only member, and the two servers would refuse each other after a lost log.
+    fn learn_datacenter_id(&mut self, from: PeerId, cluster: Cluster) {
+        if let Some(id) = cluster.datacenter
+            && self.own_log.final_identity().is_some_and(|own| cluster.log == Some(own.id))
+            && !self.membership.view().names.contains_key(&from)
+        {
+            self.membership.adopt_datacenter(id);
+        }
     }
 
     /// Returns whether another server replicates this server's log.

@@ -366,3 +366,20 @@ fn lagging_server_catches_up_across_leaders() {
     assert_eq!(cluster.agent(away).store().kv_len(), 201);
     assert!(cluster.agents().all(|(_, agent)| agent.raft().log().base().index > Index(0)));
 }
+
+#[test]
+fn servers_without_gossip_share_one_datacenter_id() {
+    let mut cluster = start_cluster(2);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    // Without gossip, a leader draws the ID only while it is the sole member.
+    assert_eq!(cluster.ask(leader, remove(&peer_id(follower).0.to_string())), DONE);
+    cluster.run(SECOND);
+    assert_eq!(cluster.ask(leader, Request::AddPeer { id: peer_id(follower), address: address(follower) }), DONE);
+    cluster.run(SECOND);
+    let id_of = |n: u64| {
+        let own = cluster.agent(n).gossip().member(&format!("n{n}")).unwrap();
+        own.tags.get(lictor_core::config::DATACENTER_ID_TAG).cloned()
+    };
+    assert!(id_of(leader).is_some());
+    assert_eq!(id_of(follower), id_of(leader));
+}
