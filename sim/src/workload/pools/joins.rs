@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use lictor_core::api::{Error, Reply, Response};
 use lictor_core::error::Busy;
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 
 use crate::kernel::host::address;
 use crate::kernel::remote::outer_ip;
@@ -20,6 +20,8 @@ pub(super) const MAX_JOINS: usize = 64;
 const UNUSED_HOST: usize = 200;
 /// The shortest possible timeout of a name lookup, allowing for a fast clock.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of an attempt to join, plus an allowance for clock drift.
+const LONGEST_ATTEMPT: Duration = Duration::from_millis(10_500);
 
 /// The target of an address in a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +120,9 @@ impl Join {
         if self.targets.len() > MAX_ADDRESSES {
             return matches!(reply, Err(Error::Busy { what: Busy::Joins, limit }) if *limit == MAX_ADDRESSES as u64);
         }
-        let is_reliable = world.is_calm_since(call.invoked) && world.agents().count() == world.host_count();
+        // A join shares an unfinished attempt for the same address, which may have begun during a fault.
+        let began = Instant::ZERO + world.now().since(Instant::ZERO).saturating_sub(LONGEST_ATTEMPT);
+        let is_reliable = world.is_calm_since(call.invoked.min(began)) && world.agents().count() == world.host_count();
         let may_time_out = world.now().since(call.invoked) >= RESOLVE_TIMEOUT && !is_reliable;
         let own = self.count(|target| *target == Target::Own);
         let local = self.count(|target| matches!(target, Target::Local(_)));
