@@ -127,9 +127,9 @@ mod tests {
         assert!(sizes.into_iter().eq(1..=7));
         let of_machines: BTreeSet<&str> = drawn("kv").chain(drawn("operations")).flat_map(faults).collect();
         let needs_no_others = |kind: &&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
-        let expected = kinds().filter(needs_no_others).map(|kind| kind.name);
+        let expected = crate::fault::KINDS.into_iter().filter(needs_no_others).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
-        let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations", "mistakes"]
+        let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations", "mistakes", "mixed"]
             .into_iter()
             .flat_map(drawn)
             .flat_map(faults)

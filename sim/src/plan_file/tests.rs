@@ -256,7 +256,6 @@ fn faults_that_can_never_fire_are_errors() {
 #[test]
 fn examples_in_the_reference_are_valid() {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/plans.md")).unwrap();
-    let (page, _) = page.split_once("\n## Program tests\n").expect("`lictor-sim test` has its own format");
     let blocks: Vec<&str> = page.split("```json").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     assert!(blocks.len() >= 2);
     for block in blocks {
