@@ -60,7 +60,7 @@ fn broken_assumptions_are_reported_as_the_cause() {
             "runs at 30 % of normal speed, beyond the 5 % drift that leases tolerate, so its 180 ms lease lasts 600 ms",
         ),
         (r#"{ "servers": 1, "hosts": { "n1": { "drift": "80%" } } }"#, "beyond the 3 % drift that the checkers allow"),
-        (r#"{ "network": { "loss": "60%" } }"#, "loses 60 % of all messages"),
+        (r#"{ "network": { "loss": "80%" } }"#, "loses 80 % of all messages"),
         (
             r#"{ "duration": "2.5s", "recovery": "0s", "faults": [{ "power_loss": true, "for": "1m" }] }"#,
             "0 ms for recovery",

@@ -9,7 +9,6 @@ use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::api::Kind;
 use crate::id::PeerId;
-use crate::io::Notice;
 use crate::peers::link::{Signal, WriteNote};
 use crate::peers::packet::{Audit, Header, Notes};
 use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome, LeaderInfo};
@@ -155,12 +154,6 @@ impl Agent {
             Body::Forward(forward) if !forward.call.request.may_be_forwarded() => Err(Malformed::Request),
             _ => Ok(()),
         }
-    }
-
-    /// Counts and reports an invalid message.
-    pub(super) fn drop_message(&mut self, from: Option<SocketAddr>, reason: Malformed) {
-        self.dropped_messages += 1;
-        self.cx.notify(Notice::Dropped { from, reason });
     }
 
     /// Handles a call that another agent forwards on behalf of its client.

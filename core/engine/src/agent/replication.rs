@@ -13,6 +13,7 @@ use crate::identity;
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, LeaderInfo};
 use crate::peers::server_info::ServerInfo;
+use crate::peers::wire::Malformed;
 use crate::raft::{
     Change, ChangeError, Entry, Message, MessageKind, Position, Progress, SnapshotRequest, UnstableEntries,
 };
@@ -164,6 +165,12 @@ impl Agent {
         let address = local.or_else(|| self.peers.candidate_address(to))?;
         self.cx.transmit(to, address, reads, body, annotation);
         Some(address)
+    }
+
+    /// Counts and reports an invalid message.
+    pub(super) fn drop_message(&mut self, from: Option<SocketAddr>, reason: Malformed) {
+        self.dropped_messages += 1;
+        self.cx.notify(Notice::Dropped { from, reason });
     }
 
     /// Returns a live server's address according to gossip. Returns `None` if [`Self::send`] already uses that address.
