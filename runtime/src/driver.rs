@@ -139,6 +139,9 @@ impl Driver {
             self.next_time_of_day = now + TIME_OF_DAY_EVERY;
             self.agent.handle_input(now, Input::TimeOfDay(time));
         }
+        for sample in self.shared.samples.take() {
+            self.agent.count_reads(now, &sample);
+        }
         for event in batch {
             if !self.feed(now, event) {
                 return false;

@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 
 use crate::clock::Clock;
 use crate::event::{Event, Inline};
+use crate::read_samples::ReadSamples;
 use crate::statistics::Statistics;
 
 /// The state that the agent's thread shares with its callers.
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     /// thread.
     long_reads: Arc<Semaphore>,
     next_call: AtomicU64,
+    pub(crate) samples: ReadSamples,
 }
 
 impl Shared {
@@ -45,7 +47,17 @@ impl Shared {
         let (closed, ended, next_call) = (AtomicBool::new(false), watch::Sender::new(None), AtomicU64::new(1));
         let processors = available_parallelism().map_or(1, usize::from);
         let long_reads = Arc::new(Semaphore::new(processors.saturating_sub(1).max(1)));
-        Self { clock, view: ArcSwap::new(view), closed, ended, long_reads, next_call }
+        Self { clock, view: ArcSwap::new(view), closed, ended, long_reads, next_call, samples: ReadSamples::default() }
+    }
+
+    /// Answers a call from a view if possible, and counts it.
+    #[inline]
+    fn answer(&self, view: &View, now: Instant, call: &Call) -> Option<Reply> {
+        let reply = view.answer(now, call);
+        if let Some(reply) = &reply {
+            self.samples.note(now, call, reply);
+        }
+        reply
     }
 }
 
@@ -77,7 +89,7 @@ impl Handle {
             // arrived.
             let view = self.shared.view.load();
             let takes_long = view.takes_long(&call.request);
-            if !takes_long && let Some(reply) = view.answer(self.shared.clock.now(), &call) {
+            if !takes_long && let Some(reply) = self.shared.answer(&view, self.shared.clock.now(), &call) {
                 return reply;
             }
             takes_long
@@ -95,12 +107,14 @@ impl Handle {
         if self.shared.closed.load(Ordering::Acquire) {
             return stopped();
         }
-        let read = |view: &View, now, call: &Call| Some((view.answer(now, call)?, view.attribution(call)));
+        let read = |shared: &Shared, view: &View, now, call: &Call| {
+            Some((shared.answer(view, now, call)?, view.attribution(call)))
+        };
         let (answer, call) = if self.view().takes_long(&call.request) {
             let Some(result) = self.read_long(call, read).await else { return stopped() };
             result
         } else {
-            (read(&self.view(), self.shared.clock.now(), &call), call)
+            (read(&self.shared, &self.view(), self.shared.clock.now(), &call), call)
         };
         if let Some(answer) = answer {
             return answer;
@@ -132,7 +146,7 @@ impl Handle {
     /// Answers an expensive read from the published view, using a blocking thread. If that is not possible, passes the
     /// call to the agent.
     async fn call_long(&self, call: Call) -> Reply {
-        match self.read_long(call, View::answer).await {
+        match self.read_long(call, Shared::answer).await {
             Some((Some(reply), _)) => reply,
             Some((None, call)) => self.submit(call, None).await,
             None => Err(Error::ShuttingDown),
@@ -144,15 +158,16 @@ impl Handle {
     async fn read_long<T: Send + 'static>(
         &self,
         call: Call,
-        read: fn(&View, Instant, &Call) -> T,
+        read: fn(&Shared, &View, Instant, &Call) -> T,
     ) -> Option<(T, Call)> {
         let permit = Arc::clone(&self.shared.long_reads).acquire_owned().await;
         let view = self.shared.view.load_full();
         let now = self.shared.clock.now();
+        let shared = Arc::clone(&self.shared);
         let reading = spawn_blocking(move || {
             // Hold the permit here, because the read continues even if the client stops waiting.
             let _permit = permit;
-            (read(&view, now, &call), call)
+            (read(&shared, &view, now, &call), call)
         });
         reading.await.ok()
     }
@@ -161,6 +176,10 @@ impl Handle {
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.shared.view.load_full()
+    }
+
+    pub(crate) fn samples(&self) -> &ReadSamples {
+        &self.shared.samples
     }
 
     /// Requests statistics from the agent's thread. Returns `None` if the thread has stopped.

@@ -34,6 +34,7 @@ mod notices;
 mod panic_abort;
 mod process;
 mod random;
+mod read_samples;
 mod recover;
 mod refusals;
 mod resolve;

@@ -229,6 +229,8 @@ impl Observer {
     pub(crate) fn statistics(&self, agent: &Agent) -> Statistics {
         let view = Arc::clone(agent.view());
         let (blocked_queries, open_calls) = agent.open_calls();
+        let mut activity = self.activity.read();
+        (activity.rpc_requests, activity.rpc_queries) = agent.received_calls();
         let datacenter = &view.config().datacenter;
         Statistics {
             raft: view.config().server.then(|| agent.raft_status()),
@@ -244,7 +246,7 @@ impl Observer {
             commits: self.commits.read(),
             writes: self.writes.read(),
             contacts: self.contacts.read(),
-            activity: self.activity.read(),
+            activity,
             view,
         }
     }

@@ -19,14 +19,13 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::CheckOutcome;
-use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::event_log::{Event, Kind, Part, Recording};
-use crate::kernel::World;
 use crate::kernel::remote::{
     Destination, Parcel, REFUSED_AFTER, TIME_TO_MEET, datacenter_at, datacenter_name, outer_ip,
 };
 use crate::kernel::rng::{RngExt as _, Stream, stream};
+use crate::kernel::{World, held_queries};
 use crate::newcomer::Newcomer;
 use crate::plan::Plan;
 pub use crate::plan::{Cut, WanPlan};
@@ -317,7 +316,7 @@ impl Datacenters {
             return Ok(());
         }
         let since = *self.done_since.get_or_insert(self.now);
-        if let Err(why) = self.check_pool().and_then(|()| self.check_calls()) {
+        if let Err(why) = self.check_pool().and_then(|()| held_queries::check_released(&self.worlds)) {
             require!(
                 self.now.since(since) <= TIME_TO_MEET,
                 "wan/converges",
@@ -390,25 +389,6 @@ impl Datacenters {
                         "{us} does not know the ID of datacenter {name}"
                     );
                 }
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that no agent still holds a blocking query after all clients have stopped.
-    fn check_calls(&self) -> CheckOutcome {
-        let may_have_watchers = self.worlds.iter().any(World::may_have_watchers);
-        for (number, world) in self.worlds.iter().enumerate() {
-            for (host, agent) in world.agents() {
-                let (blocked, _) = agent.open_calls();
-                require!(
-                    blocked == 0 || tally::exempts("wan/queries-released", may_have_watchers),
-                    "wan/queries-released",
-                    [Host(host), Datacenter(number)],
-                    "{} in {} still has {blocked} pending blocking queries",
-                    name(host),
-                    datacenter_name(number)
-                );
             }
         }
         Ok(())

@@ -219,6 +219,7 @@ impl Instance {
         let options = plan.dns.options.clone();
         let total = http_connections(!options.recursors.is_empty());
         self.running.dns.set_options(options);
+        self.running.dns.set_caching(plan.dns.caching);
         let limit = |given: Option<usize>| given.filter(|most| *most > 0);
         self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));
         self.running.runtime.set_connections_per_address(limit(plan.given.0.rpc_max_conns_per_client));

@@ -3,6 +3,7 @@
 mod autopilot;
 mod raft;
 mod recover;
+mod top;
 
 use std::process::ExitCode;
 
@@ -29,12 +30,14 @@ pub(crate) struct Args {
 enum Commands {
     Raft(Box<raft::Args>),
     Autopilot(Box<autopilot::Args>),
+    Top(Box<top::Args>),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
     match args.command {
         Some(Commands::Raft(args)) => raft::run(*args),
         Some(Commands::Autopilot(args)) => autopilot::run(*args),
+        Some(Commands::Top(args)) => error::status(top::run(*args)),
         None => error::status(Err(help::after("A subcommand must be specified", &["operator"]))),
     }
 }

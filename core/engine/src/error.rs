@@ -384,6 +384,12 @@ pub enum CommitFailure {
 }
 
 impl Error {
+    /// Returns whether a rate limit has rejected the request.
+    #[must_use]
+    pub const fn is_rate_limit(&self) -> bool {
+        matches!(self, Self::Busy { what: Busy::ClientRate | Busy::ServerRate | Busy::LeaderRate, .. })
+    }
+
     /// Returns whether the token exists but lacks a permission. This is true for
     /// [`PermissionDenied`](Self::PermissionDenied) and [`Lacks`](Self::Lacks).
     #[must_use]

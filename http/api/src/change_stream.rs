@@ -15,7 +15,8 @@ use crate::response::{self, HttpResponse, Refusal};
 
 /// The delay before retrying a read if the agent is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// The maximum number of consecutive retries for a rejected read. The stream fails if the read is rejected again.
+/// The maximum number of consecutive retries for a rejected read. The stream fails if the read is rejected again,
+/// except by a rate limit.
 const BUSY_RETRIES: u32 = 5;
 
 /// A change stream (`/v1/changes`).
@@ -72,8 +73,9 @@ impl ChangeStream {
             return Ok(self.question.convert(&reply, Room::Any).into_body());
         }
         let error = reply.err().unwrap_or(Error::NoAnswer);
-        if self.has_started && matches!(error, Error::Busy { .. }) && self.refusals < BUSY_RETRIES {
-            self.refusals += 1;
+        let may_retry = error.is_rate_limit() || matches!(error, Error::Busy { .. }) && self.refusals < BUSY_RETRIES;
+        if self.has_started && may_retry {
+            self.refusals = self.refusals.saturating_add(1);
             return Ok(Bytes::new());
         }
         self.is_finished = true;

@@ -264,6 +264,9 @@ pub(crate) static SUBJECTS: Table = &[
              their defaults."),
         row("GET", "operator/usage", operator::usage, "dc stale consistent", "`operator:read`", "guide/operating.md",
             "Returns the number of nodes, services and service instances."),
+        row("GET", "operator/top", operator::top, "dc stale consistent id", "`operator:read`", "guide/monitoring.md#finding-the-source-of-load",
+            "Returns the callers that cause the most load on the leader, or on the server with this `?id`. Token \
+             accessors need `acl:read`."),
         row("GET", "operator/visibility", operator::visibility, "dc stale consistent", "", "guide/monitoring.md",
             "Reports in `Filtered` whether the token's rules can hide nodes or services."),
         row("GET", "operator/autopilot/state", operator::state, "dc", "`operator:read`", "guide/operating.md",

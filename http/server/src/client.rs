@@ -26,6 +26,8 @@ pub(crate) struct Client {
     pub(crate) ip: Option<IpAddr>,
     /// Whether the client is on the same machine as the server.
     pub(crate) is_local: bool,
+    /// Whether the connection uses TLS.
+    pub(crate) is_encrypted: bool,
     /// Whether a large response was sent on this connection. Such a response holds memory until the client reads it.
     has_large_response: AtomicBool,
     /// Whether the client has closed its half of the connection.
@@ -90,6 +92,7 @@ impl Client {
             name,
             ip,
             is_local,
+            is_encrypted: false,
             has_large_response,
             has_closed: AtomicBool::new(false),
             open: Arc::default(),

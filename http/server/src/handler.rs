@@ -26,6 +26,7 @@ use crate::client::Client;
 use crate::coalesce::Coalescer;
 use crate::endpoints::{Endpoints, changes};
 use crate::exchange::{Context, Exchange};
+use crate::gzip;
 use crate::hooks::Hooks;
 use crate::options::Options;
 use crate::request_body::{self, Announced, Body};
@@ -166,6 +167,10 @@ impl Handler {
         self.log.write(logged, &response, served.duration);
         for (name, value) in &self.headers {
             response.headers_mut().insert(name, value.clone());
+        }
+        // The UI's pages mix secrets with text from the request, so their compressed size could reveal the secrets.
+        if route.is_some() && (!arrival.client.is_local || arrival.client.is_encrypted) {
+            gzip::compress_if_accepted(&arrival.head.headers, &mut response);
         }
         request_body::finish(body, arrival.announced, response).await
     }

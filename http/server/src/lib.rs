@@ -14,6 +14,7 @@
 //! | `endpoints`, `exchange` | endpoints that need a stream, a file or the host process: snapshots, jobs, logs and metrics |
 //! | [`exec`] | the driver for remote execution, which the CLI also uses |
 //! | `coalesce` | serializing a large response once for all clients that sent the same request |
+//! | `gzip` | compressing large responses |
 //! | `request_body`, `budgets` | request bodies, and the memory that is charged to a request |
 //! | `request_log`, `unknown_tokens`, `warnings` | logging about requests |
 //! | `revocation` | closing a stream when its token loses the required permission |
@@ -31,6 +32,7 @@ mod connection_limit;
 mod endpoints;
 mod exchange;
 pub mod exec;
+mod gzip;
 mod handler;
 mod header_timer;
 mod hooks;

@@ -66,9 +66,9 @@ impl RequestLog {
             }
         }
         if status.is_client_error() || status.is_server_error() {
-            debug!(target: RATE_LIMITED, "http: {method} {path} {} ({elapsed:?})", status.as_u16());
+            debug!(target: RATE_LIMITED, "http: {method} {path} {} ({elapsed:?}) from={client}", status.as_u16());
         } else {
-            debug!("http: {method} {path} {} ({elapsed:?})", status.as_u16());
+            debug!("http: {method} {path} {} ({elapsed:?}) from={client}", status.as_u16());
         }
     }
 }

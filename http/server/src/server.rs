@@ -170,8 +170,9 @@ where
         };
         while open.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, client)) => {
+            Ok((stream, mut client)) => {
                 let handshake = listener.handshake.clone();
+                client.is_encrypted = handshake.is_some();
                 // In-process connections use no file descriptors, so they do not count towards the limit.
                 let place = match listener.is_within_process() {
                     true => None,

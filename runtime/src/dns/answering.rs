@@ -170,6 +170,10 @@ impl Resolver {
                 None => (query, call, next),
             }
         };
+        let call = match **self.caching.load() {
+            Some(caching) => caching.apply(call),
+            None => call,
+        };
         let reply = timeout(ANSWER_TIMEOUT, self.handle.call(call)).await.ok()?;
         if !dns::is_large(&reply) {
             return Some(next(self, self.interpret_reply(query, reply)));
@@ -183,7 +187,8 @@ impl Resolver {
     fn read(&self, view: &View, call: &Call) -> Option<Reply> {
         // Read the clock after loading the view, because the lease must be valid at some point after the query arrived.
         let now = self.handle.clock().now();
-        view.answer(now, call).or_else(|| view.execute(now, call, &mut self.rng()))
+        let reply = view.answer(now, call).or_else(|| view.execute(now, call, &mut self.rng()));
+        reply.inspect(|reply| self.handle.samples().note(now, call, reply))
     }
 
     fn interpret_reply(&self, query: Query, reply: Reply) -> Lookup {

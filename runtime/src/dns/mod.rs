@@ -132,6 +132,7 @@ pub struct Server {
     threads: Option<Runtime>,
     counts: Arc<Counts>,
     options: Arc<ArcSwap<Options>>,
+    caching: Arc<ArcSwap<Option<dns::Caching>>>,
     /// The local addresses of the server's sockets.
     own: Vec<SocketAddr>,
 }
@@ -146,8 +147,9 @@ impl Server {
         let own: Vec<SocketAddr> = sockets.iter().filter_map(|sockets| sockets.address().ok()).collect();
         let options = Arc::new(ArcSwap::from_pointee(without_own_recursors(options, &own)));
         let counts = Arc::<Counts>::default();
+        let caching = Arc::default();
         if sockets.is_empty() {
-            return Ok(Self { threads: None, counts, options, own });
+            return Ok(Self { threads: None, counts, options, caching, own });
         }
         let processors = available_parallelism().map_or(1, usize::from);
         let threads = Builder::new_multi_thread()
@@ -158,6 +160,7 @@ impl Server {
         let resolver = Arc::new(Resolver {
             counts: Arc::clone(&counts),
             options: Arc::clone(&options),
+            caching: Arc::clone(&caching),
             handle,
             seed: AtomicU64::new(random_seed()),
             // Expensive queries may use at most half of the CPUs, so that other work is not starved.
@@ -165,7 +168,7 @@ impl Server {
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             recursing: Recursing::new(Share::Recursors.size()),
         });
-        let server = Self { threads: Some(threads), counts, options, own };
+        let server = Self { threads: Some(threads), counts, options, caching, own };
         let within = server.threads.as_ref().map(Runtime::enter);
         let connections = Share::Dns.size().max(sockets.len());
         let room = (Arc::new(Semaphore::new(connections)), Addresses::new(connections, None));
@@ -181,6 +184,11 @@ impl Server {
     /// Replaces the options while the server runs.
     pub fn set_options(&self, options: Options) {
         self.options.store(Arc::new(without_own_recursors(options, &self.own)));
+    }
+
+    /// Sets whether lookups that need another agent use this agent's cache. By default, they do not.
+    pub fn set_caching(&self, caching: Option<dns::Caching>) {
+        self.caching.store(Arc::new(caching));
     }
 
     /// Returns the server's live query counters.
@@ -246,6 +254,7 @@ impl Drop for Server {
 struct Resolver {
     counts: Arc<Counts>,
     options: Arc<ArcSwap<Options>>,
+    caching: Arc<ArcSwap<Option<dns::Caching>>>,
     handle: Handle,
     /// The seed for shuffling the records of the next answer.
     seed: AtomicU64,

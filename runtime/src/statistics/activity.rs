@@ -34,6 +34,10 @@ pub struct Activity {
     pub storing: Times,
     /// The number of times that this server became a follower, including at startup.
     pub became_follower: u64,
+    /// The number of calls that this server has received from other agents.
+    pub rpc_requests: u64,
+    /// The number of reads that this server has received from other agents and from its own clients.
+    pub rpc_queries: u64,
 }
 
 /// Statistics about replication to one follower.
@@ -166,6 +170,8 @@ impl Recorder {
             applying: self.applying.read(),
             storing: self.storing.read(),
             became_follower: self.became_follower,
+            rpc_requests: 0,
+            rpc_queries: 0,
         }
     }
 }

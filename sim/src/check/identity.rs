@@ -23,6 +23,9 @@ pub(crate) struct Identity;
 impl Checker for Identity {
     /// Lowers the floor for reads, because a restarted server may not have applied all of its log yet.
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        if world.hosts[host].config.server {
+            world.mistakes.server_addresses.insert(world.hosts[host].address());
+        }
         let has_data = !world.hosts[host].plan.client && !world.mistakes.empty.contains(&host);
         if let Some(applied) = world.agent(host).filter(|_| has_data).map(|agent| agent.store().index())
             && let Some((_, floor)) = &mut world.mistakes.floor

@@ -69,6 +69,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(window::Progress::default()),
         Box::new(dns::Dns::default()),
         Box::new(filters::Filters::default()),
+        Box::new(filters::copies::Copies),
         Box::new(names::Discovery::default()),
         Box::new(propagation::Propagation::new(plan)),
         Box::new(relay::Relay::new(plan)),

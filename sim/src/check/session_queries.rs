@@ -84,18 +84,16 @@ impl Checker for SessionQueries {
         let (Some(of), Answer::Reply(Ok(Response::Sessions(read)))) = (subject(world, call), answer) else {
             return Ok(());
         };
-        // The down policy of a secondary datacenter can hide all sessions, and end a blocking query.
-        if exempts("session/no-spurious-wake-up", world.may_miss_primary_since(call.invoked)) {
-            return Ok(());
-        }
         let sessions = &world.record.model.sessions;
         let high = world.record.model.applied();
         let Some((index, wait)) = blocks(call) else { return Ok(()) };
         let took = world.now().since(call.invoked);
         if took < wait * (100 - DRIFT_PERCENT) / 100 {
             let (change, result) = (sessions.may_wake(of, world.record.model.log_index(index), high), read.meta.index);
+            // The down policy of a secondary datacenter can hide all sessions, and end a blocking query.
             require!(
-                change.is_some() && result > index,
+                change.is_some() && result > index
+                    || exempts("session/no-spurious-wake-up", world.may_miss_primary_since(call.invoked)),
                 "session/no-spurious-wake-up",
                 [],
                 "spurious wake-up: a blocking query for sessions with index {index} returned after {took:?} with index \

@@ -47,7 +47,7 @@ impl World {
         let has_task =
             || self.hosts[host].inbox.iter().any(|input| matches!(input, Incoming::Input(Input::ReadDone(_))));
         let has_more = || self.agent(host).is_some_and(|agent| agent.poll_timeout() == Some(Instant::ZERO));
-        self.plan.limits.as_ref().is_some_and(|limits| limits.offload_rows.is_some()) && (has_task() || has_more())
+        has_task() || has_more()
     }
 
     pub(super) fn schedule_run(&mut self, host: usize) {
@@ -304,6 +304,7 @@ impl World {
         assert_eq!(envelope.from, self.hosts[from].config.id, "an agent should send messages under its own ID");
         let there = self.host_with(to, |host| Some(host.address()));
         self.outgoing_frame = wire::encode_packet(packet);
+        self.note_held_query(envelope);
         let checked = self.record.raft.sent(server, envelope);
         checked
             .and_then(|()| self.each_checker(|checker, world| checker.handle_message(world, server, envelope)))

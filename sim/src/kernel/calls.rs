@@ -221,8 +221,6 @@ impl Answer {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     next: u64,
-    /// Whether a call may have left an agent with a blocking query of its own, for its cache or an alias check.
-    may_be_watched: bool,
     open: BTreeMap<CallId, OpenCall>,
     /// Calls that have ended but whose senders have not been notified yet.
     ended: VecDeque<(CallId, OpenCall, Answer)>,
@@ -282,7 +280,6 @@ impl World {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
         }
         self.stats.calls += u64::from(matches!(caller, Caller::Workload(_)));
-        self.calls.may_be_watched |= matches!(call.request, Request::Cached(_) | Request::Agent(_));
         self.hosts[host].is_stepping_down |=
             !is_hostile && matches!(call.request, Request::Agent(lictor_core::api::agent::Request::StepDown));
         self.calls.next += 1;
@@ -505,12 +502,6 @@ impl World {
     #[must_use]
     pub fn call_count(&self) -> u64 {
         self.calls.next
-    }
-
-    /// Returns whether a client or an agent may still need a blocking query. With access control, agents run such queries
-    /// to replicate tokens.
-    pub(crate) fn may_have_watchers(&self) -> bool {
-        self.calls.may_be_watched || !self.calls.open.is_empty() || self.plan.has_access_control()
     }
 
     /// Returns the open call with this ID, if there is one.

@@ -2,6 +2,7 @@
 //! unchanged flags, and the readiness probe that paces the operator.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use lictor_core::id::Index;
 use lictor_core::time::Instant;
@@ -38,6 +39,8 @@ pub(crate) struct Mistakes {
     pub(crate) made: Made,
     /// Whether a mistake has been made, so that members may conflict over a name or an ID.
     pub(crate) has_begun: bool,
+    /// The addresses at which servers have run. An exchange can give a server the address of a client agent.
+    pub(crate) server_addresses: BTreeSet<SocketAddr>,
     /// Whether a mistake is in progress. The next mistake waits for its end.
     pub(crate) is_busy: bool,
     /// Each server that replaced a server of the same name, mapped to that predecessor.

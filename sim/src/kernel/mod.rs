@@ -18,6 +18,7 @@ pub(crate) mod disk;
 mod disks;
 pub(crate) mod effect;
 pub(crate) mod fault;
+pub(crate) mod held_queries;
 pub(crate) mod history;
 mod holders;
 pub(crate) mod host;

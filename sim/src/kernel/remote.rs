@@ -182,6 +182,7 @@ impl World {
     /// Sends a message to a server in another datacenter.
     pub(super) fn send_remote_message(&mut self, host: usize, to: SocketAddr, packet: &Packet) {
         let frame = wire::encode_packet(packet);
+        self.note_held_query(packet.envelope());
         self.log_message(host, Err(to), packet, [None; 2]);
         self.note(Mark::Message, host as u64);
         self.trace.bytes(&frame);

@@ -123,8 +123,8 @@ impl Administrator {
 
     fn check_response(&mut self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
         let is_server = |address: &SocketAddr| {
-            // After an exchange of addresses, a server can have the first address of a client agent.
-            host_at(*address).is_some_and(|host| host < world.plan.servers() || world.mistakes.has_begun)
+            host_at(*address).is_some_and(|host| host < world.plan.servers())
+                || world.mistakes.server_addresses.contains(address)
         };
         let own = &world.hosts[call.host].config.datacenter;
         self.counts.changes += u64::from(self.done.is_some());

@@ -160,3 +160,23 @@ fn invalid_terms_and_entries_are_dropped() {
     assert_eq!(victim.agent.raft().status().term, Term(5));
     assert_eq!(victim.agent.raft().log().last().index, prev.index.next());
 }
+
+#[test]
+fn server_stays_reachable_after_a_message_from_its_former_address() {
+    let mut cluster = Cluster::servers(3);
+    let (leader, candidate) = (cluster.run_until_leader(), cluster.follower());
+    let voter = 6 - leader - candidate;
+    cluster.cut(voter, candidate);
+    cluster.kill(leader);
+    cluster.run(SECOND * 3);
+    let (from, to, knows) = (peer_id(voter), peer_id(candidate), Protocol::NEWEST);
+    let tag = lictor_core::wire::cluster_tag("dc1");
+    let former = ([10, 1, 0, u8::try_from(voter).unwrap()], 8300).into();
+    let delayed = Envelope { from, to, address: former, cluster: tag, body: Body::LeaderQuery, knows, reads: knows };
+    cluster.input(candidate, Input::Message(delayed));
+    cluster.run(SECOND);
+    cluster.record_messages();
+    cluster.run(SECOND * 10);
+    let is_vote = |body: &Body| matches!(body, Body::Raft(Message { kind: MessageKind::PreVoteReply { .. }, .. }));
+    assert!(cluster.take_messages().iter().any(|(_, sent)| sent.from == from && is_vote(&sent.body)));
+}

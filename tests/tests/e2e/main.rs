@@ -39,6 +39,7 @@ mod identity;
 mod keyring;
 mod kv;
 mod limits;
+mod load;
 mod locks;
 mod log_loss;
 mod login;

@@ -130,6 +130,28 @@ fn https_serves_verifying_clients_and_explains_failures() {
 }
 
 #[test]
+fn local_clients_get_gzip_only_over_https() {
+    if !lictor_tests::require_program("curl") {
+        return;
+    }
+    let authority = Authority::new();
+    authority.run(&["cert", "create", "-server"]);
+    let config = authority.config("agent.json", "dc1-server-consul-0", &json!({ "ports": { "https": 0 } }));
+    let agent = Agent::start(&["-dev", &config]);
+    agent.wait_for_leader();
+    agent.put("/v1/kv/a", &vec![b'x'; 400_000]);
+    let secure = format!("https://127.0.0.1:{}", https_port(&agent));
+    for (origin, is_compressed) in [(secure, true), (format!("http://{}", agent.address()), false)] {
+        let mut curl = std::process::Command::new("curl");
+        curl.args(["-si", "--noproxy", "*", "--compressed", "--cacert", &authority.text("consul-agent-ca.pem")]);
+        let output = String::from_utf8(curl.arg(format!("{origin}/v1/kv/a")).output().unwrap().stdout).unwrap();
+        let (head, body) = output.split_once("\r\n\r\n").unwrap();
+        assert_eq!(head.contains("Content-Encoding: gzip"), is_compressed, "{head}");
+        assert!(body == agent.get("/v1/kv/a").text(), "{head}");
+    }
+}
+
+#[test]
 fn verify_incoming_https_requires_a_client_certificate() {
     let (authority, other) = (Authority::new(), Authority::new());
     authority.run(&["cert", "create", "-server"]);

@@ -268,6 +268,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
             "Number of RPCs that were rejected for one of three reasons: a rate limit was exceeded, too many requests \
              were in progress, or the leader had too many uncommitted writes."),
+        row(Counter, "consul.rpc.request", "", |r| one(r.agent.activity.rpc_requests),
+            "Number of RPCs that this server has received from other agents."),
+        row(Counter, "consul.rpc.query", "", |r| one(r.agent.activity.rpc_queries),
+            "Number of reads that this server has received. Reads by its own clients are estimated at high rates."),
         row(Counter, "consul.rpc.rate_limit.exceeded", "limit_type mode", rates_exceeded,
             "Number of requests that exceeded the rate limits in this server's `limits.request_limits` setting. \
              `limit_type` is `global/read` or `global/write`, and `mode` is `enforcing` (rejected) or `permissive` \

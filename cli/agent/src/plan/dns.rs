@@ -21,6 +21,7 @@ pub(crate) struct Plan {
     /// explicitly. If the default port is in use, the agent starts without DNS.
     pub(crate) is_required: bool,
     pub(crate) options: Options,
+    pub(crate) caching: Option<dns::Caching>,
 }
 
 /// Validates the DNS settings. `client_addr` may list several addresses. This function may block, because it resolves
@@ -44,12 +45,13 @@ pub(crate) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, data
         Some(ttl) => Ok((name.to_ascii_lowercase(), ttl.unwrap_or_default())),
         None => Err(format!("'dns_config.service_ttl.{name}' must be a duration such as \"10s\", not \"{ttl}\"")),
     });
+    let caching = config.dns_use_cache()?.then_some(dns::Caching::new(config.dns_cache_max_age()?));
     let names = dns::Options {
         domain: plain(domain),
         alt_domain: config.alt_domain.as_deref().map(plain).filter(|name| !name.is_empty()),
         datacenter: datacenter.to_owned(),
         only_passing: config.dns_only_passing()?,
-        allow_stale: config.dns_allow_stale()?,
+        allow_stale: config.dns_allow_stale()? || caching.is_some(),
         max_stale: config.dns_max_stale()?,
         node_ttl: config.dns_node_ttl()?,
         service_ttl: service_ttl.collect::<Result<_, _>>()?,
@@ -64,7 +66,7 @@ pub(crate) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, data
         recursors: config.recursors.iter().flatten().map(|text| recursor(text)).collect::<Result<_, _>>()?,
         recursor_timeout: config.dns_recursor_timeout()?,
     };
-    Ok(Plan { addresses, is_required: config.dns_port.is_some(), options })
+    Ok(Plan { addresses, is_required: config.dns_port.is_some(), options, caching })
 }
 
 /// Parses the address or host name of a recursor, with an optional port. A host name resolves to its first address,

@@ -273,6 +273,11 @@ settings! {
         /// Allows the data for DNS answers to come from any server, not only from the leader. Answers may then be
         /// slightly stale.
         dns_allow_stale as "dns_config.allow_stale": bool = true, on reload;
+        /// Answers DNS queries for services, nodes and prepared queries from the agent's cache, so that known names
+        /// resolve while all servers are down. Implies `dns_config.allow_stale`.
+        dns_use_cache as "dns_config.use_cache": bool = false, on reload;
+        /// Age beyond which the agent asks the servers again before it uses a cached DNS result. Zero means no limit.
+        dns_cache_max_age as "dns_config.cache_max_age": Duration = Duration::ZERO, on reload;
         /// Maximum staleness of an answer from a follower. If the follower's data is older, the query goes to the
         /// leader.
         dns_max_stale as "dns_config.max_stale": Duration = 87_600 * HOUR, on reload;

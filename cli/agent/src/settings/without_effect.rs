@@ -90,8 +90,8 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "default_query_time", "discovery_max_stale", "http_config.use_cache", "max_query_time",
     ], &["default-query-time=", "max-query-time="]),
     because("the DNS interface does not support these features", &[
-        "dns_config.a_record_limit", "dns_config.cache_max_age", "dns_config.enable_additional_node_meta_txt",
-        "dns_config.prefer_namespace", "dns_config.recursor_strategy", "dns_config.soa", "dns_config.use_cache",
+        "dns_config.a_record_limit", "dns_config.enable_additional_node_meta_txt",
+        "dns_config.prefer_namespace", "dns_config.recursor_strategy", "dns_config.soa",
     ], &[]),
     because("these limits are not configurable", &[
         "http_config.max_header_bytes", "limits.https_handshake_timeout", "limits.rpc_client_timeout",

@@ -69,4 +69,6 @@ pub(crate) enum InternalCall {
     Failover(Ticket),
     /// A refresh of the read cache entry with this ID.
     Cache(u64),
+    /// A read of the changes to the copy with this ID.
+    Copy(u64),
 }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::Agent;
-use super::calls::{Caller, OpenCall, Stage};
+use super::calls::{Answered, Caller, OpenCall, Stage};
 use super::journal::Journal;
 use super::raft_view::RaftView;
 use crate::agent::services::events;
 use crate::api::history::Answer;
+use crate::api::load::{self, Cost};
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
@@ -58,6 +59,7 @@ impl Agent {
         self.raft.begin_requested_round();
         self.advance_confirmed();
         self.advance_queued();
+        self.copies.poll(&mut self.cx);
         self.perform_actions();
 
         // 5. Nothing may be proposed after this point.
@@ -233,8 +235,9 @@ impl Agent {
     }
 
     fn send_replies(&mut self) {
-        for (caller, reply, verdict) in self.calls.take_replies() {
+        for Answered { caller, reply, verdict, source } in self.calls.take_replies() {
             self.access.report_refusal(&mut self.cx, &reply);
+            let mut cost = Cost { rows: load::rows_of(&reply), ..Cost::default() };
             let attribution = if self.calls.audited.is_empty() { None } else { self.calls.audited.remove(&caller) };
             if let (Some(attribution), Caller::Client(id)) = (attribution, caller) {
                 self.cx.attribute(id, attribution);
@@ -249,8 +252,11 @@ impl Agent {
                 Caller::Peer { .. } => {
                     let notes =
                         Notes { audit: attribution.map(Audit::Decided), write: verdict.map(WriteNote::Verdict) };
-                    self.send_reply(caller, reply, notes);
+                    cost.bytes = self.send_reply(caller, reply, notes) as u64;
                 }
+            }
+            if let Some(source) = source.filter(|_| cost != Cost::default()) {
+                self.calls.load.add(self.cx.now, source, cost);
             }
         }
     }

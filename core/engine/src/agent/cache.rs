@@ -189,7 +189,7 @@ impl ReadCache {
     /// Decides how to answer a cached read, and queries the servers if necessary.
     pub(super) fn look_up(&mut self, cx: &mut Context, lookup: Lookup<'_>) -> Outcome {
         let Lookup { ticket, request: cached, token, authority, may_block } = lookup;
-        let Some(refresh) = Refresh::of(&cached.request) else { return Outcome::Bypass };
+        let Some(refresh) = cached.refresh() else { return Outcome::Bypass };
         // Always pass the token explicitly, because an internal call without one would use the agent's token.
         let token = cx.config.acl.is_on().then(|| token.to_owned());
         let mut call = Call { datacenter: cached.datacenter.clone(), token, request: cached.request.clone() };
@@ -219,10 +219,13 @@ impl ReadCache {
                 Outcome::Block
             }
             Some(copy) if is_refreshed && freshness.max_age.is_none_or(|limit| copy.age(now) < limit) => copy.hit(now),
-            _ => entry.fallback(now, freshness).filter(|_| entry.is_failing).unwrap_or_else(|| {
-                entry.waiting.push((ticket, freshness));
-                Outcome::Wait
-            }),
+            _ => entry
+                .fallback(now, freshness)
+                .filter(|_| entry.is_failing || cached.is_out_of_patience())
+                .unwrap_or_else(|| {
+                    entry.waiting.push((ticket, freshness));
+                    Outcome::Wait
+                }),
         };
         if matches!(outcome, Outcome::Wait) || !is_refreshed && !entry.is_failing {
             self.fetch(cx, id, false);

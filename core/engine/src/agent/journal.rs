@@ -251,6 +251,7 @@ impl Journal {
             sees_all_health: authority.may_read_all_services() && authority.may_read_all_nodes(),
             events: events.into_iter().take(count).map(|(_, event)| event.clone()).collect(),
             failing: failing.take(if with_failing { FAILING_CHECKS } else { 0 }).collect(),
+            load: None,
         }
     }
 }

@@ -198,6 +198,7 @@ impl Agent {
                 }
                 InternalCall::Failover(ticket) => self.handle_failover(ticket, reply),
                 InternalCall::Cache(id) => self.handle_cache_reply(id, reply),
+                InternalCall::Copy(id) => self.handle_copy_reply(id, reply),
             }
             self.perform_actions();
         }

@@ -1,4 +1,4 @@
-//! The `Agent` type, which connects raft, the store, the open calls and six smaller state machines.
+//! The `Agent` type, which connects raft, the store, the open calls and seven smaller state machines.
 //!
 //! | state machine | subject |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | `services/` | services and checks, user events, remote execution |
 //! | `access.rs` | the agent's own tokens, and reports of denied requests |
 //! | `cache.rs` | the cache for `?cached` reads |
+//! | `copies/` | a client agent's copies of services and key prefixes |
 //!
 //! A state machine has no access to the agent, the open calls, raft or the other state machines. It receives a
 //! `Context` and plain data such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s
@@ -39,6 +40,7 @@ mod calls;
 mod compat;
 mod conditions;
 mod context;
+mod copies;
 mod file_tasks;
 mod founding;
 mod journal;
@@ -66,6 +68,7 @@ use calls::shared::SharedResult;
 use calls::write::Lookahead;
 use calls::{Caller, Calls};
 use context::Context;
+use copies::Copies;
 use founding::InitialSnapshot;
 use journal::Journal;
 use leadership::Leadership;
@@ -112,10 +115,11 @@ pub struct Agent {
     store: Store,
     calls: Calls,
     shared_result: SharedResult,
-    /// The recent changes to the store. It is `None` if this server is not serving any change stream.
+    /// The recent changes to the store. It is `None` if this server serves no change stream and no copy.
     change_journal: Option<Box<crate::state::changes::Journal>>,
     lookahead: Lookahead,
     cache: ReadCache,
+    copies: Copies,
     membership: Membership,
     leadership: Leadership,
     storage: Storage,
@@ -227,6 +231,7 @@ impl Agent {
             change_journal: None,
             lookahead: Lookahead::default(),
             cache: ReadCache::default(),
+            copies: Copies::default(),
             membership,
             leadership: Leadership::default(),
             storage,
@@ -382,6 +387,7 @@ impl Agent {
         next = Instant::earlier(next, self.storage.poll_timeout());
         next = Instant::earlier(next, self.services.poll_timeout());
         next = Instant::earlier(next, self.cache.poll_timeout());
+        next = Instant::earlier(next, self.copies.poll_timeout());
         next = Instant::earlier(next, self.next_sweep);
         next = Instant::earlier(next, self.own_log.file.poll_timeout());
         next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::of(&self.raft)));
@@ -416,6 +422,12 @@ impl Agent {
     #[must_use]
     pub fn open_calls(&self) -> (usize, usize) {
         (self.calls.blocked_len(), self.calls.busy_len())
+    }
+
+    /// Returns the number of open calls that the agent itself has made, for checkers.
+    #[must_use]
+    pub fn internal_calls(&self) -> usize {
+        self.calls.internal.len()
     }
 
     /// Returns the operations that have completed since the last call, each with its start time. The start time is

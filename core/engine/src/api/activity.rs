@@ -20,6 +20,8 @@ pub struct Activity {
     /// The checks that are not passing, each with the time of its last status change. A check is omitted if the server
     /// did not observe that change.
     pub failing: Vec<FailingSince>,
+    /// The server's load, if [`refined::Request::load`](super::refined::Request::load) has asked for it.
+    pub load: Option<super::load::Load>,
 }
 
 /// The time at which a check entered its current status. A change to the check's output alone does not reset this time.

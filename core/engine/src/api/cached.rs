@@ -21,13 +21,16 @@ pub struct Request {
     /// The datacenter to read from. The agent moves the call's `datacenter` here, because the agent serves a cached
     /// read itself and never forwards the call.
     pub(crate) datacenter: Option<String>,
+    /// How long the read waits for the servers before it accepts what it would get during an outage. The agent sets this
+    /// to zero once the time has elapsed.
+    pub(crate) patience: Option<Duration>,
 }
 
 impl Request {
     /// Creates a cached read that accepts a result of any age.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
-        Self { request: request.into(), freshness: Freshness::default(), datacenter: None }
+        Self { request: request.into(), freshness: Freshness::default(), datacenter: None, patience: None }
     }
 
     /// Sets the limits on the age of the cached result.
@@ -40,6 +43,20 @@ impl Request {
 impl From<Request> for super::Request {
     fn from(request: Request) -> Self {
         Self::Cached(Box::new(request))
+    }
+}
+
+impl Request {
+    /// Returns how the cached result is refreshed, or `None` if it cannot be cached. Only DNS caches nodes.
+    pub(crate) const fn refresh(&self) -> Option<Refresh> {
+        match &self.request {
+            super::Request::Catalog(catalog::Request::Node { .. }) if self.patience.is_some() => Some(Refresh::Watch),
+            request => Refresh::of(request),
+        }
+    }
+
+    pub(crate) fn is_out_of_patience(&self) -> bool {
+        self.patience == Some(Duration::ZERO)
     }
 }
 

@@ -21,6 +21,7 @@ pub mod history;
 pub mod keyring;
 mod kind;
 pub mod kv;
+pub mod load;
 pub mod operator;
 pub mod prepared;
 pub mod rate_limit;

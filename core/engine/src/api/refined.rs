@@ -5,7 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::filter::{Criteria, Filter};
-use super::{Call, Consistency, Error, Reply, Response};
+use super::{Call, Consistency, Error, ReadOptions, Reply, Response, load, operator};
+use crate::id::PeerId;
 use crate::time::Duration;
 
 /// A read with a filter, a bound on staleness, or both.
@@ -19,13 +20,24 @@ pub struct Request {
     pub request: super::Request,
     pub(crate) filter: Option<Arc<Filter>>,
     max_stale: Option<Duration>,
+    pub(crate) load: Option<load::Query>,
 }
 
 impl Request {
     /// Wraps a read. The wrapper has no effect until a filter or a staleness bound is added.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
-        Self { request: request.into(), filter: None, max_stale: None }
+        Self { request: request.into(), filter: None, max_stale: None, load: None }
+    }
+
+    /// Creates a request for a server's activity that returns its [load](super::activity::Activity::load), and needs
+    /// `operator:read`. If `server` is `None`, the consistency mode selects the server.
+    #[must_use]
+    pub fn load(server: Option<PeerId>, consistency: Consistency) -> Self {
+        let consistency = server.map_or(consistency, |_| Consistency::Stale);
+        let read = ReadOptions { consistency, ..ReadOptions::default() };
+        let request = operator::Request::Activity { events: 0, with_failing: false, read };
+        Self { load: Some(load::Query { server }), ..Self::new(request) }
     }
 
     /// Restricts the result to the records that match `criteria`.
@@ -58,9 +70,9 @@ impl Request {
     }
 
     /// Returns whether agents may forward this request to each other. The request must be a filtered read of the
-    /// catalog, and must have no staleness bound.
+    /// catalog or a request for load, and must have no staleness bound.
     pub(crate) fn is_forwardable(&self) -> bool {
-        self.max_stale.is_none() && is_filtered_by_servers(&self.request)
+        self.max_stale.is_none() && (self.load.is_some() || is_filtered_by_servers(&self.request))
     }
 
     /// Compiles the filter expression, which may take milliseconds. Clones of this request share the result.
@@ -83,6 +95,7 @@ impl From<Request> for super::Request {
 pub(crate) struct Refinement {
     filter: Option<Arc<Filter>>,
     max_stale: Option<Duration>,
+    pub(crate) load: Option<load::Query>,
     /// The datacenter that the records come from.
     datacenter: String,
     /// Whether the read was retried on the leader because the first response was too stale.
@@ -94,15 +107,19 @@ impl Refinement {
     /// Returns `None` if there is no wrapper. `own` is the name of the local datacenter.
     pub(crate) fn take(call: &mut Call, own: &str) -> Option<Box<Self>> {
         let super::Request::Refined(refined) = &call.request else { return None };
-        let Request { request, filter, max_stale } = Request::clone(refined);
+        let Request { request, filter, max_stale, load } = Request::clone(refined);
         call.request = request;
         let datacenter = call.datacenter.as_deref().unwrap_or(own).to_owned();
-        Some(Box::new(Self { filter, max_stale, datacenter, is_refetched: false }))
+        Some(Box::new(Self { filter, max_stale, load, datacenter, is_refetched: false }))
     }
 
     /// Returns the estimated memory of the filter once it is compiled.
     pub(crate) fn memory_size(&self) -> usize {
         self.filter.as_ref().map_or(0, |filter| super::footprint(&filter.criteria) + filter.compiled_size())
+    }
+
+    pub(crate) fn criteria(&self) -> Option<&Criteria> {
+        self.filter.as_ref().map(|filter| &filter.criteria)
     }
 
     pub(crate) const fn has_filter(&self) -> bool {
@@ -112,8 +129,8 @@ impl Refinement {
     /// Adds the filter to a forwarded request if servers can filter that type of read. The staleness bound is not
     /// forwarded, because this agent checks the bound itself.
     pub(crate) fn add_filter_to(&self, request: &mut super::Request) {
-        if self.has_filter() && is_filtered_by_servers(request) {
-            *request = Request { filter: self.filter.clone(), ..Request::new(request.clone()) }.into();
+        if self.load.is_some() || self.has_filter() && is_filtered_by_servers(request) {
+            *request = Request { filter: self.filter.clone(), load: self.load, ..Request::new(request.clone()) }.into();
         }
     }
 

@@ -211,6 +211,6 @@ impl ChangesRead {
             rules_changed: self.rules_changed,
             batch_bytes: self.batch_bytes,
         };
-        Evaluated::Changes(changes::read(&source, self.request.position.as_ref(), true), self.meta)
+        Evaluated::Changes(changes::read(&source, &self.request, true), self.meta)
     }
 }

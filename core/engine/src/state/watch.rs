@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::changes::{KeyRange, Selection};
+use crate::api::changes::{KeyRange, Selection, Subject};
 use crate::api::kv::{Key, Request};
 use crate::id::Ticket;
 use crate::state::store::catalog::{CatalogTopic, Name};
@@ -41,6 +41,14 @@ impl Interest {
                 Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. },
             ) => None,
             query => Topic::of(query).map(Self::Topic),
+        }
+    }
+
+    /// Returns the data that the read for a copy must watch.
+    pub(crate) fn of_copy(subject: Subject) -> Self {
+        match subject {
+            Subject::Service(name) => Self::Topic(Topic::Catalog(CatalogTopic::Health(Name::of(&name)))),
+            Subject::Prefix(prefix) => Self::Prefix(prefix),
         }
     }
 }

@@ -12,7 +12,8 @@ use crate::form::{Form, Parsing, Shape};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{AutopilotJson, ClusterHealthJson, RaftConfigurationJson, RaftServerJson, ServerHealthJson};
-use lictor_core::api::{Read, Response};
+use lictor_core::api::load::{Caller, Cost};
+use lictor_core::api::{Read, Response, refined};
 use lictor_core::duration;
 
 /// The raft protocol version in Consul's numbering. In version 3, servers are identified by ID.
@@ -34,7 +35,7 @@ pub(crate) fn remove_peer(form: Form<'_>) -> Parsing {
 pub(crate) fn transfer_leader(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| reply.is_ok().then(|| response::json(&json!({ "Success": true }), target)));
-    form.call(Request::TransferLeader { to: transfer_target(form.params)? }, shape)
+    form.call(Request::TransferLeader { to: server_id(form.params)? }, shape)
 }
 
 /// Parses a request for the autopilot settings.
@@ -112,6 +113,32 @@ pub(crate) fn visibility(form: Form<'_>) -> Parsing {
     form.call(Request::Activity { events: 0, with_failing: false, read: form.params.read_at_once()? }, shape)
 }
 
+/// Parses a request for the callers that cause the most load on one server.
+pub(crate) fn top(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| {
+        let Ok(Response::Activity(activity)) = reply else { return None };
+        let load = activity.load.as_ref()?;
+        let cost =
+            |it: &Cost| json!({ "Requests": it.requests, "Rows": it.rows, "Bytes": it.bytes, "Weight": it.weight() });
+        let caller = |caller: &Caller| {
+            let mut row = cost(&caller.cost);
+            row["Agent"] = json!(caller.agent);
+            row["AccessorID"] = json!(caller.accessor.map(|id| id.to_string()).unwrap_or_default());
+            row["Endpoint"] = json!(caller.endpoint);
+            row
+        };
+        let body = json!({
+            "Server": load.server,
+            "Seconds": load.period.as_millis() as f64 / 1e3,
+            "Callers": Vec::from_iter(load.callers.iter().map(caller)),
+            "Others": cost(&load.others),
+        });
+        Some(response::json(&body, target))
+    });
+    form.call(refined::Request::load(server_id(form.params)?, form.params.read_at_once()?.consistency), shape)
+}
+
 pub(crate) fn usage_json(read: &Read<Usage>, target: Target<'_>) -> HttpResponse {
     let Usage { nodes, services, instances, servers } = read.value;
     let mut json = json!(response::MetaJson::from(&read.meta));
@@ -136,8 +163,8 @@ fn peer(params: &Params<'_>) -> Result<Peer, Refusal> {
     }
 }
 
-/// Parses the target of a leadership transfer. `None` means any server.
-fn transfer_target(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
+/// Parses the server ID in `?id`, if there is one.
+fn server_id(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
     let Some(text) = params.text("id") else { return Ok(None) };
     let id = Uuid::try_parse(&text).map_err(|_| {
         Refusal::new(StatusCode::BAD_REQUEST, format!("?id={text} is not a valid server ID: it must be a UUID"))
@@ -331,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn transfer_target_is_optional_and_a_uuid() {
+    fn server_id_is_optional_and_a_uuid() {
         let transfer = |query: &str| operation(&format!("POST operator/raft/transfer-leader?{query}"));
         assert_eq!(transfer(""), Ok(Request::TransferLeader { to: None }));
         let to = PeerId(Uuid::from_u128(0xadf4_238a_882b_9ddc_4a9d_5b67_58e4_159e));

@@ -2,9 +2,8 @@
 
 use lictor_core::api::changes::EventKind::{Change, Merged, Part, Reset, State};
 use lictor_core::api::changes::{Batch, EventKind, Position, Request, ResetReason, Selection};
-use lictor_core::api::{Call, Consistency, Error, Response, catalog, history};
+use lictor_core::api::{Call, Consistency, Response, catalog, history};
 use lictor_core::id::Index;
-use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::wire;
 
@@ -137,9 +136,6 @@ pub(super) fn merges(rng: &mut Rng) -> CheckOutcome {
     write(cluster, 2)?;
     cluster.must(0, purge("k/c"))?;
     stream.clone().expect(cluster, "a purge of another key", &[(Change, 1, false); 2])?;
-    // The journal must reveal that the net change of the service is empty.
-    register(cluster, "a", 2, 1)?;
-    deregister(cluster, 2)?;
     cluster.must(0, purge("k/b"))?;
     stream.expect(cluster, "a write that precedes a purged write", &[(Change, 1, false)])?;
     stream.expect(cluster, "a purged write", &[(Merged, 1, false)])?;
@@ -167,9 +163,9 @@ pub(super) fn many_services(rng: &mut Rng) -> CheckOutcome {
     }
 }
 
-/// Checks that the journal holds 16 MiB, and charges each version of the catalog 32 KiB plus its replaced row.
+/// Checks that the journal holds 16 MiB, and charges a change to a service for its instances.
 fn journal_capacity(rng: &mut Rng) -> CheckOutcome {
-    const MOST_REPLACED_BYTES: usize = 1 << 10;
+    const MOST_INSTANCE_BYTES: usize = 4 << 10;
     let cluster = &mut start(rng)?;
     let mut stream = Stream::open(cluster)?;
     cluster.must(0, put("k/a", 0))?;
@@ -177,19 +173,19 @@ fn journal_capacity(rng: &mut Rng) -> CheckOutcome {
     (0..versions).try_for_each(|port| register(cluster, "z", 0, port))?;
     let mut later = Stream::open(cluster)?;
     cluster.must(0, put("k/b", 0))?;
-    let version_bytes = (32 << 10) + ROW_BYTES + 1 + MOST_REPLACED_BYTES;
+    let version_bytes = ROW_BYTES + 1 + MOST_INSTANCE_BYTES;
     cluster.must(0, put("x/a", 16 * MIB - 3 * KEY_BYTES - versions * version_bytes))?;
     stream.clone().expect(cluster, "changes that fill the journal", &[(Change, 1, false); 2])?;
-    // This write would still fit if the replaced rows were free.
-    cluster.must(0, put("x/b", versions * MOST_REPLACED_BYTES - KEY_BYTES))?;
+    // This write would still fit if the instances were free.
+    cluster.must(0, put("x/b", versions * MOST_INSTANCE_BYTES - KEY_BYTES))?;
     stream.expect(cluster, "an overflow of the journal", &[(Merged, 2, false)])?;
     later.expect(cluster, "an overflow that discards only older changes", &[(Change, 1, false)])
 }
 
-/// Checks that a read is queued if it reports changes to a service with 256 instances, and covers at most 16 of them.
+/// Checks that a read of the changes to a large service is not queued.
 fn large_service(rng: &mut Rng) -> CheckOutcome {
     let cluster = &mut start(rng)?;
-    let count = *rng.pick(&[255, 256]);
+    let count = 300;
     (1..count).try_for_each(|id| register(cluster, "a", id, 1))?;
     let mut stream = Stream::open(cluster)?;
     for _ in 0..9 {
@@ -197,12 +193,6 @@ fn large_service(rng: &mut Rng) -> CheckOutcome {
         deregister(cluster, 0)?;
     }
     // A queued read counts as a blocking query, and this query uses up the limit.
-    let id = cluster.send(0, Call::new(blocking(get("idle", stale()), Index(u64::MAX), None)));
-    if count == 256 {
-        let is_queued = matches!(cluster.ask(0, stream.0.clone())?, Err(Error::Busy { .. }));
-        same!("changes/large-service", is_queued, true, "whether a read of a large service is queued");
-        cluster.feed(0, Input::Hangup { id });
-    }
-    let expected = vec![(Change, 2, false); if count == 256 { 16 } else { 18 }];
-    stream.expect(cluster, &format!("18 changes to a service with up to {count} instances"), &expected)
+    cluster.send(0, Call::new(blocking(get("idle", stale()), Index(u64::MAX), None)));
+    stream.expect(cluster, &format!("18 changes to a service with up to {count} instances"), &[(Change, 2, false); 18])
 }

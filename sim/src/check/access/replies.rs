@@ -107,6 +107,12 @@ impl Shown {
                 self.read("operator", "");
             }
             Response::Activity(activity) => {
+                if let Some(load) = &activity.load {
+                    self.read("operator", "");
+                    if load.callers.iter().any(|caller| caller.accessor.is_some()) {
+                        self.read("acl", "");
+                    }
+                }
                 activity.failing.iter().for_each(|check| self.read("node", &check.node));
                 for event in &activity.events {
                     let is_of_session = matches!(event.kind.subject(), Subject::Locks | Subject::Jobs);

@@ -9,6 +9,7 @@
 //! | `filter/no-hidden-wake-up` | A stale query that blocked on a server at a current index ignores changes that its filter hides. |
 //! | `api/no-spurious-wake-up` | A query that returns before its wait time has a higher index than the client sent. |
 
+pub(crate) mod copies;
 pub(crate) mod rows;
 
 use std::collections::BTreeMap;

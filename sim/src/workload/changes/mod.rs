@@ -69,7 +69,7 @@ struct ChangesPlan {
     readers: Vec<ReaderPlan>,
     /// The range of the pause between two writes.
     change_ms: (u64, u64),
-    /// Whether most writes change services. Such writes quickly fill the servers' journals of recent changes.
+    /// Whether most writes change services.
     #[serde(default)]
     prefers_services: bool,
     /// Whether an extra client resumes streams from unusual positions: old ones, future ones, and those of other
@@ -79,7 +79,7 @@ struct ChangesPlan {
 }
 
 /// The settings of one reader.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct ReaderPlan {
     selectors: Selectors,
     is_stale: bool,
@@ -101,8 +101,15 @@ impl ChangesPlan {
             breaks_percent: *rng.pick(&[0, 0, 2, 10]),
             stalls_percent: *rng.pick(&[0, 0, 5]),
         });
-        let readers = readers.collect();
+        let mut readers: Vec<_> = readers.collect();
+        readers.extend(vec![readers[0].clone(); rng.below(3) as usize]);
         Self { readers, change_ms: (0, change), prefers_services: change == 40 && rng.one_in(2), resumes: true }
+    }
+
+    /// Returns the first reader with the same settings. Such readers use the same token and agent, so that their streams
+    /// can share reads.
+    fn first_twin(&self, reader: usize) -> usize {
+        self.readers.iter().position(|other| *other == self.readers[reader]).unwrap_or(reader)
     }
 }
 
@@ -148,7 +155,7 @@ fn secret(world: &World, reader: usize) -> String {
 impl Changes {
     /// Creates any missing reader tokens, for example after a restore, and occasionally changes a token's rules.
     fn set_tokens(&mut self, world: &mut World) -> CheckOutcome {
-        for (number, reader) in self.readers.iter().enumerate() {
+        for (number, reader) in self.readers.iter().enumerate().filter(|(it, _)| self.plan.first_twin(*it) == *it) {
             let rng = self.issuer.rng(world);
             if reader.judge.current_rights(world).is_none() || world.has_clients() && rng.one_in(10) {
                 let token = NewToken {
@@ -193,7 +200,9 @@ impl Workload for Changes {
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         let has_tokens = world.plan.has_access_control();
         for (number, plan) in self.plan.readers.iter().enumerate() {
-            self.readers.push(Reader::new(world, number, plan.clone(), has_tokens.then(|| secret(world, number))));
+            let twin = self.plan.first_twin(number);
+            let host = world.rng("change reader's agent", twin).below(world.host_count() as u64) as usize;
+            self.readers.push(Reader::new(world, number, host, plan.clone(), has_tokens.then(|| secret(world, twin))));
             let start = self.issuer.rng(world).micros((1, 3_000_000));
             world.set_timer(start, number as u64);
         }

@@ -75,10 +75,9 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Creates a reader that tries all agents in turn, starting at a random one.
-    pub(super) fn new(world: &World, number: usize, plan: ReaderPlan, token: Option<String>) -> Self {
-        let (mut rng, turn, hosts) = (world.rng("change reader", number), Shared::default(), world.host_count());
-        let first = rng.below(hosts as u64) as usize;
+    /// Creates a reader that tries all agents in turn, starting at the host `first`.
+    pub(super) fn new(world: &World, number: usize, first: usize, plan: ReaderPlan, token: Option<String>) -> Self {
+        let (rng, turn, hosts) = (world.rng("change reader", number), Shared::default(), world.host_count());
         let secret = token.as_ref().or(world.hosts[0].config.acl.master_token.as_ref()).cloned().unwrap_or_default();
         let client = |offset: usize| {
             let transport = Transport { host: (first + offset) % hosts, turn: turn.clone() };

@@ -120,6 +120,8 @@ impl Traffic for Readers {
         if client == 0 {
             return Some(Step::new(queries::write(rng)));
         }
+        // Many reads go to the last host, which is a client agent if there is one, so that they share its copies.
+        let host = if rng.one_in(3) { world.host_count() - 1 } else { host };
         let is_foreign = self.queries.len() >= OWN_QUERIES;
         if !is_foreign || self.queries.len() < QUERIES && rng.one_in(25) {
             let pair = queries::pair(rng, world, is_foreign);
@@ -153,7 +155,7 @@ impl Traffic for Readers {
         } else {
             simplified(query)
         };
-        Some(Ask::of(Call { datacenter, token: None, request }).within(timeout).into())
+        Some(Step::from(Ask::of(Call { datacenter, token: None, request }).within(timeout)).at(host))
     }
 
     fn answered(

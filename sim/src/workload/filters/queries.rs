@@ -30,15 +30,16 @@ fn rack(rng: &mut Rng) -> Meta {
     [("rack".to_owned(), text(rng, RACKS))].into()
 }
 
-/// Generates a write to a node, its service or its check.
+/// Generates a write to a node, one of its services or its check.
 pub(super) fn write(rng: &mut Rng) -> catalog::Request {
     let name = text(rng, NODES);
-    if rng.one_in(8) {
-        return catalog::Request::Deregister(Deregistration { node: name, ..Deregistration::default() });
+    if rng.one_in(6) {
+        let (service_id, check_id) = (text(rng, &["", "", "", "side"]), text(rng, &["", "", "alive"]));
+        return catalog::Request::Deregister(Deregistration { node: name, service_id, check_id });
     }
     let node = Node { name, address: "10.98.0.1".to_owned(), meta: rack(rng), ..Node::default() };
     let service = rng.percent(80).then(|| Service {
-        id: "main".to_owned(),
+        id: text(rng, &["main", "main", "main", "side"]),
         name: text(rng, SERVICES),
         tags: Some(TAGS.iter().filter(|_| rng.percent(60)).map(|tag| (*tag).to_owned()).collect()),
         port: *rng.pick(PORTS),

@@ -12,7 +12,7 @@ use crate::check::CheckOutcome;
 use crate::check::filters::rows::rows_of;
 use crate::check::names::dns::{Asked, Judge, Subject};
 use crate::check::names::queries;
-use crate::check::window::Window;
+use crate::check::window::{Window, unwrapped};
 use crate::kernel::{Ask, World};
 use crate::require;
 use crate::tally::exempts;
@@ -37,6 +37,8 @@ pub(super) struct Resolution {
     reads: usize,
     /// Whether the next read may be stale.
     is_stale: bool,
+    /// Whether the lookup uses the agent's cache, whose results may have any age.
+    is_cached: bool,
 }
 
 impl Names {
@@ -50,8 +52,10 @@ impl Names {
             "the lookup of {} is classified as {class}, expected {expected}",
             asked.question.name
         );
-        let resolution =
-            Resolution { host: turn.host, asked, since: world.now(), reads: 0, is_stale: self.options.allow_stale };
+        let is_stale = self.options.allow_stale;
+        let is_cached = is_stale && turn.rng.one_in(8);
+        let since = if is_cached { Instant::ZERO } else { world.now() };
+        let resolution = Resolution { host: turn.host, asked, since, reads: 0, is_stale, is_cached };
         self.advance(world, turn, resolution, lookup, None)
     }
 
@@ -99,6 +103,7 @@ impl Names {
         if let Some(reply) = self.execute_on_view(world, turn.rng, host, &resolution.asked, &call)? {
             return self.handle_dns_reply(world, turn, resolution, &query, &reply);
         }
+        let call = if resolution.is_cached { dns::Caching::new(self.options.node_ttl).apply(call) } else { call };
         self.open.insert(turn.client, Open::Dns(Box::new((resolution, query))));
         Ok(Some(Step::from(Ask::of(call)).at(host).direct()))
     }
@@ -157,7 +162,8 @@ impl Names {
     ) -> Progress {
         let Resolution { host, asked, is_stale, .. } = &resolution;
         let name = &asked.question.name;
-        let (rows, meta) = match reply {
+        let plain = reply.as_ref().map(unwrapped).cloned().map_err(Clone::clone);
+        let (rows, meta) = match &plain {
             Ok(Response::Executed(read)) => (read.value.instances.len(), Some(read.meta)),
             Ok(response) => (rows_of(response).map_or(0, |(rows, _)| rows.len()), response.clone().meta_mut().copied()),
             Err(_) => (0, None),
@@ -188,7 +194,7 @@ impl Names {
             );
         }
         resolution.is_stale &= !is_too_stale;
-        self.advance(world, turn, resolution, lookup, Some(reply))
+        self.advance(world, turn, resolution, lookup, Some(&plain))
     }
 }
 

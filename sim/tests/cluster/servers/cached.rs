@@ -2,8 +2,10 @@
 
 use lictor_core::api::cached::{Freshness, Request as Cached};
 use lictor_core::api::catalog::{self, Check, Node, Registration, Service};
+use lictor_core::api::rate_limit::Rate;
 use lictor_core::api::{Error, ReadOptions, Reply, Response};
 use lictor_core::config::DownPolicy;
+use lictor_core::dns::{self, Caching, Kind, Lookup, Question};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 
@@ -141,4 +143,49 @@ fn large_cache_entries_are_evicted_by_total_size() {
     };
     assert!((0..63).all(|order| !ask(order)) && ask(0));
     assert!(!ask(63) && ask(63) && ask(0) && !ask(1), "the least recently used copy has made room");
+}
+
+#[test]
+fn known_names_resolve_within_a_second_throughout_an_outage() {
+    let options = dns::Options::default();
+    let resolve = |cluster: &mut Cluster| {
+        for name in ["db.service.consul", "x.node.consul", "q.query.consul"] {
+            let question = Question { name: name.to_owned(), kind: Kind::A, time: 0, client: None };
+            let Lookup::Ask(query) = dns::look_up(&options, question) else { panic!("{name} needs no call") };
+            let began = cluster.now();
+            let call = cluster
+                .call_with(CLIENT, Caching::new(Duration::ZERO).apply(query.call_with_token(&options, Some("t"))));
+            let lookup = query.answer(&options, cluster.wait_for_reply(call), cluster.rng());
+            assert!(matches!(&lookup, Lookup::Answer(it) if it.answers.len() == 1), "{name}: {lookup:?}");
+            assert!(cluster.now().since(began) < SECOND, "{name}");
+        }
+    };
+    for pause in [SECOND, SECOND * 700] {
+        let mut cluster = with_db(8, DownPolicy::ExtendCache);
+        resolve(&mut cluster);
+        cluster.run(pause);
+        cluster.isolate(CLIENT);
+        for _ in 0..30 {
+            resolve(&mut cluster);
+            cluster.run(SECOND);
+        }
+    }
+}
+
+#[test]
+fn refreshes_leave_the_rate_limit_to_other_reads() {
+    let mut cluster = Cluster::servers_with(9, 1, |config| config.limits.rates.reads = Some(Rate::new(1.0, 2)));
+    let names = ["a", "b", "c", "d", "e", "f"];
+    for name in names {
+        cluster.ask(1, health(name)).unwrap();
+        cluster.run(SECOND * 2);
+    }
+    for name in names {
+        register(&mut cluster, "x", name);
+    }
+    for _ in 0..10 {
+        cluster.ask(1, health_of("a", ReadOptions::default())).unwrap();
+        cluster.run(SECOND * 2);
+    }
+    assert!(names.iter().all(|name| nodes_in(&cluster.ask(1, health(name))).0 == ["x"]));
 }

@@ -16,6 +16,10 @@ pub(crate) struct InternalCalls {
 }
 
 impl InternalCalls {
+    pub(crate) fn len(&self) -> usize {
+        self.open.len()
+    }
+
     /// Registers a new call and returns its ID.
     pub(crate) fn begin(&mut self, call: InternalCall) -> InternalCallId {
         self.last = self.last.next();

@@ -8,6 +8,7 @@
 //! | `write/` | the final checks before a write enters the log, and its conversion to a command |
 //! | `failover.rs` | failover of prepared queries to other datacenters |
 //! | `shared.rs` | sharing the result of an expensive read between identical requests |
+//! | `streams.rs` | sharing a forwarded read between equal change streams |
 //! | `resend.rs` | the attempts to forward a call, and the limits on a reply |
 //! | `links.rs` | the liveness of the servers that have forwarded calls |
 //! | `transfers.rs` | large replies that travel in chunks |
@@ -18,6 +19,7 @@
 //! | `permissions.rs` | the tokens of waiting calls, which are resolved again when they may have changed |
 //! | `dedup.rs` | deduplication of forwarded writes |
 //! | `activity.rs` | the record of completed operations, for metrics |
+//! | `load.rs` | the table of the callers that cause a server's load |
 //! | `internal.rs` | calls that the agent itself makes |
 //!
 //! The code that moves a call from one stage to the next is in the sibling folder `serving/`.
@@ -28,11 +30,13 @@ pub(super) mod failover;
 pub(super) mod internal;
 mod limits;
 mod links;
+pub(super) mod load;
 mod open;
 mod permissions;
 pub(super) mod replica_lag;
 pub(super) mod resend;
 pub(super) mod shared;
+mod streams;
 pub(super) mod target;
 mod token_cache;
 pub(super) mod tokens;
@@ -84,6 +88,15 @@ struct Offloaded {
     has_new_rules: bool,
 }
 
+/// A reply that has not been sent yet.
+#[derive(Debug)]
+pub(super) struct Answered {
+    pub(super) caller: Caller,
+    pub(super) reply: Reply,
+    pub(super) verdict: Option<Verdict>,
+    pub(super) source: Option<load::Source>,
+}
+
 /// All open calls.
 ///
 /// Invariants: `by_caller` and `open` hold the same calls. `proposed`, `confirming`, `catching_up` and `queued` hold
@@ -106,6 +119,8 @@ pub(super) struct Calls {
     pub(super) replica_lag: replica_lag::ReplicaLag,
     pub(super) permissions: PermissionWatches,
     pub(super) activity: Activity,
+    pub(super) load: load::LoadTable,
+    streams: streams::SharedReads,
     /// The attributions of the audited calls. An entry lasts from the call's arrival until its reply is sent, or until
     /// the call is closed without a reply.
     pub(super) audited: BTreeMap<Caller, Attribution>,
@@ -131,7 +146,7 @@ pub(super) struct Calls {
     last_woken: Ticket,
     /// The replies produced during the current batch of inputs. The agent publishes the updated view of its state
     /// before it sends them.
-    replies: Vec<(Caller, Reply, Option<Verdict>)>,
+    replies: Vec<Answered>,
 }
 
 impl Calls {
@@ -179,6 +194,8 @@ impl Calls {
             settle_until: None,
             download: None,
             has_met_outdated: false,
+            skips_copy: false,
+            source: None,
         };
         self.open.insert(ticket, Box::new(open));
         ticket
@@ -441,6 +458,7 @@ impl Calls {
     pub(super) fn close(&mut self, ticket: Ticket) -> Option<Box<OpenCall>> {
         let open = self.remove(ticket)?;
         self.audited.remove(&open.caller);
+        self.release_streams(ticket, &open, None);
         Some(open)
     }
 
@@ -483,7 +501,12 @@ impl Calls {
                 self.seen.store_key_reply(open.caller, reply.clone());
             }
             let verdict = open.write.as_ref().filter(|write| !write.is_own()).and_then(|write| write.verdict);
-            self.replies.push((open.caller, reply, verdict));
+            if !self.streams.is_empty() {
+                for (joined, reply) in self.release_streams(ticket, &open, Some(&reply)) {
+                    self.reply(joined, reply);
+                }
+            }
+            self.replies.push(Answered { caller: open.caller, reply, verdict, source: open.source });
         }
     }
 
@@ -511,11 +534,11 @@ impl Calls {
 
     /// Queues a reply for a call that was never added to the table of open calls.
     pub(super) fn reply_to(&mut self, caller: Caller, reply: Reply) {
-        self.replies.push((caller, reply, None));
+        self.replies.push(Answered { caller, reply, verdict: None, source: None });
     }
 
     /// Removes and returns the replies of this batch.
-    pub(super) fn take_replies(&mut self) -> Vec<(Caller, Reply, Option<Verdict>)> {
+    pub(super) fn take_replies(&mut self) -> Vec<Answered> {
         std::mem::take(&mut self.replies)
     }
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::Charge;
 use super::failover::Failover;
+use super::load::Source;
 use super::resend::Attempt;
 use super::tracked::Tracked;
 use super::transfers::Download;
@@ -95,6 +96,10 @@ pub(crate) enum Stage {
     Surveying,
     /// Waiting for the next step of a write whose last attempt has ended without a result.
     Unsettled,
+    /// Waiting for the servers to confirm or change this client agent's copy of the data.
+    Copying,
+    /// Waiting for a turn under a rate limit, or for the read of an equal change stream.
+    Postponed,
 }
 
 /// An open call.
@@ -133,6 +138,10 @@ pub(crate) struct OpenCall {
     pub(crate) download: Option<Box<Download>>,
     /// Whether the reply of an outdated server has been dropped.
     pub(crate) has_met_outdated: bool,
+    /// Whether the call is forwarded because no copy can answer it.
+    pub(crate) skips_copy: bool,
+    /// The row that the call counts towards in a server's table of load.
+    pub(crate) source: Option<Source>,
 }
 
 impl OpenCall {

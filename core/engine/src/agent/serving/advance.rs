@@ -50,6 +50,8 @@ enum Step {
     Local(Authority),
     /// Look the call up in the cache. The field holds the result of resolving the call's token.
     Cached(Result<Authority, Error>),
+    /// Serve the call from this client agent's copy of the data.
+    Copy,
     /// Serve the call as a read, without writing to the log. A blocking query may first wait for a change.
     Read(Authority),
     /// Propose the write, or perform the operation on the leader.
@@ -91,6 +93,7 @@ impl Agent {
         let is_settling = write.as_ref().is_some_and(|write| write.is_settling);
         self.locate_token(caller, &mut call, is_settling);
         self.reveal_lag(&mut call);
+        let source = self.count_call(caller, &call);
         // Only the record of results can answer a settlement.
         if (!is_settling || self.remote_datacenter(&call).is_some())
             && let Some(reply) = self.answer_immediately(caller, &call)
@@ -102,17 +105,26 @@ impl Agent {
             let busy = Error::Busy { what: Busy::OpenCalls, limit: limit as u64 };
             return self.calls.reply_to(caller, Err(busy));
         }
-        if self.cx.config.limits.rates.is_on()
-            && !is_settling
-            && let Err(busy) = self.calls.check_rate(&self.cx, (&self.raft, &self.membership.gossip), caller, &call)
-        {
-            return self.calls.reply_to(caller, Err(busy));
+        let mut start = self.cx.now;
+        if self.cx.config.limits.rates.is_on() && !is_settling {
+            match self.calls.check_rate(&self.cx, (&self.raft, &self.membership.gossip), caller, &call) {
+                Ok(turn) => start = turn,
+                Err(busy) => return self.calls.reply_to(caller, Err(busy)),
+            }
         }
         let deadline = self.leader_deadline();
         let is_read = call.request.read_options().is_some();
         let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), (asked_in, write));
+        if is_read && let Some(open) = self.calls.get_mut(ticket) {
+            open.source = source;
+        }
         if is_read && let Err(busy) = self.charge_read(ticket) {
             return self.calls.reply(ticket, Err(busy));
+        }
+        if start > self.cx.now {
+            // The delay counts towards the wait time, because the forwarding agent's timeout is already running.
+            self.block_until(ticket);
+            return self.calls.enter(ticket, Stage::Postponed, Some(start));
         }
         self.advance(ticket);
     }
@@ -121,7 +133,7 @@ impl Agent {
     pub(super) fn advance(&mut self, ticket: Ticket) {
         self.calls.unblock(ticket);
         let Some(open) = self.calls.get(ticket) else { return };
-        let step = self.next_step(open);
+        let step = self.next_step(ticket, open);
         if self.calls.is_audited(ticket) {
             match &step {
                 Step::Local(authority) | Step::Read(authority) | Step::Write(authority) => {
@@ -152,7 +164,10 @@ impl Agent {
             Step::AwaitLeader(pause) => self.calls.hold(ticket, self.cx.now + pause),
             Step::AwaitQuorum => self.confirm_leadership(ticket),
             Step::AwaitApplied(index, deadline) => self.calls.enter(ticket, Stage::CatchingUp(index), deadline),
-            Step::AwaitToken => self.ask_for_caller(ticket),
+            Step::AwaitToken => {
+                self.ask_for_caller(ticket);
+                self.limit_patience(ticket);
+            }
             Step::Token(Relay::Resolve(id)) => self.ask_for_token(ticket, id),
             Step::Token(Relay::Answer(reply)) => self.calls.reply(ticket, reply),
             Step::ToPrimary => {
@@ -168,6 +183,11 @@ impl Agent {
                     self.restart(ticket);
                 }
             }
+            Step::Copy => {
+                if self.serve_from_copy(ticket) {
+                    self.restart(ticket);
+                }
+            }
             Step::Read(authority) => self.serve_read(ticket, &authority),
             Step::Write(authority) => self.serve_write(ticket, &authority),
             Step::Settle => self.append(ticket, &Command::NOTHING),
@@ -175,7 +195,7 @@ impl Agent {
     }
 
     /// Returns the next step of a call. A call goes through the same checks in the same order every time it resumes.
-    fn next_step(&self, open: &OpenCall) -> Step {
+    fn next_step(&self, ticket: Ticket, open: &OpenCall) -> Step {
         let (config, call) = (&self.cx.config, &open.call);
 
         // 1. Does the call run on this agent?
@@ -188,10 +208,16 @@ impl Agent {
             return Step::if_allowed(self.authorize_local(call), Step::Local);
         }
         if !config.server {
-            return self.route_to_server(open, target);
+            return if self.uses_copy(ticket, open) { Step::Copy } else { self.route_to_server(open, target) };
         }
         if let Some(datacenter) = remote {
             return self.relay_token_request(open).map_or_else(|| self.route_to_datacenter(datacenter), Step::Token);
+        }
+
+        match open.refinement.as_ref().and_then(|refinement| refinement.load?.server).filter(|id| *id != config.id) {
+            Some(id) if self.raft.members().is_member(id) => return Step::Forward(id, None),
+            Some(id) => return Step::Fail(Error::NoSuchPeerId(id.0.to_string())),
+            None => {}
         }
 
         // 2. Is this server as certain of its leadership as the call requires?

@@ -6,6 +6,7 @@ use crate::agent::cache::{Lookup, Outcome};
 use crate::agent::calls::Stage;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Request};
+use crate::config::DownPolicy;
 use crate::id::Ticket;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
@@ -25,7 +26,31 @@ impl Agent {
             }
             _ => None,
         };
-        self.authority_of(stored.as_deref().unwrap_or_else(|| caller_token(config, call)))
+        let token = stored.as_deref().unwrap_or_else(|| caller_token(config, call));
+        self.authority_of(token).or_else(|| {
+            let may_extend = config.acl.when_down == DownPolicy::ExtendCache
+                && matches!(&call.request, Request::Cached(cached) if cached.is_out_of_patience());
+            let known = self.calls.tokens.latest(token).filter(|_| may_extend)?.ok()?;
+            Some(authorize::unless_expired(config, self.cx.now, known))
+        })
+    }
+
+    /// Moves the deadline of a waiting cached read to the end of its patience, if it has any left.
+    pub(super) fn limit_patience(&mut self, ticket: Ticket) {
+        if let Some(open) = self.calls.get(ticket)
+            && let Request::Cached(cached) = &open.call.request
+            && let Some(patience) = cached.patience.filter(|_| !cached.is_out_of_patience())
+        {
+            self.calls.enter(ticket, open.stage.clone(), Some(open.opened + patience));
+        }
+    }
+
+    /// Handles the deadline from [`limit_patience`](Self::limit_patience). Returns `false` for any other deadline.
+    pub(super) fn end_patience(&mut self, ticket: Ticket) -> bool {
+        let Some(Request::Cached(cached)) = self.calls.get_mut(ticket).map(|open| &mut open.call.request) else {
+            return false;
+        };
+        cached.patience.as_mut().is_some_and(|patience| !std::mem::take(patience).is_zero())
     }
 
     /// Tries to serve a read from the agent's cache. Returns `true` if the read must bypass the cache. The caller must
@@ -54,7 +79,10 @@ impl Agent {
     pub(super) fn settle_cached(&mut self, ticket: Ticket, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Reply(reply) => self.calls.reply(ticket, reply),
-            Outcome::Wait => self.calls.enter(ticket, Stage::Pending, None),
+            Outcome::Wait => {
+                self.calls.enter(ticket, Stage::Pending, None);
+                self.limit_patience(ticket);
+            }
             Outcome::Block => self.calls.wake_outdated(ticket),
             Outcome::Bypass => {
                 let Some(open) = self.calls.get_mut(ticket) else { return false };

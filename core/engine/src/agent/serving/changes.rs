@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::authorization::caller_token;
 use crate::agent::Agent;
 use crate::agent::calls::Stage;
-use crate::api::changes::{self, Batch, Selection};
+use crate::api::changes::{self, Batch, Purpose, Selection};
 use crate::api::{Consistency, Error, Read, ReadMeta, ReadOptions, Request, Response, kv};
 use crate::id::{Index, Ticket};
 use crate::identity::LogOrigin;
@@ -18,7 +18,7 @@ use crate::state::authorize;
 use crate::state::background::BackgroundTask;
 use crate::state::changes::{BATCH_BYTES, Journal, Source, read, scope};
 use crate::state::store::StoreChange;
-use crate::state::watch::StreamWatch;
+use crate::state::watch::{Interest, StreamWatch};
 use crate::time::Instant;
 
 /// A batch size that fits about three keys. Simulations use it to split even a small state into several batches.
@@ -36,7 +36,9 @@ impl Agent {
         }
         let Some(request) = self.changes_request(ticket) else { return };
         let selection = Arc::clone(&request.selection);
-        if let Err(error) = self.check_stream(&selection, authority) {
+        // A copy must notice that its history was replaced, which takes the log ID of protocol 11.
+        let needed = if request.purpose == Purpose::Stream { Protocol::V10 } else { Protocol::V11 };
+        if let Err(error) = self.check_stream(needed, &selection, authority) {
             return self.calls.reply(ticket, Err(error));
         }
 
@@ -51,7 +53,9 @@ impl Agent {
     pub(super) fn reroute_if_behind_stream(&mut self, ticket: Ticket) -> bool {
         let index = self.store.visible_index();
         let Some(request) = self.changes_request(ticket) else { return false };
+        // A copy starts over instead, because its stale reads must work without a leader.
         let is_behind = request.read.consistency == Consistency::Stale
+            && request.purpose == Purpose::Stream
             && request.position.as_ref().is_some_and(|at| at.index > index);
         if is_behind {
             request.read.consistency = Consistency::Default;
@@ -77,13 +81,13 @@ impl Agent {
         let (now, index) = (self.cx.now, self.store.visible_index());
         let until = self.block_until(ticket).unwrap_or(now);
         let has_turn = self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Queued(_)));
-        let Some(selection) = self.changes_request(ticket).map(|request| Arc::clone(&request.selection)) else {
-            return;
-        };
+        let Some(request) = self.changes_request(ticket) else { return };
+        let (selection, subject) = (Arc::clone(&request.selection), request.subject());
+        let since = request.position.as_ref().map_or(Index(0), |position| position.index);
         // A queued read already counts towards the limit on blocked queries.
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
         match (batch, room) {
-            (Some(batch), _) if !batch.events.is_empty() || until <= now && batch.position.index == read_at => {
+            (Some(batch), _) if batch.has_updates(since) || until <= now && batch.position.index == read_at => {
                 let meta = ReadMeta { index: batch.position.index, ..meta };
                 self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
             }
@@ -97,8 +101,11 @@ impl Agent {
                     // The batch filled up with changes that the stream filters out, so queue the read to continue.
                     return self.calls.queue(ticket);
                 }
-                self.calls.block(ticket, None, until, None);
-                self.calls.watch_stream(ticket, StreamWatch::of(&selection));
+                // Only a stream needs regular wake-ups to keep up with the journal.
+                if subject.is_none() {
+                    self.calls.watch_stream(ticket, StreamWatch::of(&selection));
+                }
+                self.calls.block(ticket, subject.map(Interest::of_copy), until, None);
                 if let Some(authority) = authority {
                     self.watch_permissions(ticket, authority);
                 }
@@ -114,10 +121,10 @@ impl Agent {
         }
     }
 
-    /// Fails if some servers do not support streams yet, or if the caller may not list one of the prefixes.
-    fn check_stream(&self, selection: &Selection, authority: &Authority) -> Result<(), Error> {
-        if self.store.protocol() < Protocol::V10 {
-            return Err(self.not_yet(Protocol::V10));
+    /// Fails if some servers do not support the protocol `needed` yet, or if the caller may not list one of the prefixes.
+    fn check_stream(&self, needed: Protocol, selection: &Selection, authority: &Authority) -> Result<(), Error> {
+        if self.store.protocol() < needed {
+            return Err(self.not_yet(needed));
         }
         let denied = selection.ranges.iter().find(|range| range.is_prefix && !authority.may_list_keys(&range.start));
         denied.map_or(Ok(()), |range| {
@@ -144,7 +151,9 @@ impl Agent {
         journal.keep_for(store, selection, until);
 
         let secret = caller_token(config, call);
-        let rules_changed = if !config.acl.is_on() {
+        let rules_changed = if request.purpose != Purpose::Stream {
+            store.rules_changed(secret)
+        } else if !config.acl.is_on() {
             Index(0)
         } else if authorize::keeps_tokens(config) {
             store.rules_changed(secret)
@@ -159,7 +168,7 @@ impl Agent {
         let prefixes = selection.ranges.iter().filter(|range| range.is_prefix).map(|range| &range.start[..]);
         let is_large =
             has_turn && config.limits.offload_rows.is_some_and(|rows| store.has_rows_under_any(prefixes, rows));
-        let batch = read(&source, request.position.as_ref(), has_turn && !is_large);
+        let batch = read(&source, request, has_turn && !is_large);
         if batch.is_none() && is_large {
             let task = BackgroundTask::changes(&source, request, meta);
             self.offload(ticket, authority, task);
@@ -179,7 +188,7 @@ impl Agent {
     /// Adds a change to the journal. If no stream has used the journal for a while, drops the journal instead.
     pub(super) fn record_change(&mut self, change: &StoreChange) {
         let now = self.cx.now;
-        self.change_journal.take_if(|journal| journal.has_expired(now));
+        self.change_journal.take_if(|journal| journal.expire(now));
         if self.change_journal.as_mut().is_some_and(|journal| journal.record(&self.store, change)) {
             self.calls.wake_streams();
         }

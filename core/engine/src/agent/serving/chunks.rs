@@ -21,15 +21,16 @@ use crate::time::Instant;
 const OFFLOADED_CHUNKS: usize = 8;
 
 impl Agent {
-    /// Sends the reply to a forwarded call.
-    pub(in crate::agent) fn send_reply(&mut self, to: Caller, reply: Reply, notes: Notes) {
-        let Caller::Peer { knows, .. } = to else { return };
+    /// Sends the reply to a forwarded call, and returns its estimated size.
+    pub(in crate::agent) fn send_reply(&mut self, to: Caller, reply: Reply, notes: Notes) -> usize {
+        let Caller::Peer { knows, .. } = to else { return 0 };
         let (reply, size) = resend::fit(reply, knows);
         let takes_chunks = knows.min(self.cx.config.protocol) >= Protocol::V11;
         let is_rare = takes_chunks && size > 0 && self.cx.chooses_rarely(&mut self.rng, 64);
         let is_long = reply.as_ref().is_ok_and(Response::is_long);
         if !takes_chunks || size <= CHUNK_BYTES && !is_long && !is_rare {
-            return self.transmit_reply(to, reply, notes, None);
+            self.transmit_reply(to, reply, notes, None);
+            return size;
         }
         let chunk_bytes = if is_rare { (size / 20).clamp(32, CHUNK_BYTES) } else { CHUNK_BYTES };
         self.calls.uploads.add(self.cx.now, to, self.rng.u64(), notes, chunk_bytes);
@@ -39,6 +40,7 @@ impl Agent {
         } else {
             self.start_upload(to, layout::encode_reply(&reply));
         }
+        size
     }
 
     fn transmit_reply(&mut self, to: Caller, reply: Reply, notes: Notes, signal: Option<&Signal>) {

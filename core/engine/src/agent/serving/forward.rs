@@ -20,6 +20,9 @@ impl Agent {
     /// Forwards a call to the leader of `term`, or to an arbitrary server if `term` is `None`.
     pub(super) fn forward(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>) {
         let blocks_until = self.block_until(ticket).unwrap_or(self.cx.now);
+        if blocks_until > self.cx.now && self.calls.share_stream(ticket) {
+            return;
+        }
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
         let config = &self.cx.config;
         let wait = match (call.request.changes_keyring(), config.server) {
@@ -217,6 +220,7 @@ impl Agent {
     pub(in crate::agent) fn hang_up(&mut self, caller: Caller) {
         self.calls.uploads.remove(caller);
         let Some(ticket) = self.calls.by_caller(&caller) else { return };
+        self.copies.remove_call(ticket);
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.close(ticket).map(|open| *open) {
             self.abandon(attempt.to, ticket);
         }

@@ -12,8 +12,10 @@
 //! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
 //! | `budget.rs` | charges large reads to a memory budget |
 //! | `cached.rs` | serves cached reads |
+//! | `copied.rs` | serves reads from a client agent's copies |
 //! | `local.rs` | serves requests about this agent |
 //! | `read.rs` | answers or blocks reads |
+//! | `load.rs` | attributes calls to their sources, and reports the heaviest ones |
 //! | `changes.rs` | serves reads of change streams |
 //! | `write.rs` | validates and proposes writes |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
@@ -33,7 +35,9 @@ mod budget;
 mod cached;
 mod changes;
 mod chunks;
+mod copied;
 mod forward;
+mod load;
 mod local;
 mod local_tokens;
 mod offload;

@@ -24,8 +24,9 @@ use crate::time::Instant;
 impl Agent {
     /// Serves a read-only request that has passed authorization. The call either gets an answer now or starts to wait.
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(OpenCall { call, caller, .. }) = self.calls.get(ticket) else { return };
+        let Some(OpenCall { call, caller, refinement, .. }) = self.calls.get(ticket) else { return };
         let served = match (&call.request, call.request.kind()) {
+            _ if refinement.as_ref().is_some_and(|it| it.load.is_some()) => Served::Now(self.report_load(authority)),
             (Request::Changes(_), _) => return self.serve_changes(ticket, authority, self.read_meta()),
             (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
             (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),

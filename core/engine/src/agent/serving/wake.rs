@@ -145,6 +145,14 @@ impl Agent {
         }
     }
 
+    /// Passes the servers' reply to a copy, and resumes the calls that it concerns.
+    pub(in crate::agent) fn handle_copy_reply(&mut self, id: u64, reply: Reply) {
+        let woken = self.copies.handle_reply(&self.cx, id, reply);
+        for ticket in woken.calls {
+            if woken.are_long { self.calls.queue(ticket) } else { self.advance(ticket) }
+        }
+    }
+
     /// Handles the contents of the ACL reset file, and resumes the calls that were waiting for it to be read. If the
     /// file authorizes another ACL bootstrap, deletes the file to prevent its reuse.
     pub(in crate::agent) fn handle_reset_file(&mut self, content: &[u8]) {
@@ -221,11 +229,16 @@ impl Agent {
 
     /// Handles a call's deadline. The effect depends on the call's stage.
     pub(in crate::agent) fn handle_deadline(&mut self, ticket: Ticket) {
+        if self.end_patience(ticket) {
+            return self.advance(ticket);
+        }
         let Some(open) = self.calls.get(ticket) else { return };
         let reply = match (&open.stage, &open.call.request) {
             (Stage::Firing(_), _) => return self.answer_firing(ticket),
-            (Stage::Blocked, _) => return self.advance(ticket),
-            (Stage::TooStale | Stage::Surveying | Stage::FetchingKeys, _) => return self.restart(ticket),
+            (Stage::Blocked | Stage::Copying, _) => return self.advance(ticket),
+            (Stage::TooStale | Stage::Surveying | Stage::FetchingKeys | Stage::Postponed, _) => {
+                return self.restart(ticket);
+            }
             (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),
             (Stage::Forwarded(_), _) => return self.handle_overdue(ticket),
             (Stage::Unsettled, _) => return self.handle_unsettled(ticket),

@@ -4,6 +4,7 @@
 //! A stream is a sequence of reads. Each [`Request`] carries a [`Position`], and the resulting [`Batch`] contains the
 //! changes after that position. The position is the stream's entire state, so any server can answer the next read.
 
+mod copy;
 mod selection;
 
 use std::fmt;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use copy::{Purpose, Subject, Summary};
 pub(crate) use selection::KeyRange;
 pub use selection::{InvalidSelection, Selection};
 
@@ -31,13 +33,21 @@ pub struct Request {
     /// The consistency mode and blocking options. `read.index` controls only whether the read may block. `position`
     /// determines which changes are returned.
     pub read: ReadOptions,
+    pub(crate) purpose: Purpose,
 }
 
 impl Request {
     /// Creates the first read of a stream, which never blocks.
     #[must_use]
     pub fn new(selection: Selection, position: Option<Position>, consistency: Consistency) -> Self {
-        Self { selection: Arc::new(selection), position, read: ReadOptions { consistency, ..ReadOptions::default() } }
+        let read = ReadOptions { consistency, ..ReadOptions::default() };
+        Self { selection: Arc::new(selection), position, read, purpose: Purpose::Stream }
+    }
+
+    /// Returns whether this read follows a batch of a stream that a client has already opened.
+    pub(crate) fn continues_stream(&self) -> bool {
+        self.purpose == Purpose::Stream
+            && self.position.as_ref().is_some_and(|at| at.partial.is_some() || self.read.index > Index(0))
     }
 
     /// Updates this request to read the changes after `batch`. If nothing changes within `heartbeat`, the read returns
@@ -159,9 +169,22 @@ pub struct Batch {
     pub events: Vec<Event>,
     /// The position after these events.
     pub position: Position,
+    /// The summary for a client agent's copy. A stream gets none, and neither does an incomplete update.
+    pub(crate) summary: Option<Box<Summary>>,
 }
 
 impl Batch {
+    pub(crate) const fn new(events: Vec<Event>, position: Position) -> Self {
+        Self { events, position, summary: None }
+    }
+
+    /// Returns whether the batch tells a reader at the index `since` anything new.
+    pub(crate) fn has_updates(&self, since: Index) -> bool {
+        let is_new = |index| since < index && index <= self.position.index;
+        !self.events.is_empty()
+            || self.summary.as_ref().is_some_and(|it| !it.nodes.is_empty() || is_new(it.changed) || is_new(it.rules))
+    }
+
     /// Returns whether the batch is so large that encoding it would delay other clients on the same thread.
     pub(crate) fn is_long(&self) -> bool {
         let rows: usize = self.events.iter().map(Event::rows).sum();

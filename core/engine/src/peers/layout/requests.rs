@@ -15,6 +15,7 @@ use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Verb};
 use crate::api::{
     Call, Consistency, ReadOptions, Request, coordinate, event, health, keyring, prepared, refined, status,
 };
+use crate::protocol::Protocol;
 
 structs! {
     Call { datacenter, token, request }
@@ -243,6 +244,9 @@ impl Layout for agent::Reloadable {
     }
 }
 
+/// The number that replaces the inner request in a request for a server's load.
+const LOAD: u32 = 100;
+
 /// Encodes the filter, followed by the request that it applies to. That inner request must be a catalog read, which
 /// prevents a peer from nesting requests arbitrarily deep.
 impl Layout for refined::Request {
@@ -251,7 +255,13 @@ impl Layout for refined::Request {
             out.local_variant();
         }
         self.criteria().cloned().unwrap_or_default().write(out);
-        self.request.write(out);
+        match self.load {
+            Some(query) => {
+                out.variant(Protocol::V11, LOAD);
+                (query.server, self.request.read_options().cloned().unwrap_or_default().consistency).write(out);
+            }
+            None => self.request.write(out),
+        }
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {
@@ -260,6 +270,9 @@ impl Layout for refined::Request {
             5 => Request::Catalog(Layout::read(input)?),
             6 => Request::Health(Layout::read(input)?),
             8 => Request::Coordinate(Layout::read(input)?),
+            LOAD if input.version >= Protocol::V11 => {
+                return Ok(Self::load(Layout::read(input)?, Layout::read(input)?));
+            }
             _ => return Err(Invalid),
         };
         Some(Self::new(request).with_filter(criteria)).filter(Self::is_forwardable).ok_or(Invalid)

@@ -11,6 +11,7 @@ use crate::api::exec::{self, Inbox};
 use crate::api::health;
 use crate::api::keyring::Ring;
 use crate::api::kv;
+use crate::api::load;
 use crate::api::operator::{Health, Problem, RaftConfiguration, RaftServer, ServerHealth, Usage};
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
@@ -69,7 +70,10 @@ structs! {
         id, node, address, leader, voter, healthy, dead, last_contact, last_term, last_index, stable_for;
         V10: problem
     }
-    Activity { recorded_since, sees_all_health, events, failing }
+    Activity { recorded_since, sees_all_health, events, failing; V11: load }
+    load::Load { server, period, callers, others }
+    load::Caller { agent, accessor, endpoint, cost }
+    load::Cost { requests, rows, bytes }
     FailingSince { node, check, status, time }
     activity::Event { time, kind, node, service, key, name, detail }
     Usage { nodes, services, instances, servers }

@@ -39,10 +39,16 @@ fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl 
         if let Some(at) = name.find("/Ok/Health/").filter(|_| version < Protocol::V10) {
             name.truncate(at + "/Ok/Health".len());
         }
+        // The purpose of a read of changes is a field of protocol 11.
+        if let Some((read, "Stream" | "Copy" | "AdmittedCopy")) = name.rsplit_once('/')
+            && version < Protocol::V11
+        {
+            name.truncate(read.len());
+        }
         if !seen.insert(name.clone()) {
             return None;
         }
-        Some((name, if version >= Protocol::V10 { value } else { known }))
+        Some((name, if version >= Protocol::NEWEST { value } else { known }))
     })
 }
 

@@ -7,11 +7,13 @@
 //!
 //! | file | subject |
 //! |---|---|
+//! | `caching.rs` | using the agent's cache |
 //! | `following.rs` | resolving the targets of CNAME, SRV and NS records |
 //! | `name.rs` | parsing query names |
 //! | `own_name.rs` | recognizing this agent's names |
 //! | `records.rs` | building records for nodes and services |
 
+mod caching;
 mod following;
 mod name;
 mod own_name;
@@ -21,12 +23,14 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use crate::api::catalog::{self, Filter};
 use crate::api::health::SERVER_SERVICE;
 use crate::api::{Call, Consistency, Error, ReadMeta, ReadOptions, Reply, Response, health, prepared};
 use crate::rng::Rng;
 use crate::time::Duration;
+pub use caching::Caching;
 pub use following::Following;
 use name::Subject;
 pub use name::is_valid;
@@ -362,6 +366,9 @@ impl Query {
     /// is needed.
     #[must_use]
     pub fn answer(self, options: &Options, mut reply: Reply, rng: &mut Rng) -> Lookup {
+        if let Ok(Response::Cached(cached)) = reply {
+            reply = Ok(Arc::unwrap_or_clone(cached.response));
+        }
         let mut records = Records::new(options, &self.question).of(self.datacenter.as_deref());
         if let Ok(response) = &mut reply
             && options.translates_addresses
@@ -464,7 +471,8 @@ impl Query {
 /// Returns whether a reply has so many rows that converting it to DNS records would delay other queries.
 #[must_use]
 pub fn is_large(reply: &Reply) -> bool {
-    let rows = match reply {
+    let response = if let Ok(Response::Cached(cached)) = reply { Ok(&*cached.response) } else { reply.as_ref() };
+    let rows = match response {
         Ok(Response::HealthOf(read)) => read.value.len(),
         Ok(Response::Executed(read)) => read.value.instances.len(),
         Ok(Response::Nodes(read)) => read.value.len(),

@@ -396,7 +396,6 @@ fn nodes_have_address_and_txt_records() {
     assert_eq!(data(&answer("n1.node.consul", Kind::A, found())), [Data::A([10, 0, 0, 1].into())]);
     assert_eq!(data(&answer("n1.node.consul", Kind::Txt, found())), [Data::Txt("rack=7".into())]);
     assert_eq!(answer("n1.node.consul", Kind::A, Ok(Response::NodeServices(read(None)))).code, Code::NoSuchName);
-    assert_eq!(answer("n1.node.consul", Kind::A, Err(Error::NoLeader)).code, Code::Failed);
     let names = answer("1.0.0.10.in-addr.arpa", Kind::Ptr, Ok(Response::Nodes(read(vec![Arc::new(node.clone())]))));
     assert_eq!(data(&names), [Data::Ptr("n1.node.dc1.consul".into())]);
 }
@@ -596,5 +595,12 @@ fn invalid_dns_names_are_detected() {
     }
     for invalid in ["", "a..b", "a.", "a b", "-a", "ä", "a\\b", &"a".repeat(64), &["abcdefg"; 40].join(".")] {
         assert!(!is_valid(invalid), "{invalid}");
+    }
+}
+
+#[test]
+fn outage_is_not_reported_as_a_missing_name() {
+    for error in [Error::NoLeader, Error::NoServers, Error::DatacenterUnreachable("dc2".to_owned())] {
+        assert_eq!(answer("n1.node.dc2.consul", Kind::A, Err(error)).code, Code::Failed);
     }
 }

@@ -11,7 +11,7 @@ use crate::api::catalog::{Check, Meta, Node, Service};
 use crate::api::prepared::{self, Queries, Query};
 use crate::api::refined::Refinement;
 use crate::api::txn::{OpResult, Outcome, Record};
-use crate::api::{Error, Read, Request, Response, catalog, health, kv, session};
+use crate::api::{Error, Read, Reply, Request, Response, catalog, health, kv, session};
 use crate::id::Index;
 use crate::rules::acl::{Access, Authority};
 use crate::state::prepared::REDACTED;
@@ -207,9 +207,15 @@ pub(crate) fn fingerprint(
     answer: &QueryResult,
 ) -> u64 {
     let mut visible = answer.clone();
+    let reply = filter(authority, store, request, &mut visible).and(visible.reply);
+    hash_reply(reply, refinement, store.restored_at())
+}
+
+/// Returns the [`fingerprint`] of a reply that holds only results which the caller may read.
+pub(crate) fn hash_reply(mut reply: Reply, refinement: Option<&Refinement>, restored_at: Index) -> u64 {
     let mut hasher = DefaultHasher::new();
     // After a restore, different data may have the same indexes as before.
-    store.restored_at().hash(&mut hasher);
+    restored_at.hash(&mut hasher);
     // A changed row has a new modify index, so hashing that index is enough. Other responses are hashed in full.
     let hash_node = |node: &Node, hasher: &mut DefaultHasher| (&node.name, node.modify_index).hash(hasher);
     let hash_service = |service: &Service, hasher: &mut DefaultHasher| {
@@ -218,7 +224,6 @@ pub(crate) fn fingerprint(
     let hash_check = |check: &Check, hasher: &mut DefaultHasher| {
         (&check.node, &check.id, check.modify_index, &check.service_name, &check.service_tags).hash(hasher);
     };
-    let mut reply = filter(authority, store, request, &mut visible).and(visible.reply);
     if let Some(refinement) = refinement {
         reply = reply.and_then(|mut response| refinement.filter(&mut response).map(|()| response));
     }

@@ -1,7 +1,7 @@
 //! A server's buffer of recent changes. The journal lets a stream send the changes of each log entry separately,
 //! without scanning the store.
 //!
-//! The journal is neither replicated nor persisted. It exists only while the server is serving streams. If the journal
+//! The journal is neither replicated nor persisted. It exists only while the server serves streams or copies. If the journal
 //! is lost, streams still work, but they receive merged changes.
 
 use std::cmp::Ordering;
@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
+use super::catalog::{CatalogTracker, ServiceStep};
 use crate::api::changes::Selection;
+use crate::api::footprint;
 use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::catalog::{CatalogTopic, Name};
-use crate::state::store::changes::{CatalogVersion, KeyChange};
+use crate::state::store::changes::KeyChange;
 use crate::state::store::{Command, Store, StoreChange, Topic, history};
 use crate::time::{Duration, Instant};
 
@@ -21,20 +23,9 @@ use crate::time::{Duration, Instant};
 const JOURNAL_BYTES: usize = 16 << 20;
 /// The estimated size of a record without its key and value.
 const RECORD_BYTES: usize = 256;
-/// The estimated memory use of one catalog version. It counts only the tree nodes that are not shared with the next
-/// version. The rows that the next version replaces are counted separately.
-const CATALOG_BYTES: usize = 32 << 10;
 /// How long the journal is kept after its last read. A client that reconnects within this time still receives the
 /// missed changes one by one.
 const LINGER: Duration = Duration::from_secs(60);
-
-/// The catalog before and after one log entry.
-#[derive(Clone, Debug)]
-pub(super) struct CatalogStep {
-    index: Index,
-    pub(super) before: Arc<CatalogVersion>,
-    pub(super) after: Arc<CatalogVersion>,
-}
 
 /// One change made by a log entry.
 #[derive(Clone, Debug)]
@@ -43,9 +34,8 @@ pub(super) enum Change {
     /// Some keys with this prefix changed, and readers must get the details from the store. The journal uses this form
     /// if many keys changed at once, or if a value was purged.
     Tree(Key),
-    /// The named service changed. The second field holds the catalog before and after the change. It is `None` if no
-    /// stream was watching services at the time.
-    Service(Name, Option<CatalogStep>),
+    /// The named service changed. The second field is `None` if no reader had asked for services yet.
+    Service(Name, Option<Arc<ServiceStep>>),
 }
 
 #[derive(Clone, Debug)]
@@ -62,12 +52,16 @@ pub(crate) struct Journal {
     /// The records. Each background read clones the journal on the agent's thread, so cloning must take constant time.
     records: Vector<Record>,
     floor: Index,
+    /// The index of the last change to a key that was not recorded, because no reader had asked for keys.
+    key_floor: Index,
+    /// The time until which a reader needs the changes to keys.
+    keys_until: Option<Instant>,
     /// The total size of `records`.
     size: usize,
     /// The total size of the records added since [`record`](Self::record) last returned `true`.
     unannounced: usize,
-    /// The last change to any service, or `None` until a stream watches a service.
-    catalog: Option<CatalogStep>,
+    /// The last change to the catalog, or `None` until a reader asks for a service.
+    pub(super) catalog: Option<CatalogTracker>,
     /// The journal's expiry time. No stream needs the journal after this time.
     expires: Instant,
 }
@@ -76,24 +70,32 @@ impl Journal {
     /// Creates an empty journal that starts at the store's current index.
     pub(crate) fn new(store: &Store) -> Self {
         let floor = store.visible_index();
-        Self { records: Vector::new(), floor, size: 0, unannounced: 0, catalog: None, expires: Instant::ZERO }
+        Self {
+            records: Vector::new(),
+            floor,
+            key_floor: floor,
+            keys_until: None,
+            size: 0,
+            unannounced: 0,
+            catalog: None,
+            expires: Instant::ZERO,
+        }
     }
 
     /// Keeps the journal alive for a blocking read. The journal will not expire before `until`, the read's deadline.
     pub(crate) fn keep_for(&mut self, store: &Store, selection: &Selection, until: Instant) {
         self.expires = self.expires.max(until + LINGER);
         if !selection.services.is_empty() && self.catalog.is_none() {
-            self.track_catalog(store);
+            self.catalog = Some(CatalogTracker::new(store));
+        }
+        if !selection.ranges.is_empty() {
+            self.keys_until = self.keys_until.max(Some(until + LINGER));
         }
     }
 
-    fn track_catalog(&mut self, store: &Store) {
-        let after = store.catalog_version();
-        self.catalog = Some(CatalogStep { index: store.visible_index(), before: Arc::clone(&after), after });
-    }
-
-    /// Returns whether the last read ended more than `LINGER` ago.
-    pub(crate) fn has_expired(&self, now: Instant) -> bool {
+    /// Stops recording keys if no reader needs them. Returns whether no reader needs the journal at all.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        self.keys_until.take_if(|until| *until < now);
         self.expires < now
     }
 
@@ -104,27 +106,29 @@ impl Journal {
     pub(crate) fn record(&mut self, store: &Store, change: &StoreChange) -> bool {
         let index = store.visible_index();
         let (change, size) = match change {
+            StoreChange::Key(_) | StoreChange::Tree(_) if self.keys_until.is_none() => {
+                self.key_floor = index;
+                return false;
+            }
             StoreChange::Key(key) => {
                 let change = store.key_change(key);
                 let size = change.size();
                 (Change::Key(change), size)
             }
             StoreChange::Tree(prefix) => (Change::Tree(prefix.clone()), prefix.len()),
-            StoreChange::Topic(Topic::Catalog(CatalogTopic::Health(name))) => {
-                let mut size = name.as_str().len();
-                if let Some(step) = self.catalog.as_mut().filter(|step| step.index != index) {
-                    *step = CatalogStep { index, before: Arc::clone(&step.after), after: store.catalog_version() };
-                    size += CATALOG_BYTES + step.before.size_beyond(&step.after);
+            StoreChange::Topic(Topic::Catalog(topic)) if *topic != CatalogTopic::Coordinates => {
+                if let Some(catalog) = &mut self.catalog {
+                    catalog.follow(store);
                 }
-                (Change::Service(name.clone(), self.catalog.clone()), size)
+                let CatalogTopic::Health(name) = topic else { return false };
+                let step = self.catalog.as_ref().map(|catalog| Arc::new(catalog.step(name)));
+                let size = name.as_str().len() + step.as_ref().map_or(0, |step| footprint(&step.change));
+                (Change::Service(name.clone(), step), size)
             }
             StoreChange::Topic(_) => return false,
             StoreChange::Everything => {
-                let has_catalog = self.catalog.is_some();
-                *self = Self { expires: self.expires, ..Self::new(store) };
-                if has_catalog {
-                    self.track_catalog(store);
-                }
+                let catalog = self.catalog.as_ref().map(|_| CatalogTracker::new(store));
+                *self = Self { expires: self.expires, keys_until: self.keys_until, catalog, ..Self::new(store) };
                 return false;
             }
         };
@@ -159,20 +163,37 @@ impl Journal {
         }
     }
 
-    /// Returns a catalog version that shows the services as they were at `index`. Returns `None` if the journal has no
-    /// such version.
-    pub(super) fn catalog_at(&self, index: Index) -> Option<&CatalogVersion> {
-        let next_step = self.after(index)?.find_map(|record| match &record.change {
-            Change::Service(_, step) => Some(step),
-            Change::Key(_) | Change::Tree(_) => None,
-        });
-        next_step?.as_ref().map(|step| &*step.before)
+    /// Returns the changes to a service after `since`, oldest first, without visiting other entries. Returns `None` if
+    /// the journal lacks one of them.
+    pub(super) fn steps_of(&self, store: &Store, name: &str, since: Index) -> Option<Vec<(&Record, &ServiceStep)>> {
+        let mut steps = Vec::new();
+        let mut index = store.service_changed(name);
+        while index > since {
+            let mut entry = self.records_after(Index(index.0 - 1)).take_while(|record| record.index == index);
+            let (record, step) = entry.find_map(|record| match &record.change {
+                Change::Service(changed, Some(step)) if changed.as_str() == name => Some((record, &**step)),
+                _ => None,
+            })?;
+            steps.push((record, step));
+            index = step.previous;
+        }
+        steps.reverse();
+        Some(steps)
     }
 
-    /// Returns all records after `index`, or `None` if the journal does not reach back that far.
-    pub(super) fn after(&self, index: Index) -> Option<impl Iterator<Item = &Record>> {
+    /// Returns all records after `index`, or `None` if the journal may lack a change to `selection` since then.
+    pub(super) fn after(
+        &self,
+        index: Index,
+        selection: &Selection,
+    ) -> Option<impl ExactSizeIterator<Item = &Record> + use<'_>> {
+        let is_complete = index >= self.floor && (index >= self.key_floor || selection.ranges.is_empty());
+        is_complete.then(|| self.records_after(index))
+    }
+
+    fn records_after(&self, index: Index) -> impl ExactSizeIterator<Item = &Record> {
         let (Ok(first) | Err(first)) =
             self.records.binary_search_by(|record| record.index.cmp(&index).then(Ordering::Less));
-        (index >= self.floor).then(|| (first..self.records.len()).map(|position| &self.records[position]))
+        (first..self.records.len()).map(|position| &self.records[position])
     }
 }

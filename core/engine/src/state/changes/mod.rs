@@ -2,16 +2,21 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `mod.rs` | the choice between the journal, the store and a reset |
+//! | `net.rs` | the net changes for a client agent's copy |
+//! | `stream.rs` | the choice between the journal, the store and a reset |
 //! | `replay.rs` | one event per log entry, from the journal |
 //! | `page.rs` | full states and merged changes, from the store |
 //! | `source.rs` | the data that one caller may read, and the size of a batch |
 //! | `journal.rs` | the record of recent changes |
+//! | `catalog.rs` | the instances that a log entry has changed |
 
+mod catalog;
 mod journal;
+mod net;
 mod page;
 mod replay;
 mod source;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -20,11 +25,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use uuid::Uuid;
 
 pub(crate) use journal::Journal;
-use replay::Replay;
 pub(crate) use source::{BATCH_BYTES, Source};
 
-use crate::api::changes::{Batch, EventKind, Position, Request, ResetReason, Scope};
-use crate::id::Index;
+use crate::api::changes::{Batch, Request, Scope, Subject};
 use crate::rules::acl::Authority;
 
 /// Returns a change stream's `Scope`, which identifies its selection, the caller's permissions and the cluster.
@@ -39,49 +42,12 @@ pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, autho
     Scope { selectors: hasher.finish(), permissions: authority.read_digest(), cluster }
 }
 
-/// Returns the change stream's events after `position`. If `position` is `None`, returns the first page of the full
-/// state. Only the leader may pass a position that is ahead of the store.
-///
-/// Some reads must scan the store or a large service. These reads return `None` if `may_search` is false.
-pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search: bool) -> Option<Batch> {
-    let full_state = |kind| may_search.then(|| page::first(source, kind, Index(0)));
-    let reset = |reason| full_state(EventKind::Reset(reason));
-    let Some(position) = position else { return full_state(EventKind::State) };
-    if let Some(reason) = discontinuity(source, position) {
-        return reset(reason);
-    }
-    if let Some(partial) = &position.partial {
-        let oldest = if partial.base == Index(0) { position.index } else { partial.base };
-        if !source.knows_deletions_after(oldest) {
-            return reset(ResetReason::Expired);
-        }
-        return may_search
-            .then(|| page::next(source, position.index, partial))?
-            .or_else(|| reset(ResetReason::Lagging));
-    }
-    match replay::replay(source, position.index, may_search) {
-        Replay::Deferred => None,
-        Replay::Batch(batch) => Some(batch),
-        Replay::UnchangedUntil(base) if !source.knows_deletions_after(base) => reset(ResetReason::Expired),
-        Replay::UnchangedUntil(base) => may_search.then(|| page::first(source, EventKind::Merged, base)),
-    }
-}
-
-/// Returns the reason why the client needs a reset, or `None` if it can continue with incremental changes. Does not
-/// check for reaped tombstones.
-fn discontinuity(source: &Source<'_>, position: &Position) -> Option<ResetReason> {
-    let is_foreign = position.scope.is_some_and(|scope| scope.cluster != 0 && scope.cluster != source.scope.cluster);
-    let has_other_rules = match position.scope {
-        Some(scope) => scope.permissions != source.scope.permissions,
-        None => source.rules_changed > position.index,
-    };
-    if position.scope.is_some_and(|scope| scope.selectors != source.scope.selectors) {
-        Some(ResetReason::Selectors)
-    } else if is_foreign || position.index > source.store.visible_index() || position.index == Index(0) {
-        Some(ResetReason::UnknownIndex)
-    } else if position.index < source.store.restored_at() {
-        Some(ResetReason::Restored)
-    } else {
-        has_other_rules.then_some(ResetReason::Permissions)
+/// Evaluates a read. Returns `None` if the read must scan the store, and `may_search` is false.
+pub(crate) fn read(source: &Source<'_>, request: &Request, may_search: bool) -> Option<Batch> {
+    let position = request.position.as_ref();
+    match request.subject() {
+        Some(Subject::Service(name)) => net::read_service(source, &name, position, may_search),
+        Some(Subject::Prefix(prefix)) => net::read_prefix(source, &prefix, position, may_search),
+        None => stream::read(source, position, may_search),
     }
 }

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 
 use super::journal::Change;
-use super::replay::difference;
 use super::source::{BATCH_BYTES, Source, add_key, add_service};
 use crate::api::changes::{Batch, Event, EventKind, Mark, Partial, Position, ServiceChange};
 use crate::api::kv::Key;
@@ -26,7 +25,7 @@ pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch 
     let mut event = Event::new(kind, index);
     let last = fill(source, &mut event, base, None);
     if kind == EventKind::Merged && event.rows() == 0 {
-        return Batch { events: Vec::new(), position: source.position(index) };
+        return Batch::new(Vec::new(), source.position(index));
     }
     if kind == EventKind::Merged && last.is_none() && base.next() == index {
         event.kind = EventKind::Change;
@@ -43,7 +42,9 @@ pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Pa
     let mut event = Event::new(EventKind::Part, source.store.visible_index());
     let was_sent = |key: &Key| if let Mark::Key(last) = last { key <= last } else { true };
     let keys: Box<dyn Iterator<Item = KeyChange> + '_> = match journaled_keys(source, sent) {
-        Some(keys) => Box::new(keys.into_iter().map(|key| source.store.key_change(key))),
+        Some(keys) => {
+            Box::new(keys.into_iter().filter(|key| source.shows_key(key)).map(|key| source.store.key_change(key)))
+        }
         None => Box::new(changed_keys(source, sent, None)),
     };
     let mut size = 0;
@@ -94,7 +95,7 @@ fn fill(source: &Source<'_>, event: &mut Event, base: Index, after: Option<&Mark
 fn finish(source: &Source<'_>, mut event: Event, base: Index, last: Option<Mark>) -> Batch {
     event.has_more = last.is_some();
     let position = Position { partial: last.map(|last| Partial { base, last }), ..source.position(event.index) };
-    Batch { events: vec![event], position }
+    Batch::new(vec![event], position)
 }
 
 /// Splits the selected services into those up to and including `name`, and those after it.
@@ -113,13 +114,13 @@ fn changed_keys<'s>(source: &'s Source<'s>, since: Index, after: Option<&'s Key>
     changes.filter(|change| source.authority.may_read_key(change.key()))
 }
 
-/// Returns the keys that changed after `since`, using the journal instead of scanning the store. Includes only keys
-/// that are selected and readable. Returns `None` if the journal is incomplete.
-fn journaled_keys<'s>(source: &Source<'s>, since: Index) -> Option<BTreeSet<&'s Key>> {
+/// Returns the selected keys that changed after `since`, whether or not they are readable. Uses the journal instead of
+/// scanning the store, and returns `None` if the journal is incomplete.
+pub(super) fn journaled_keys<'s>(source: &Source<'s>, since: Index) -> Option<BTreeSet<&'s Key>> {
     let mut keys = BTreeSet::new();
-    for record in source.journal.after(since)? {
+    for record in source.journal.after(since, source.selection)? {
         match &record.change {
-            Change::Key(change) if source.shows_key(change.key()) => {
+            Change::Key(change) if source.selection.has_key(change.key()) => {
                 keys.insert(change.key());
             }
             Change::Tree(prefix) if source.selection.overlaps(prefix) => return None,
@@ -136,18 +137,18 @@ fn changed_services<'s>(
     since: Index,
     names: &'s [String],
 ) -> impl Iterator<Item = ServiceChange> {
-    let (catalog, is_full) = (source.store.catalog_version(), since == Index(0));
-    let former = if is_full || names.is_empty() { None } else { source.journal.catalog_at(since) };
+    let is_full = since == Index(0);
     names.iter().filter_map(move |name| {
         if !source.authority.may_read_service(name) || !is_full && source.store.service_changed(name) <= since {
             return None;
         }
-        let instances = source.instances(&catalog, name);
-        let is_shown = match former {
-            // The change may have affected only instances that the caller cannot read.
-            Some(former) => difference(name, &source.instances(former, name), &instances).is_some(),
-            None => !is_full || !instances.is_empty(),
-        };
+        // The changes may have affected only instances that the caller cannot read.
+        let steps = if is_full { None } else { source.journal.steps_of(source.store, name, since) };
+        if steps.is_some_and(|steps| steps.iter().all(|(_, step)| source.readable(&step.change).is_none())) {
+            return None;
+        }
+        let instances = source.instances(name);
+        let is_shown = !is_full || !instances.is_empty();
         is_shown.then(|| ServiceChange { name: name.clone(), is_complete: true, instances, removed: Vec::new() })
     })
 }

@@ -8,7 +8,7 @@ use crate::peers::wire;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::Store;
-use crate::state::store::changes::{CatalogVersion, KeyChange};
+use crate::state::store::changes::KeyChange;
 
 /// The size limit of a batch in bytes. A batch is full once it reaches this size.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub(crate) struct Source<'a> {
     /// The last index at which the caller's ACL rules may have changed.
     ///
     /// This is a fallback for detecting changed permissions. Normally, the `Scope` in the client's position carries a
-    /// hash of the permissions. This index is used only if the position has no `Scope`.
+    /// hash of the permissions. A stream uses this index only if the position has no `Scope`.
     pub(crate) rules_changed: Index,
     /// The size limit of the batch. It is [`BATCH_BYTES`], or less in simulations.
     pub(crate) batch_bytes: usize,
@@ -50,10 +50,18 @@ impl Source<'_> {
     }
 
     /// Returns the readable instances of a service.
-    pub(super) fn instances(&self, catalog: &CatalogVersion, name: &str) -> Vec<Instance> {
-        let mut instances = catalog.instances(name);
+    pub(super) fn instances(&self, name: &str) -> Vec<Instance> {
+        let mut instances = self.store.instances(name);
         instances.retain(|instance| authorize::may_read_instance(self.authority, &instance.node, &instance.service));
         instances
+    }
+
+    /// Returns the readable part of a change to a readable service, or `None` if that part is empty.
+    pub(super) fn readable(&self, change: &ServiceChange) -> Option<ServiceChange> {
+        let mut change = change.clone();
+        change.instances.retain(|instance| self.authority.may_read_node(&instance.node.name));
+        change.removed.retain(|(node, _)| self.authority.may_read_node(node));
+        (!change.instances.is_empty() || !change.removed.is_empty()).then_some(change)
     }
 
     /// Returns whether the store still has the tombstones of all selected keys that were deleted after `index`.

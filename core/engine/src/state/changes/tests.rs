@@ -6,12 +6,14 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::stream::read;
 use super::*;
 use crate::api::catalog::{Deregistration, Node, Registration, Service};
-use crate::api::changes::{Event, Selection};
+use crate::api::changes::{Event, EventKind, Position, ResetReason, Selection};
 use crate::api::history::Scope as Keys;
 use crate::api::kv::{Entry, Key};
 use crate::api::{Consistency, ReadOptions, Response, kv};
+use crate::id::Index;
 use crate::rules::acl::{Access, Enforced, Policy};
 use crate::state::store::kv::{Command as Kv, Mode, Sweeping};
 use crate::state::store::{Command, Store, history};
@@ -269,13 +271,13 @@ fn merged_change_omits_a_service_whose_readable_instances_are_unchanged() {
 }
 
 #[test]
-fn large_service_changes_are_deferred_and_limited_per_batch() {
+fn changes_to_a_large_service_need_no_search() {
     let mut bench = Bench::new();
     (0..256).for_each(|number| bench.apply(register(&format!("n{number}"), "web", 80)));
     bench.read();
     (1..=20).for_each(|port| bench.apply(register("n0", "web", port)));
-    assert_eq!(read(&bench.source(), bench.position.as_ref(), false), None);
-    assert_eq!([bench.read().len(), bench.read().len()], [16, 4]);
+    let events = read(&bench.source(), bench.position.as_ref(), false).unwrap().events;
+    assert_eq!(events.iter().map(|event| event.services[0].instances.len()).collect::<Vec<_>>(), [1; 20]);
 }
 
 #[test]
@@ -298,7 +300,7 @@ fn journal_counts_the_catalog_rows_that_it_keeps_alive() {
         let Command::Register(mut registration) = register("a", "web", port) else { unreachable!() };
         registration.service.as_mut().unwrap().tags = Some(vec!["x".repeat(400 << 10)]);
         bench.apply(Command::Register(registration));
-        assert!(port > 30 || bench.journal.after(start).is_some(), "{port}");
+        assert!(port > 30 || bench.journal.after(start, &bench.selection).is_some(), "{port}");
     }
-    assert!(bench.journal.after(start).is_none());
+    assert!(bench.journal.after(start, &bench.selection).is_none());
 }

@@ -3,9 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::catalog::{Catalog, CatalogTopic, Name};
+use super::catalog::{Catalog, CatalogTopic, Diff, Name};
 use super::table::{end_of, merge};
-use super::{LONG_QUERY, Store, StoreQuery};
+use super::{Store, StoreQuery};
 use crate::api::catalog::Filter;
 use crate::api::changes::KeyRange;
 use crate::api::kv::{Entry, Key};
@@ -38,28 +38,53 @@ impl KeyChange {
 pub(crate) struct CatalogVersion(Catalog);
 
 impl CatalogVersion {
-    /// Returns whether a service has so many instances that reading them is expensive.
-    pub(crate) fn is_large(&self, name: &Name) -> bool {
-        self.0.has_rows(&CatalogTopic::Health(name.clone()), LONG_QUERY)
+    /// Compares this version with a later one.
+    pub(crate) fn diff(&self, next: &Self) -> Diff {
+        self.0.diff(&next.0)
     }
 
-    /// Returns the estimated memory of the rows that this version does not share with the `next` one.
-    pub(crate) fn size_beyond(&self, next: &Self) -> usize {
-        self.0.size_beyond(&next.0)
-    }
-
-    /// Returns the instances of a service with their nodes and checks.
-    pub(crate) fn instances(&self, name: &str) -> Vec<health::Instance> {
-        let (name, filter, read) = (name.to_owned(), Filter::default(), ReadOptions::default());
-        let request = health::Request::Service { name, tag: None, passing: false, filter, read };
-        match self.0.find(StoreQuery::Health(&request)) {
-            Some(Response::HealthOf(read)) => read.value,
-            other => unreachable!("the query of a service returned {other:?}"),
-        }
+    /// Returns [`Store::service_changed`] as of this version.
+    pub(crate) fn service_changed(&self, name: &Name) -> Index {
+        self.0.changed_at(&CatalogTopic::Health(name.clone()))
     }
 }
 
 impl Store {
+    /// Returns the instances of a service with their nodes and checks.
+    pub(crate) fn instances(&self, name: &str) -> Vec<health::Instance> {
+        let (name, filter, read) = (name.to_owned(), Filter::default(), ReadOptions::default());
+        let request = health::Request::Service { name, tag: None, passing: false, filter, read };
+        match self.catalog.find(StoreQuery::Health(&request)) {
+            Some(Response::HealthOf(read)) => read.value,
+            other => unreachable!("the query of a service returned {other:?}"),
+        }
+    }
+
+    /// Returns whether a service has at least `count` instances.
+    pub(crate) fn has_instances(&self, name: &Name, count: usize) -> bool {
+        self.catalog.has_rows(&CatalogTopic::Health(name.clone()), count)
+    }
+
+    /// Returns whether a node has an instance of a service.
+    pub(crate) fn hosts(&self, node: &Name, service: &Name) -> bool {
+        self.catalog.hosts(node, service)
+    }
+
+    /// Returns the last index at which a service may have changed in anything but its checks.
+    pub(crate) fn service_registered(&self, name: &Name) -> Index {
+        self.catalog.changed_at(&CatalogTopic::Service(name.clone()))
+    }
+
+    /// Returns the last index at which a key may have changed.
+    pub(crate) fn key_changed(&self, key: &[u8]) -> Index {
+        self.kv.get(key).0
+    }
+
+    /// Returns the last index at which a key with this prefix may have changed. This scans the prefix.
+    pub(crate) fn prefix_changed(&self, prefix: &[u8]) -> Index {
+        self.kv.visit_under(prefix, drop)
+    }
+
     /// Returns the current state of a key.
     pub(crate) fn key_change(&self, key: &Key) -> KeyChange {
         let entry = self.kv.entry(key);

@@ -242,7 +242,7 @@ impl Table {
 
     /// Calls `visit` for each entry whose key begins with `prefix`, in byte order. Returns the last index at which any
     /// key under the prefix may have been written or deleted.
-    fn visit_under<'a>(&'a self, prefix: &'a [u8], mut visit: impl FnMut(Row<'a>)) -> Index {
+    pub(super) fn visit_under<'a>(&'a self, prefix: &'a [u8], mut visit: impl FnMut(Row<'a>)) -> Index {
         let mut latest = Index(0);
         for row in self.rows.under(prefix) {
             match self.visible(row) {

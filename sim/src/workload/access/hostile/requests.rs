@@ -10,7 +10,7 @@ use lictor_core::api::kv::PutMode;
 use lictor_core::api::txn::{KvOp, Op, Verb};
 use lictor_core::api::{
     ReadOptions, Request, agent, cached, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared,
-    session, snapshot, status, txn,
+    refined, session, snapshot, status, txn,
 };
 use lictor_core::id::{Index, PeerId, SessionId};
 use lictor_core::time::Duration;
@@ -38,6 +38,10 @@ impl Targets<'_> {
             37..40 => self.agent().into(),
             40..42 => self.event().into(),
             42..44 => self.acl().into(),
+            44 if self.rng.one_in(6) => {
+                let server = self.rng.one_in(2).then(|| PeerId::numbered(self.rng.between(1, 3)));
+                refined::Request::load(server, self.read().consistency).into()
+            }
             44 => self.operator().into(),
             45 => self.exec().into(),
             46..48 => self.cached().into(),

@@ -3,16 +3,20 @@
 //! A call takes one token from the bucket when it is admitted, regardless of how long it blocks or how often it is
 //! retried. Internal calls are exempt, because they keep the cluster running. Forwarded calls carry no "internal" flag,
 //! so a server recognizes internal calls by their content. This also works for calls from agents of earlier releases.
+//!
+//! The further reads of an admitted change stream, copy or cache entry queue for a separate bucket of the same size.
+//! They slow down instead of failing, and leave the tokens of other calls alone.
 
 use crate::agent::calls::activity::Operation;
 use crate::agent::calls::{Caller, Calls};
 use crate::agent::context::Context;
+use crate::api::changes::Purpose;
 use crate::api::rate_limit::Rate;
 use crate::api::{Call, Error, Kind, Request, Source, acl, catalog, coordinate, health, session};
 use crate::error::Busy;
 use crate::gossip::Gossip;
 use crate::raft::Raft;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// The token buckets of an agent.
 #[derive(Debug, Default)]
@@ -20,6 +24,7 @@ pub(in crate::agent::calls) struct Buckets {
     client: Bucket,
     reads: Bucket,
     writes: Bucket,
+    admitted: Bucket,
 }
 
 /// A token bucket. Instead of a token count, it stores the time at which it will be full again.
@@ -34,23 +39,24 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Takes a token. Returns `false` without taking one if the bucket is empty.
-    fn take(&mut self, now: Instant, rate: Rate) -> bool {
+    /// Takes the next token, and returns the delay until it is available. Takes none if the delay exceeds `patience`.
+    fn take(&mut self, now: Instant, rate: Rate, patience: Duration) -> Option<Duration> {
         if self.rate != Some(rate) {
             *self = Self { rate: Some(rate), full_at: 0 };
         }
         let (now, interval) = (u128::from(now.as_nanos()), rate.interval.as_nanos().max(1));
         let full_at = self.full_at.max(now) + interval;
-        let has_token = full_at - now <= interval * u128::from(rate.burst);
-        if has_token {
+        let delay = (full_at - now).saturating_sub(interval * u128::from(rate.burst));
+        let delay = Duration::from_nanos(u64::try_from(delay).ok()?);
+        (delay <= patience).then(|| {
             self.full_at = full_at;
-        }
-        has_token
+            delay
+        })
     }
 }
 
 impl Calls {
-    /// Counts a new call against the rate limit that applies to it.
+    /// Counts a new call against the rate limit that applies to it, and returns when the call may start.
     ///
     /// # Errors
     /// Returns [`Error::Busy`] if the call exceeds a limit that is enforced.
@@ -60,13 +66,13 @@ impl Calls {
         (raft, gossip): (&Raft, &Gossip),
         caller: Caller,
         call: &Call,
-    ) -> Result<(), Error> {
+    ) -> Result<Instant, Error> {
         let is_write = match call.request.kind() {
             Kind::Read(Source::Table | Source::PreparedQuery, _) => false,
             // A restore consists of many writes, and must not fail halfway.
             Kind::Write if !matches!(call.request, Request::Snapshot(_) | Request::Operator(_)) => true,
             // The exempt requests include session renewals and the requests with which operators repair a cluster.
-            _ => return Ok(()),
+            _ => return Ok(cx.now),
         };
         let is_exempt = match caller {
             // No HTTP route makes this request. The audit log and the memory budgets do, and a busy client must not be
@@ -77,8 +83,16 @@ impl Calls {
             Caller::Peer { .. } => is_agent_maintenance(gossip, &call.request),
         };
         if is_exempt || is_index_probe(&call.request) {
-            return Ok(());
+            return Ok(cx.now);
         }
+        let is_admitted = match &call.request {
+            // This read stands for blocking queries that are still waiting.
+            Request::Changes(read) if read.purpose == Purpose::AdmittedCopy && call.request.is_blocking() => {
+                return Ok(cx.now);
+            }
+            Request::Changes(read) => read.purpose == Purpose::AdmittedCopy || read.continues_stream(),
+            request => matches!(caller, Caller::Internal(_)) && request.is_blocking(),
+        };
         let limits = &cx.config.limits.rates;
         let (rate, bucket, what) = match (cx.config.server, is_write) {
             (false, _) => (limits.client, &mut self.rates.client, Busy::ClientRate),
@@ -86,12 +100,21 @@ impl Calls {
             (true, true) if raft.is_leader() => (limits.writes, &mut self.rates.writes, Busy::LeaderRate),
             (true, true) => (limits.writes, &mut self.rates.writes, Busy::ServerRate),
         };
-        let Some(rate) = rate.filter(|rate| !bucket.take(cx.now, *rate)) else { return Ok(()) };
+        let Some(rate) = rate else { return Ok(cx.now) };
         let is_enforced = !cx.config.server || !limits.is_permissive;
+        let bucket = if is_admitted { &mut self.rates.admitted } else { bucket };
+        let wait = call.request.read_options().and_then(|read| read.wait).filter(|_| call.request.is_blocking());
+        // The reply must arrive before the forwarding agent gives up.
+        let patience = wait.unwrap_or_default().min(cx.config.limits.max_wait) + cx.config.limits.forward_wait / 2;
+        if let Some(delay) =
+            bucket.take(cx.now, rate, if is_admitted && is_enforced { patience } else { Duration::ZERO })
+        {
+            return Ok(cx.now + delay);
+        }
         let operation =
             if cx.config.server { Operation::RateExceeded { is_write, is_enforced } } else { Operation::RpcExceeded };
         self.activity.note(operation, None);
-        if is_enforced { Err(Error::Busy { what, limit: rate.burst.into() }) } else { Ok(()) }
+        if is_enforced { Err(Error::Busy { what, limit: rate.burst.into() }) } else { Ok(cx.now) }
     }
 }
 
@@ -128,13 +151,20 @@ mod tests {
 
     /// Tries to take 100 tokens from the bucket at time `millis`, and returns how many attempts succeeded.
     fn taken(bucket: &mut Bucket, millis: u64, rate: Rate) -> usize {
-        (0..100).filter(|_| bucket.take(Instant::from_millis(millis), rate)).count()
+        (0..100).filter(|_| bucket.take(Instant::from_millis(millis), rate, Duration::ZERO).is_some()).count()
     }
 
     #[test]
     fn bucket_refills_at_its_rate_up_to_its_burst() {
         let (mut bucket, rate) = (Bucket::default(), Rate::new(4.0, 10));
         assert_eq!([0, 249, 250, 1250, 60_000].map(|millis| taken(&mut bucket, millis, rate)), [10, 0, 1, 4, 10]);
+    }
+
+    #[test]
+    fn patient_callers_queue_for_the_next_tokens() {
+        let (mut bucket, rate) = (Bucket::default(), Rate::new(4.0, 2));
+        let delays = [(); 5].map(|()| Some(bucket.take(Instant::ZERO, rate, Duration::from_millis(600))?.as_millis()));
+        assert_eq!(delays, [Some(0), Some(0), Some(250), Some(500), None]);
     }
 
     #[test]

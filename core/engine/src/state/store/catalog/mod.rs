@@ -13,6 +13,7 @@
 //! As with keys, an empty result reports the index of the table's last change.
 
 pub(crate) mod complete;
+mod diff;
 mod load;
 mod modify_indexes;
 mod query;
@@ -27,6 +28,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+pub(crate) use diff::{Diff, is_same_node};
+pub(crate) use query::{is_passing, selector};
 pub(super) use register::Topics;
 pub use topic::{CatalogTopic, Name};
 pub(crate) use txn::complete as complete_record;

@@ -163,17 +163,8 @@ impl Catalog {
     }
 
     fn find_health(&self, name: &str, tag: Option<&str>, passing: bool, filter: &Filter) -> Vec<health::Instance> {
-        let (name, of_node) = (Name::of(name), Name::of(""));
-        let mut found = Vec::new();
-        for (row, service, id) in self.rows_of(&name, tag, filter) {
-            let both = || row.checks_of(&of_node).chain(row.checks_of(id));
-            if passing && both().any(|check| check.status != PASSING) {
-                continue;
-            }
-            let mut checks: Vec<Arc<Check>> = both().cloned().collect();
-            checks.sort_by(|a, b| a.id.cmp(&b.id));
-            found.push(health::Instance { node: Arc::clone(&row.node), service: Arc::clone(service), checks });
-        }
+        let all = self.rows_of(&Name::of(name), tag, filter).map(|(row, service, id)| row.instance(id, service));
+        let found = all.filter(|instance| !passing || is_passing(instance)).collect();
         self.near(filter, found, |instance: &health::Instance| &instance.node.name)
     }
 
@@ -192,14 +183,12 @@ impl Catalog {
         tag: Option<&str>,
         filter: &'a Filter,
     ) -> impl Iterator<Item = (&'a Row, &'a Arc<Service>, &'a Name)> + use<'a> {
-        let tag = tag.map(str::to_lowercase);
+        let is_selected = selector(tag, filter);
         let rows = self.instances.get(name).into_iter().flatten().filter_map(|(node, id)| {
             let row = self.nodes.get(node)?;
             Some((&**row, row.services.get(id)?, id))
         });
-        rows.filter(move |(row, service, _)| {
-            has_meta(&row.node, &filter.node_meta) && tag.as_deref().is_none_or(|tag| has_tag(service, tag))
-        })
+        rows.filter(move |(row, service, _)| is_selected(&row.node, service))
     }
 
     /// Sorts results by distance from the filter's `near` node, if that node has a coordinate. Results without a
@@ -210,6 +199,17 @@ impl Catalog {
         found.sort_by_cached_key(far);
         found
     }
+}
+
+/// Returns the test that `?tag` and `?node-meta` apply to an instance.
+pub(crate) fn selector<'a>(tag: Option<&str>, filter: &'a Filter) -> impl Fn(&Node, &Service) -> bool + use<'a> {
+    let tag = tag.map(str::to_lowercase);
+    move |node, service| has_meta(node, &filter.node_meta) && tag.as_deref().is_none_or(|tag| has_tag(service, tag))
+}
+
+/// Returns whether `?passing` keeps an instance.
+pub(crate) fn is_passing(instance: &health::Instance) -> bool {
+    instance.checks.iter().all(|check| check.status == PASSING)
 }
 
 fn has_meta(node: &Node, expected: &Meta) -> bool {

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use imbl::ordmap::{DiffItem, Entry};
+use imbl::ordmap::Entry;
 use imbl::{OrdMap, OrdSet};
 
 use super::{Catalog, Name, Path};
 use crate::api::catalog::{Check, Node, Service};
-use crate::api::footprint;
+use crate::api::health;
 
 /// A node with its services and checks. Invariant: `by_service` holds a (service ID, check ID) pair for every check.
 /// The service ID is empty for node checks.
@@ -34,25 +34,16 @@ impl Row {
     pub(super) fn checks_of<'a>(&'a self, service_id: &'a Name) -> impl Iterator<Item = &'a Arc<Check>> {
         self.check_ids_of(service_id).map(|id| self.checks.get(id).expect("every index entry refers to a row"))
     }
+
+    /// Returns a service of this node with its own checks and those of the node. `id` is the service's normalized ID.
+    pub(super) fn instance(&self, id: &Name, service: &Arc<Service>) -> health::Instance {
+        let mut checks: Vec<Arc<Check>> = self.checks_of(&Name::of("")).chain(self.checks_of(id)).cloned().collect();
+        checks.sort_by(|a, b| a.id.cmp(&b.id));
+        health::Instance { node: Arc::clone(&self.node), service: Arc::clone(service), checks }
+    }
 }
 
 impl Catalog {
-    /// Returns the estimated memory of the nodes, services and checks that `next` has replaced or removed. Shared
-    /// subtrees are skipped, so the cost depends on the change and not on the catalog.
-    pub(in crate::state::store) fn size_beyond(&self, next: &Self) -> usize {
-        let mut size = 0;
-        for (old, new) in replaced(&self.nodes, &next.nodes) {
-            let removed = Row::new(Arc::default());
-            let new = new.map_or(&removed, |row| &**row);
-            if !Arc::ptr_eq(&old.node, &new.node) {
-                size += footprint(&old.node);
-            }
-            size += replaced(&old.services, &new.services).map(|(service, _)| footprint(service)).sum::<usize>();
-            size += replaced(&old.checks, &new.checks).map(|(check, _)| footprint(check)).sum::<usize>();
-        }
-        size
-    }
-
     /// Adds a service to an existing node, and returns the replaced service, if any.
     pub(super) fn insert_service(&mut self, path: Path, service: Service) -> Option<Arc<Service>> {
         let name = Name::of(&service.name);
@@ -114,18 +105,6 @@ impl Catalog {
         }
         Some(check)
     }
-}
-
-/// Returns the values of `old` that differ in `new`, each with its replacement if there is one.
-fn replaced<'a, V: PartialEq>(
-    old: &'a OrdMap<Name, V>,
-    new: &'a OrdMap<Name, V>,
-) -> impl Iterator<Item = (&'a V, Option<&'a V>)> {
-    old.diff(new).filter_map(|item| match item {
-        DiffItem::Add(..) => None,
-        DiffItem::Update { old, new } => Some((old.1, Some(new.1))),
-        DiffItem::Remove(_, old) => Some((old, None)),
-    })
 }
 
 fn insert_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, key: K, path: Path) {

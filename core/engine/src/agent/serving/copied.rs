@@ -1,0 +1,51 @@
+//! Serves reads on a client agent by connecting the open calls to the copies in `agent/copies/`.
+
+use crate::agent::Agent;
+use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::agent::copies::{self, Lookup, Outcome};
+use crate::api::audit::Attribution;
+use crate::id::{Index, Ticket};
+use crate::protocol::Protocol;
+
+impl Agent {
+    /// Returns whether this client agent tries to answer a call from a copy.
+    pub(super) fn uses_copy(&self, ticket: Ticket, open: &OpenCall) -> bool {
+        let is_for_client = || match open.caller {
+            Caller::Client(_) => true,
+            Caller::Internal(id) => self.calls.internal.is_for_cache(id),
+            Caller::Peer { .. } => false,
+        };
+        let is_supported = || {
+            self.cx.config.protocol >= Protocol::V11
+                && self.membership.router.first().is_none_or(|server| self.cx.reads(server) >= Protocol::V11)
+        };
+        copies::can_answer(&open.call.request)
+            && !open.skips_copy
+            && (self.copies.has_call(ticket) || is_for_client() && is_supported())
+    }
+
+    /// Answers a call from a copy, or lets it wait. Returns `true` if the caller must forward the call instead.
+    pub(super) fn serve_from_copy(&mut self, ticket: Ticket) -> bool {
+        let until = self.block_until(ticket);
+        let Some(open) = self.calls.get_mut(ticket) else { return false };
+        let lookup = Lookup { ticket, call: &open.call, refinement: open.refinement.as_deref(), until };
+        match self.copies.look_up(&self.cx, lookup) {
+            Outcome::Reply(reply, accessor) => {
+                lictor_base::reached!("a client agent answers from a copy");
+                let caller = open.caller;
+                self.calls.audited.entry(caller).and_modify(|it| it.update(Attribution { accessor, record: None }));
+                self.calls.reply(ticket, reply);
+            }
+            Outcome::Wait(deadline) => self.calls.enter(ticket, Stage::Copying, deadline),
+            outcome @ (Outcome::Forward | Outcome::ForwardAtOnce) => {
+                if matches!(outcome, Outcome::ForwardAtOnce) {
+                    open.call.request.read_options_mut().into_iter().for_each(|read| read.index = Index(0));
+                    open.block_until = None;
+                }
+                open.skips_copy = true;
+                return true;
+            }
+        }
+        false
+    }
+}
