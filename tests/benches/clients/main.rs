@@ -6,7 +6,7 @@
 //!
 //! The servers are real processes, each limited to 20,000 open files. The client agents are lightweight stand-ins
 //! (`stand_in.rs`). The stand-ins are spread over worker processes, because they need more descriptors than one process
-//! may have. In each round, the value of a watched key changes and every stand-in writes a key. A stand-in is *served*
+//! may have. In each round, a watched key or service changes, and every stand-in writes a key. A stand-in is *served*
 //! once it has the new value and its write is acknowledged.
 
 mod link;
@@ -33,6 +33,9 @@ const PER_WORKER: usize = 2_500;
 
 /// The interval at which stand-ins are started.
 const START_EVERY: Duration = Duration::from_millis(2);
+
+/// The number of instances of the watched service.
+const INSTANCES: usize = 1_000;
 
 /// The time limit for one benchmark round. It is counted from the moment when the last mock client agent begins the
 /// round.
@@ -71,12 +74,18 @@ fn main() {
     std::thread::sleep(Duration::from_secs(5));
     measure("all write at once", &round(2), &servers, &mut workers);
 
+    (1..INSTANCES).for_each(|node| register(&servers, node, 0));
+    let ramp = ramp * 4;
+    let name = format!("all subscribe to {INSTANCES} instances within {:.0} s", ramp.as_secs_f64());
+    measure(&name, &Round { ramp, timeout: ramp + TIMEOUT, ..round(stand_in::SUBSCRIBES_IN) }, &servers, &mut workers);
+    measure("an instance changes, and all write", &round(4), &servers, &mut workers);
+
     let at = find_leader(&servers);
     let mut log = servers[at].output();
     servers.remove(at).end(Signal::KILL);
     measure(
-        "the leader is killed, and all write at once",
-        &Round { killed: Some(at), ..round(3) },
+        "the leader is killed, and all subscribe again and write",
+        &Round { killed: Some(at), ..round(5) },
         &servers,
         &mut workers,
     );
@@ -116,15 +125,33 @@ fn term(server: &Agent) -> u64 {
     shown["Stats"]["raft"]["term"].as_str().and_then(|term| term.parse().ok()).expect("a term")
 }
 
+fn put(servers: &[Agent], target: &str, body: &[u8]) {
+    until("the leader takes a write", || {
+        let answer = servers[find_leader(servers)].http().request("PUT", target, body).ok()?;
+        (answer.status == 200).then_some(())
+    });
+}
+
+/// Registers an instance of the watched service.
+fn register(servers: &[Agent], node: usize, port: u8) {
+    let registration = serde_json::json!({
+        "Node": format!("node-{node}"),
+        "Address": "127.0.0.1",
+        "Service": { "Service": stand_in::WATCHED, "Port": port },
+        "Check": { "Name": "http", "ServiceID": stand_in::WATCHED, "Status": "passing" },
+    });
+    put(servers, "/v1/catalog/register", registration.to_string().as_bytes());
+}
+
 /// Runs a round, and prints the result as a table row.
 fn measure(name: &str, round: &Round, servers: &[Agent], workers: &mut [Worker]) {
     let (begun, first_term) = (Instant::now(), term(&servers[0]));
     workers.iter_mut().for_each(|worker| worker.begin(round));
-    until("the watched key is written", || {
-        let target = format!("/v1/kv/{}", stand_in::WATCHED);
-        let answer = servers[find_leader(servers)].http().request("PUT", &target, &[round.number]).ok()?;
-        (answer.status == 200).then_some(())
-    });
+    if round.number < stand_in::SUBSCRIBES_IN {
+        put(servers, &format!("/v1/kv/{}", stand_in::WATCHED), &[round.number]);
+    } else {
+        register(servers, 0, round.number);
+    }
     let written = begun.elapsed();
     let outcomes: Vec<Outcome> = workers.iter_mut().map(Worker::finish).collect();
     let mut times: Vec<u64> = outcomes.iter().flat_map(|outcome| outcome.millis.clone()).collect();

@@ -1,7 +1,7 @@
 //! A lightweight stand-in for a client agent. In each round, it forwards one blocking query and one write to the
-//! leader.
+//! leader. From round [`SUBSCRIBES_IN`] on, the query is the subscription for a copy of a service.
 //!
-//! The stand-in sends the same messages as an agent of protocol 10, at the same intervals. It does not gossip, so it
+//! The stand-in resends its calls like an agent of protocol 10. It does not gossip, so it
 //! never learns that a server has failed.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use lictor_core::api::{Call, ReadOptions, Response, kv};
+use lictor_core::api::changes::{self, Selection};
+use lictor_core::api::{Call, Consistency, ReadOptions, Request, Response, kv};
 use lictor_core::id::{CallId, Index, PeerId};
 use lictor_core::protocol::Protocol;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome, LeaderInfo};
@@ -21,6 +22,11 @@ use crate::link::{self, Event, Network};
 
 /// The key that all simulated client agents watch. Its value is one byte: the number of the current benchmark round.
 pub(crate) const WATCHED: &str = "round";
+
+/// The first round in which the stand-ins watch the service named [`WATCHED`] instead. Its highest port is the round.
+pub(crate) const SUBSCRIBES_IN: u8 = 3;
+
+const WAIT: Duration = Duration::from_secs(300);
 
 /// The address of the first stand-in.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
@@ -71,6 +77,7 @@ struct StandIn {
     watch: Option<Attempt>,
     /// The index and the value of the watched key.
     seen: (Index, u8),
+    subscription: Option<changes::Request>,
     write: Write,
 }
 
@@ -96,6 +103,7 @@ pub(crate) fn start(
         asked: None,
         watch: None,
         seen: (Index(0), 0),
+        subscription: None,
         write: Write::Done,
     };
     tokio::spawn(stand_in.run(inbox, served.clone()));
@@ -116,6 +124,13 @@ impl StandIn {
                     Event::Round { round, begins } => {
                         tokio::time::sleep_until(begins).await;
                         (open_round, self.write) = (Some((round, begins)), Write::Held(None));
+                        if round == SUBSCRIBES_IN {
+                            let selection =
+                                Selection::new(Vec::new(), Vec::new(), &[WATCHED.to_owned()]).expect("a name");
+                            self.subscription =
+                                Some(changes::Request::new(selection, None, Consistency::Default).for_copy());
+                            self.watch = None;
+                        }
                     }
                     Event::Message(envelope) => self.handle_message(*envelope),
                 }
@@ -147,6 +162,12 @@ impl StandIn {
                     _ if !is_watch && !is_write => {}
                     ForwardOutcome::Reply(Ok(Response::KvEntries(read))) => {
                         self.seen = (read.meta.index, read.value.first().map_or(0, |entry| entry.value[0]));
+                    }
+                    ForwardOutcome::Reply(Ok(Response::Changes(read))) => {
+                        let instances =
+                            read.value.events.iter().flat_map(|it| &it.services).flat_map(|it| &it.instances);
+                        self.seen.1 = instances.map(|instance| instance.service.port as u8).fold(self.seen.1, u8::max);
+                        self.subscription.iter_mut().for_each(|request| request.continue_after(&read.value, WAIT));
                     }
                     ForwardOutcome::Reply(Ok(Response::Done(true))) => self.write = Write::Done,
                     ForwardOutcome::NotLeader { leader, .. } => {
@@ -213,8 +234,11 @@ impl StandIn {
             },
         };
         self.watch = Some(attempt);
-        let read = ReadOptions { index: self.seen.0, wait: Some(Duration::from_secs(300)), ..ReadOptions::default() };
-        self.forward(leader, attempt.id, kv::Request::Get { key: WATCHED.into(), read });
+        let read = ReadOptions { index: self.seen.0, wait: Some(WAIT), ..ReadOptions::default() };
+        match &self.subscription {
+            Some(request) => self.forward(leader, attempt.id, request.clone()),
+            None => self.forward(leader, attempt.id, kv::Request::Get { key: WATCHED.into(), read }),
+        }
         attempt.due
     }
 
@@ -269,7 +293,7 @@ impl StandIn {
         Some(Attempt { resend, due: now + resend, ..attempt })
     }
 
-    fn forward(&self, leader: LeaderInfo, id: CallId, request: kv::Request) {
+    fn forward(&self, leader: LeaderInfo, id: CallId, request: impl Into<Request>) {
         let forward = Forward { id, origin: 1, term: leader.term, run: 0, call: Call::new(request) };
         self.send(leader.id, Body::Forward(forward));
     }
@@ -277,7 +301,7 @@ impl StandIn {
     fn send(&self, to: PeerId, body: Body) {
         let at = self.network.servers.iter().position(|server| server.id == to).expect("a known server");
         let (from, cluster) = (PeerId::numbered(u64::from(self.number) + 1), wire::cluster_tag("dc1"));
-        let (knows, reads) = (Protocol::V10, Protocol::V10);
+        let (knows, reads) = (Protocol::V10, Protocol::V11);
         let envelope = Envelope { from, to, address: self.address, cluster, body, knows, reads };
         let _ = self.links[at].send(wire::encode_frame(&envelope).into());
     }
