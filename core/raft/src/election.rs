@@ -369,7 +369,7 @@ impl Raft {
             let forced = Configuration::clone(forced);
             self.append(Payload::Configuration(forced));
         }
-        self.begin_round();
+        self.begin_timed_round();
     }
 
     /// Steps down if no majority has replied within an election timeout (thesis 6.2). Such a leader cannot commit

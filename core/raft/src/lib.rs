@@ -461,7 +461,7 @@ impl Raft {
                 if heartbeat_due && self.is_leader() {
                     self.drop_removed_peers();
                     self.retry_stalled();
-                    self.begin_round();
+                    self.begin_timed_round();
                 }
             }
             _ if self.election_deadline <= now => self.campaign(),

@@ -72,11 +72,18 @@ impl ReadIndexRounds {
 }
 
 impl Raft {
+    /// Starts a round, and restarts the leader's timer. A round for a read must leave that timer alone, or constant reads
+    /// would postpone the quorum check, the retries and the end of a failed transfer forever.
+    pub(super) fn begin_timed_round(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.next_heartbeat = self.now + self.config.heartbeat_interval;
+        self.begin_round();
+    }
+
     /// Starts a round by sending a heartbeat to every peer.
-    pub(super) fn begin_round(&mut self) {
+    fn begin_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let round = leader.rounds.begin(self.now);
-        leader.next_heartbeat = self.now + self.config.heartbeat_interval;
         let commit = self.log.commit();
         for (peer, progress) in &mut leader.progress {
             progress.note_round(round);
