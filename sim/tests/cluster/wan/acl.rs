@@ -3,7 +3,7 @@
 
 use lictor_core::api::acl::{NewToken, Replication, Request};
 use lictor_core::api::prepared::{Query, Service};
-use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, catalog, prepared};
+use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, catalog, kv, prepared};
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
 
@@ -111,6 +111,28 @@ fn down_policy_applies_while_the_acl_datacenter_is_unreachable() {
         cluster.wait_for("the tokens count again", SECOND * 90, |cluster| {
             may_write(cluster, 11, &id) == DONE && may_write(cluster, 11, "never seen") == Err(Error::UnknownToken)
         });
+    }
+}
+
+#[test]
+fn replicated_change_during_a_lookup_does_not_apply_the_down_policy() {
+    let mut cluster = joined_datacenters(3, |config| {
+        guarded(DownPolicy::Allow)(config);
+        config.acl.replication_token = config.server.then(|| ROOT.to_owned());
+        config.acl.ttl = Some(SECOND / 10);
+    });
+    let id = token(&mut cluster, 1);
+    assert_eq!(cluster.ask_as(11, ROOT, put("secret", "1")), DONE);
+    cluster.run(SECOND * 10);
+    cluster.set_latency(SECOND / 20..SECOND / 10);
+    for number in 0..10 {
+        let index = lictor_core::id::Index(u64::from(u32::MAX));
+        let read = ReadOptions { consistency: Consistency::Stale, index, wait: Some(SECOND * 2) };
+        let watch = cluster.call_as(11, &id, kv::Request::List { prefix: "s".into(), read });
+        let renamed = NewToken { id: id.clone(), name: number.to_string(), ..NewToken::default() };
+        cluster.ask_as(1, ROOT, Request::Set(NewToken { kind: "client".to_owned(), ..renamed })).unwrap();
+        let reply = cluster.wait_for_reply(watch);
+        assert!(matches!(&reply, Ok(Response::KvEntries(read)) if read.value.is_empty()), "{reply:?}");
     }
 }
 

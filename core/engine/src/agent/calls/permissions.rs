@@ -26,8 +26,8 @@ struct Group {
     /// The result of the last resolution.
     authority: Result<Authority, Error>,
     tickets: BTreeSet<Ticket>,
-    /// Whether a request to resolve the token is pending.
-    is_resolving: bool,
+    /// The deadline of the pending request to resolve the token.
+    resolving_until: Option<Instant>,
 }
 
 impl PermissionWatches {
@@ -41,7 +41,7 @@ impl PermissionWatches {
         if let Some(due) = due.filter(|_| !self.groups.contains_key(&secret)) {
             self.due.set(secret.clone(), due);
         }
-        let new = || Group { authority: Ok(authority.clone()), tickets: BTreeSet::new(), is_resolving: false };
+        let new = || Group { authority: Ok(authority.clone()), tickets: BTreeSet::new(), resolving_until: None };
         self.groups.entry(secret.clone()).or_insert_with(new).tickets.insert(ticket);
         self.secrets.insert(ticket, secret);
     }
@@ -85,12 +85,13 @@ impl PermissionWatches {
         self.due.next()
     }
 
-    /// Records that a token is being resolved, with a timeout at `give_up`. Returns `false` if it was already being
-    /// resolved.
-    pub(crate) fn begin_resolving(&mut self, secret: &str, give_up: Instant) -> bool {
-        let Some(group) = self.groups.get_mut(secret) else { return false };
-        self.due.set(secret.to_owned(), give_up);
-        !std::mem::replace(&mut group.is_resolving, true)
+    /// Records that a token is being resolved, with a timeout at `give_up`. If it was already being resolved, keeps and
+    /// returns the earlier deadline.
+    pub(crate) fn begin_resolving(&mut self, secret: &str, give_up: Instant) -> Option<Instant> {
+        let group = self.groups.get_mut(secret)?;
+        let earlier = group.resolving_until;
+        self.due.set(secret.to_owned(), *group.resolving_until.get_or_insert(give_up));
+        earlier
     }
 
     /// Records a token's current permissions and the time of its next recheck. If the permissions have changed, returns
@@ -102,7 +103,7 @@ impl PermissionWatches {
         due: Option<Instant>,
     ) -> Vec<Ticket> {
         let Some(group) = self.groups.get_mut(secret) else { return Vec::new() };
-        group.is_resolving = false;
+        group.resolving_until = None;
         match due {
             Some(due) => self.due.set(secret.to_owned(), due),
             None => self.due.clear(&secret.to_owned()),

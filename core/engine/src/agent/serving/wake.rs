@@ -128,10 +128,11 @@ impl Agent {
             if self.recheck_token(&secret) {
                 continue;
             }
-            if self.calls.permissions.begin_resolving(&secret, self.cx.now + tokens::wait(&self.cx.config)) {
-                self.resolve_token(secret, false);
-            } else {
-                self.handle_token_timeout(&secret);
+            match self.calls.permissions.begin_resolving(&secret, self.cx.now + tokens::wait(&self.cx.config)) {
+                None => self.resolve_token(secret, false),
+                Some(deadline) if deadline <= self.cx.now => self.handle_token_timeout(&secret),
+                // A change to the replica, or a reload, has caused this recheck while the lookup is still under way.
+                Some(_) => {}
             }
         }
     }
