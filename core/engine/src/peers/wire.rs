@@ -209,6 +209,7 @@ pub fn decode_content(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Conten
         _ => return Err(Malformed::Body),
     };
     let envelope: Envelope = layout::read(&body[used..], version).map_err(|_| Malformed::Body)?;
-    let knows = Protocol(header[7].into()).max(Protocol::default());
+    // The checksum does not cover this byte. If damage lowered it, the reply would silently omit the newer fields.
+    let knows = Protocol(header[7].into()).max(if of_packet.is_some() { version } else { Protocol::default() });
     Ok(Content::Packet(Packet { envelope: Envelope { knows, ..envelope }, header: of_packet }))
 }

@@ -95,8 +95,10 @@ fn packets_match_their_samples() {
 
     let (_, envelope) = each_variant::<Envelope>().remove(0);
     let frames = each_variant::<Header>().into_iter().map(|(name, header)| {
-        let packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)) };
+        let mut packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)) };
         let frame = encode_packet(&packet);
+        // The sample claims an older version, which no sender of packets has.
+        packet.envelope.knows = Protocol::V11;
         let (header, body) = frame.split_first_chunk().expect("a header");
         assert_eq!(decode_content(header, body), Ok(Content::Packet(packet)), "{name}");
         assert_eq!(decode_body(header, body), Err(Malformed::Version(11)), "{name}");
