@@ -30,8 +30,11 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     // A query returns immediately if the store has reaped tombstones that are newer than the query's index.
     // A restore has the same effect.
     let is_old = model.log_index(read.index) < model.forgotten_at(model.applied());
+    // A listing also returns if its token has changed. Replication rewrites the token after a restore in the primary.
+    let token = model.at(model.applied()).acl.token(crate::workload::tokens::MASTER);
+    let has_new_token = token.is_some_and(|token| token.modify_index > token.create_index.max(read.index));
     require!(
-        !early || change.is_some() || is_old,
+        !early || change.is_some() || is_old || tally::exempts("watch/no-spurious-wake-up", has_new_token),
         "watch/no-spurious-wake-up",
         [],
         "spurious wake-up: a blocking query with index {} and a wait time of {wait:?} returned after {took:?}, \

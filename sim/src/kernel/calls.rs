@@ -254,7 +254,7 @@ impl World {
     }
 
     /// Sends a request on behalf of the agent's driver. The request needs no token, and nothing waits for the reply.
-    pub(super) fn tell(&mut self, host: usize, request: impl Into<Request>) {
+    pub(crate) fn tell(&mut self, host: usize, request: impl Into<Request>) {
         self.ask_by(Caller::Nobody, host, Ask::new(request).with_token(None));
     }
 

@@ -86,8 +86,12 @@ impl World {
 
     /// Returns whether this is a secondary datacenter that may have applied its down policy since the given time.
     pub(crate) fn may_miss_primary_since(&self, since: Instant) -> bool {
-        let is_troubled = self.remote.as_ref().is_some_and(|remote| since <= remote.troubled_until);
-        self.plan.is_secondary() && (is_troubled || !self.is_calm_since(since))
+        self.plan.is_secondary() && (self.has_wan_trouble_since(since) || !self.is_calm_since(since))
+    }
+
+    /// Returns whether calls between datacenters may have failed since the given time.
+    pub(crate) fn has_wan_trouble_since(&self, since: Instant) -> bool {
+        self.remote.as_ref().is_some_and(|remote| since <= remote.troubled_until)
     }
 
     /// Returns whether no fault is in progress and the cluster has been [steady](Self::is_steady_since).

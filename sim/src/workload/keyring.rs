@@ -215,6 +215,15 @@ fn pause_at_change(world: &mut World, host: usize, pause: Duration, since: Insta
     });
 }
 
+/// Follows the advice of a failed command: makes the agents forget a member that they knew only before a restart.
+fn remove_if_gone(world: &mut World, node: &str) {
+    for host in 0..world.host_count() {
+        if world.agent(host).is_some_and(|agent| agent.gossip().member(node).is_none()) && !node.contains('.') {
+            world.tell(host, api::agent::Request::ForceLeave { node: node.to_owned(), prune: false });
+        }
+    }
+}
+
 /// The content of `agent/wan`.
 #[derive(Debug, Deserialize)]
 struct WanFile {
@@ -306,6 +315,11 @@ impl Workload for Operators {
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         self.client.receive(id, &call, &answer)?;
         let api::Request::Keyring(request) = &call.call.request else { return Ok(()) };
+        if let Answer::Reply(Ok(Response::Keyrings(rings))) = &answer
+            && !world.has_clients()
+        {
+            rings.iter().flat_map(|ring| ring.errors.keys()).for_each(|node| remove_if_gone(world, node));
+        }
         *match answer {
             _ if is_invalid(request) => &mut self.invalid,
             Answer::Reply(Ok(Response::Keyrings(rings))) if rings.iter().all(|ring| ring.error().is_none()) => {

@@ -136,9 +136,9 @@ impl Fault for SecondFounding {
 }
 
 /// Configures all agents of both clusters with the first cluster's datacenter ID. Does nothing while an agent
-/// misses one of its servers, because that agent could take the second cluster for a rebuild.
+/// misses one of its servers or their log ID, because that agent could take the second cluster for a rebuild.
 fn share_datacenter_id(world: &mut World, neighbor: &mut World) {
-    let is_alive = |member: &Member| member.status() == Status::Alive;
+    let is_alive = |member: &Member| member.status() == Status::Alive && member.tags.contains_key("log_id");
     let is_seen = |name: &str| world.agents().all(|(_, agent)| agent.gossip().member(name).is_some_and(is_alive));
     if !world.servers().all(|(_, host)| host.left_for_good || is_seen(&host.config.name)) {
         return;

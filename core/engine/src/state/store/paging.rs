@@ -113,6 +113,7 @@ mod tests {
             pages.push(read.value.names().cloned().collect::<Vec<_>>());
             let Some(next) = read.value.next.clone() else { return pages };
             assert_eq!(read.value.names().last(), Some(&next));
+            assert!(pages.len() < 100, "the listing does not advance");
             request = request.after(next);
         }
     }
