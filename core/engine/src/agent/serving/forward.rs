@@ -76,8 +76,10 @@ impl Agent {
         if let Some(refinement) = open.refinement.as_ref().filter(|_| self.cx.reads(attempt.to) >= Protocol::V10) {
             refinement.add_filter_to(&mut call.request);
         }
-        let (to, needed) = (attempt.to, layout::needed(&call));
+        let to = attempt.to;
         let supported = self.cx.reads(to);
+        // Finding the needed version encodes the whole call.
+        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
         if needed > supported && self.cx.protocol_of(to).is_none() {
             // The server may well support the call. Its next message or gossip will tell.
             self.send(to, Body::LeaderQuery);

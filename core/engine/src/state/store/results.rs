@@ -84,6 +84,10 @@ pub(super) struct Writer {
 
 impl Writer {
     fn find(&self, number: u64) -> Result<usize, usize> {
+        // Nearly all writes arrive in order.
+        if self.results.back().is_none_or(|(last, _)| *last < number) {
+            return Err(self.results.len());
+        }
         self.results.binary_search_by_key(&number, |(number, _)| *number)
     }
 
