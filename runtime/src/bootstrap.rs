@@ -9,10 +9,10 @@ use lictor_core::recovery::bootstrap::{self, Options, Refusal};
 use lictor_core::state_file;
 use lictor_core::store::Store;
 
+use crate::data_dir::{LOCK, create_all, lock};
 use crate::disk::{Files, Quota, create_directory, sync_directory};
 use crate::error::StartError;
 use crate::recover::OnDisk;
-use crate::restore::{LOCK, create_all, lock};
 use crate::takeover;
 
 /// Prepares the data directory of a stopped server, so that its new cluster starts with the state `saved`. Creates the

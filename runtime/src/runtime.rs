@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::auto_encrypt;
 use crate::clock::{self, Clock};
+use crate::data_dir::DataDir;
 use crate::descriptors::Share;
 use crate::disk::{DiskLink, DiskThreads, Quota};
 use crate::driver::{Driver, stop};
@@ -29,7 +30,6 @@ use crate::inline::SharedDriver;
 use crate::io::Io;
 use crate::panic_abort;
 use crate::random::random_bytes;
-use crate::restore::DataDir;
 use crate::task_tracker::{TaskTracker, TaskTrackerEnd};
 use crate::tcp::{Limits, Listening, Protection, ServerPort};
 use crate::tls::{ClusterKeys, PeerTls};

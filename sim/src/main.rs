@@ -4,11 +4,11 @@
 #[macro_use]
 mod out;
 mod help;
-mod hunt;
 mod line_coverage;
 mod mutants;
-mod outline;
+mod plan_commands;
 mod programs;
+mod rust_source;
 mod swarm_command;
 mod workspace;
 
@@ -51,15 +51,15 @@ enum Command {
     /// Run a simulated cluster in real time, and inject faults by hand
     Serve(programs::ServeArgs),
     /// Run one seed, or a plan from a file
-    Run(hunt::RunArgs),
+    Run(plan_commands::RunArgs),
     /// Run many seeds in parallel and report whether they pass
     Swarm(swarm_command::SwarmArgs),
     /// Reduce a failing plan to a smaller plan that fails in the same way, and save it
-    Shrink(hunt::ShrinkArgs),
+    Shrink(plan_commands::ShrinkArgs),
     /// Print the events that led to a failure, and write an interactive HTML page of the run
-    Explain(hunt::ExplainArgs),
+    Explain(plan_commands::ExplainArgs),
     /// Print the complete plan for a seed or a plan file as JSON, which you can edit and pass to `run --plan`
-    Plan(hunt::PlanArgs),
+    Plan(plan_commands::PlanArgs),
     /// List the scenarios
     Scenarios,
     /// List the available faults, with their fields and defaults
@@ -128,11 +128,11 @@ fn execute(command: Command) -> Result<ExitCode, String> {
     match command {
         Command::Test(args) => return programs::test(&args),
         Command::Serve(args) => programs::serve(&args)?,
-        Command::Run(args) => return hunt::run(&args),
+        Command::Run(args) => return plan_commands::run(&args),
         Command::Swarm(args) => return swarm_command::run(&args),
-        Command::Shrink(args) => return hunt::shrink(&args),
-        Command::Explain(args) => return hunt::explain(&args),
-        Command::Plan(args) => hunt::print_plan(&args)?,
+        Command::Shrink(args) => return plan_commands::shrink(&args),
+        Command::Explain(args) => return plan_commands::explain(&args),
+        Command::Plan(args) => plan_commands::print_plan(&args)?,
         Command::Scenarios => {
             for scenario in scenario::all() {
                 say!("{:<12} {}", scenario.name, scenario.about);

@@ -15,7 +15,7 @@ use lictor_sim::scenario::{self, ScenarioName};
 use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, Summary, swarm_step_by};
 
-use crate::hunt::{self, AccessArgs, Case, SizeArgs};
+use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
 use crate::workspace::processors;
 
 /// The end of a range of seeds that was written as `A..`.
@@ -281,7 +281,7 @@ fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), 
         return Ok(());
     }
     say!("");
-    match case.shrink(args.jobs.unwrap_or_else(processors), hunt::SHRINK_SECONDS, args.output.as_deref())? {
+    match case.shrink(args.jobs.unwrap_or_else(processors), plan_commands::SHRINK_SECONDS, args.output.as_deref())? {
         Some((smallest, failure)) => smallest.report(&failure, picture),
         None => Ok(()),
     }

@@ -1,12 +1,12 @@
 //! Integration tests that run agents in this process, using real sockets and disks.
 
+mod crashes;
 mod exec;
-mod four;
 mod gossip;
 mod harness;
 mod load;
-mod one;
+mod membership;
 mod recovery;
-mod three;
+mod single_agent;
 
 use lictor_test_signals as _;

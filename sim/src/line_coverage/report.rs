@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::Lines;
-use crate::outline::{begins_formatting, begins_function, blocks};
+use crate::rust_source::{begins_formatting, begins_function, blocks};
 
 /// The folders of the production crates that the simulator links.
 const CRATES: [&str; 6] = ["core/base", "core/raft", "core/gossip", "core/engine", "http/api", "http/client"];

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::outline::begins_function;
+use crate::rust_source::begins_function;
 
 /// The environment variable that selects the bug to enable. Its value is the bug's number.
 pub(super) const VARIABLE: &str = "LICTOR_PLANTED_BUG";

@@ -16,7 +16,7 @@ use super::merge::Files;
 use super::probe::{self, Verdict};
 use super::tree::Tree;
 use crate::line_coverage::{self, Lines};
-use crate::outline::{begins_formatting, begins_function, blocks};
+use crate::rust_source::{begins_formatting, begins_function, blocks};
 use crate::workspace;
 
 const PACKAGES: [&str; 4] = ["lictor-base", "lictor-raft", "lictor-gossip", "lictor-core"];

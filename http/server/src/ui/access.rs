@@ -14,8 +14,8 @@ use maud::{Markup, html};
 use uuid::Uuid;
 
 use super::forms::hidden;
-use super::place::{Page, Place, Records};
 use super::reader::{Failure, Reader};
+use super::urls::{Page, Place, Records};
 use super::widgets::{
     Content, Paged, ROWS, Row, Search, clip, confirmed, fact, heading, link, list, load_error, more, name, nothing,
     search_field, table, tags, time,

@@ -16,8 +16,8 @@ use lictor_core::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use maud::{Markup, html};
 
 use super::forms::{self, Form, Submitted, conflict, done, hidden, hidden_name};
-use super::place::Page;
 use super::reader::{Failure, Reader, Visitor};
+use super::urls::Page;
 use super::widgets::{Content, confirmed, name};
 use crate::response::Refusal;
 

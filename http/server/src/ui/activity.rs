@@ -5,8 +5,8 @@ use lictor_core::api::activity::{Activity, Event, Kind, Subject};
 use maud::{Markup, html};
 
 use super::health::Status;
-use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
+use super::urls::{Page, Place};
 use super::widgets::{Content, Paged, Search, epoch_time, link, nothing, search_field};
 
 /// The filters for `?state=`. Each entry holds the parameter value, the label, and the event subject to select.

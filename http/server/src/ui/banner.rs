@@ -10,8 +10,8 @@ use lictor_core::status::describe_writes;
 use maud::{Markup, html};
 
 use super::health::Status;
-use super::place::Page;
 use super::reader::{Reader, Visitor};
+use super::urls::Page;
 use super::widgets::{link, more, name, time};
 
 /// The maximum number of servers that the banner names.

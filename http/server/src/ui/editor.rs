@@ -13,8 +13,8 @@ use serde::de::IgnoredAny;
 use warp::http::StatusCode;
 
 use super::forms::{self, Form, hidden};
-use super::place::{Page, Place};
 use super::reader::Failure;
+use super::urls::{Page, Place};
 use super::widgets::{count, link};
 use crate::response::Refusal;
 

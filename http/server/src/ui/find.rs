@@ -3,8 +3,8 @@
 use lictor_core::api::kv::Key;
 use maud::{Markup, html};
 
-use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
+use super::urls::{Page, Place};
 use super::widgets::{Content, Row, Search, heading, list, load_error, name, nothing, number};
 use super::{keys, nodes};
 use lictor_api::text;

@@ -8,8 +8,8 @@ use maud::{Markup, Render, html};
 use warp::http::StatusCode;
 
 use super::frame::Flash;
-use super::place::{KeyTool, Page, Place};
 use super::reader::{Failure, Visitor};
+use super::urls::{KeyTool, Page, Place};
 use super::widgets::Content;
 use super::{access, actions, keys};
 use crate::response::Refusal;

@@ -7,11 +7,11 @@ use warp::http::StatusCode;
 
 use super::Ui;
 use super::live::Cursor;
-use super::place::{Page, Place, Records};
 use super::reader::{Failure, Visitor};
 use super::render::Rendered;
 use super::send::{EDITING_SCRIPT, EDITING_STYLE, ICON, SCRIPT, STYLE, VERSION};
 use super::sign_in;
+use super::urls::{Page, Place, Records};
 use super::widgets::{ROWS, clip};
 use lictor_api::params::Params;
 

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::health::Status;
-use super::place::Place;
+use super::urls::Place;
 use super::widgets::{column_header, number, scrolling_table, search_field};
 
 /// The filters for `?state=`. Each entry holds the parameter value, the label, and the status to select. The last

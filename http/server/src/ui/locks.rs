@@ -11,8 +11,8 @@ use maud::{Markup, html};
 use uuid::Uuid;
 
 use super::forms::hidden;
-use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
+use super::urls::{Page, Place};
 use super::widgets::{
     Content, Paged, Row, Search, confirmed, count, fact, heading, link, list, load_error, moment, name, nothing,
     search_field, table, tags,

@@ -37,7 +37,6 @@ mod live;
 mod locks;
 mod nodes;
 mod overview;
-mod place;
 mod reader;
 mod render;
 mod send;
@@ -45,6 +44,7 @@ mod servers;
 mod services;
 mod sign_in;
 mod survey;
+mod urls;
 mod warnings;
 mod widgets;
 
@@ -70,8 +70,8 @@ use frame::Flash;
 use lictor_api::params::Params;
 use lictor_api::restrictions::Restrictions;
 use live::Cursor;
-use place::{KeyTool, Page, Place};
 use reader::Visitor;
+use urls::{KeyTool, Page, Place};
 
 /// The maximum number of pages that are rendered concurrently. Each page holds the replies to its calls in memory while
 /// it is rendered.

@@ -12,8 +12,8 @@ use maud::{Markup, html};
 
 use super::health::{self, Checks, Onsets, Status};
 use super::lists::{self, Column};
-use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
+use super::urls::{Page, Place};
 use super::widgets::{
     Content, Paged, ROWS, Search, count, fact, heading, link, list, metadata, more, name, nothing, table, tags,
 };

@@ -5,9 +5,9 @@ use lictor_core::status::{Counts, FILTERED, headline};
 use maud::{Markup, html};
 
 use super::health::{self, Onsets, Status};
-use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::survey::Survey;
+use super::urls::{Page, Place};
 use super::widgets::{Content, Paged, ROWS, count, heading, link, load_error, more, number};
 use super::{activity, warnings};
 

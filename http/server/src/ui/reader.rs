@@ -28,7 +28,7 @@ use warp::http::StatusCode;
 
 use super::Ui;
 use super::clock::Moment;
-use super::place::Place;
+use super::urls::Place;
 use crate::memory::Memory;
 
 /// The polling interval for data that has no blocking query.

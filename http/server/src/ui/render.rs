@@ -7,8 +7,8 @@ use lictor_core::api::acl::{Query, Records};
 use maud::{Markup, html};
 use tokio::time::Instant;
 
-use super::place::Page;
 use super::reader::{Failure, POLL, Reader, Sources, Visitor};
+use super::urls::Page;
 use super::widgets::Content;
 use super::{access, activity, find, frame, keys, locks, nodes, overview, servers, services, sign_in};
 

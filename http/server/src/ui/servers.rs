@@ -11,8 +11,8 @@ use maud::{Markup, html};
 use super::actions;
 use super::banner::{describe_problem, is_server};
 use super::health::Status;
-use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
+use super::urls::{Page, Place};
 use super::widgets::{
     Content, Paged, ROWS, Row, Search, heading, link, list, load_error, name, nothing, number, search_field, table,
 };

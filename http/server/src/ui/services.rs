@@ -11,9 +11,9 @@ use maud::{Markup, html};
 
 use super::health::{self, Checks, Onsets, Status};
 use super::lists::{self, Column};
-use super::place::Place;
 use super::reader::{Failure, Reader};
 use super::survey::Survey;
+use super::urls::Place;
 use super::widgets::{Content, Paged, Search, count, heading, link, metadata, more, name, nothing, number, tags};
 
 /// The maximum number of failure causes that a row lists. Also limits the number of nodes that are listed for each

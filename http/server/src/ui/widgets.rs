@@ -9,8 +9,8 @@ use maud::{Markup, Render, html};
 use warp::http::StatusCode;
 
 use super::clock::Moment;
-use super::place::Place;
 use super::reader::Failure;
+use super::urls::Place;
 
 /// The number of rows on one page of a list.
 pub(super) const ROWS: usize = 50;
@@ -292,7 +292,7 @@ pub(super) fn clip(text: &str, bytes: usize) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::place::Page;
+    use super::super::urls::Page;
     use super::*;
 
     #[test]

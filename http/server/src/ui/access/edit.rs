@@ -18,8 +18,8 @@ use super::{all_of, noun, summaries};
 use crate::response::Refusal;
 use crate::ui::editor::diff;
 use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid, text_area, text_field};
-use crate::ui::place::{Page, Place, Records};
 use crate::ui::reader::{Failure, Reader, Visitor};
+use crate::ui::urls::{Page, Place, Records};
 use crate::ui::widgets::{Content, fact, load_error, name};
 
 /// The maximum number of policies or roles that a form offers as choices. Policies and roles that are already linked do

@@ -10,8 +10,8 @@ use maud::{Markup, html};
 use uuid::Uuid;
 
 use crate::ui::forms;
-use crate::ui::place::{self, Page, Place};
 use crate::ui::reader::{Failure, Reader};
+use crate::ui::urls::{self, Page, Place};
 use crate::ui::widgets::{Paged, link, more, name, table};
 
 /// The maximum number of sources that are shown for one rule.
@@ -130,7 +130,7 @@ fn rule_table(place: &Place, rules: &[Rule], sources: &[Source]) -> Markup {
                     @for (position, source) in rule.sources.iter().take(SHOWN_SOURCES).map(|one| &sources[*one]).enumerate() {
                         @if position > 0 { ", " }
                         @match source.policy {
-                            Some(id) => (link(&place.to(Page::Access(place::Records::Policies, Some(id))), &source.name)),
+                            Some(id) => (link(&place.to(Page::Access(urls::Records::Policies, Some(id))), &source.name)),
                             None => (name(&source.name)),
                         }
                     }

@@ -14,8 +14,8 @@ use super::{lifetime, size};
 use crate::response::Refusal;
 use crate::ui::editor::diff;
 use crate::ui::forms::{self, Form, Submitted, hidden};
-use crate::ui::place::{KeyTool, Page, Place, Records};
 use crate::ui::reader::{Failure, Reader, Visitor};
+use crate::ui::urls::{KeyTool, Page, Place, Records};
 use crate::ui::widgets::{Content, confirmed, epoch_time, link, table};
 
 /// The maximum number of versions that are listed.

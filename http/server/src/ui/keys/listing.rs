@@ -15,8 +15,8 @@ use maud::{Markup, html};
 use super::{search, size};
 use crate::ui::editor::diff::as_text;
 use crate::ui::lists::{self, Column};
-use crate::ui::place::{Page, Place};
 use crate::ui::reader::{Failure, Reader};
+use crate::ui::urls::{Page, Place};
 use crate::ui::widgets::{Paged, Search, clip, count, link, load_error, moment, nothing, search_field};
 
 /// The length of a value's preview in bytes. The preview shows the start of the value.

@@ -24,9 +24,9 @@ use crate::client::Client;
 use crate::response::{HttpResponse, Refusal};
 use crate::ui::blocked::check_folder;
 use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid};
-use crate::ui::place::{Page, Place};
 use crate::ui::reader::{Failure, Reader, Visitor};
 use crate::ui::send;
+use crate::ui::urls::{Page, Place};
 use crate::ui::widgets::{Content, ROWS, confirmed, count, link, more, name, number, table};
 
 /// The maximum total size of the keys and values in an export.

@@ -283,7 +283,7 @@ async fn dropped(handle: &Handle) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unwritable_log_ends_the_process() {
     const MARK: &str = "LICTOR_TEST_DIES_IN";
-    const TEST: &str = "one::unwritable_log_ends_the_process";
+    const TEST: &str = "single_agent::unwritable_log_ends_the_process";
     if let Some(directory) = std::env::var_os(MARK) {
         return write_until_it_ends(Path::new(&directory)).await;
     }
