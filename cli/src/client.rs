@@ -9,10 +9,10 @@ mod refusal;
 mod transport;
 
 use std::io::{Read, Write};
-use std::path::Path;
 
+use api_client::http_transport::Dialer;
 use api_client::transport::{Body, TransportError};
-use api_client::{Request, Response};
+use api_client::{Config, Request, Response};
 use bytes::Bytes;
 use connection::Target;
 pub use error::Error;
@@ -26,10 +26,6 @@ pub use process::{Runtime, not_ignored, until_interrupted};
 pub use refusal::Refusal;
 use transport::CommandTransport;
 
-/// The default address of the agent.
-const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
-/// The maximum size of a token file, in bytes.
-const MAX_TOKEN_FILE_BYTES: u64 = 1 << 20;
 /// The size of the chunks in which a file is uploaded.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -115,24 +111,9 @@ impl Client {
         rpc: Option<String>,
     ) -> Result<Self, Error> {
         let Options { agent, datacenter, stale } = options;
-        options::check_tenancy(&variable)?;
-        let tls = agent.tls(&variable)?;
-        let Agent { http_addr, token, token_file, .. } = agent;
-        let address = non_empty(http_addr).or_else(|| variable("CONSUL_HTTP_ADDR"));
-        let address = address.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
-        let ssl = options::switch(&variable, "CONSUL_HTTP_SSL")?.unwrap_or(false);
-        // Options take precedence over environment variables.
-        let token = match (token_file, non_empty(token), variable("CONSUL_HTTP_TOKEN_FILE")) {
-            (Some(file), ..) => Some(read_token_file(&file)?),
-            (None, Some(token), _) => Some(token),
-            (None, None, Some(file)) => Some(read_token_file(Path::new(&file))?),
-            (None, None, None) => variable("CONSUL_HTTP_TOKEN"),
-        };
-        let mut client = Self::of(Target::new(&address, ssl, &tls)?, rpc, token, datacenter, stale);
-        if let Some(auth) = variable("CONSUL_HTTP_AUTH") {
-            let (user, password) = auth.split_once(':').unwrap_or((&auth, ""));
-            client.api = client.api.with_basic_auth(user, password);
-        }
+        let config = agent.apply(Config::from_variables(variable)?);
+        let mut client = Self::of(Target::Socket(Dialer::new(&config)?), rpc, None, datacenter, stale);
+        client.api = client.api.with_credentials(&config)?;
         Ok(client)
     }
 
@@ -150,13 +131,13 @@ impl Client {
     /// Creates a client for the agent at `host:port`.
     #[must_use]
     pub fn at(authority: impl Into<String>) -> Self {
-        Self::of(Target::plain(authority.into()), None, None, String::new(), false)
+        Self::of(Target::Socket(Dialer::plain(authority.into())), None, None, String::new(), false)
     }
 
     /// Creates a client for an agent that runs in this process.
     #[must_use]
     pub fn within(agent: Connector, token: Option<String>, datacenter: String, stale: bool) -> Self {
-        Self::of(Target::within(agent), None, token, datacenter, stale)
+        Self::of(Target::InProcess(agent), None, token, datacenter, stale)
     }
 
     /// Returns the underlying `api_client::Client`, which has typed methods for the API's endpoints. Its errors convert
@@ -311,17 +292,6 @@ pub fn runtime() -> Result<Runtime, Error> {
 /// Returns an option's value, or `None` if the value is empty.
 fn non_empty(text: Option<String>) -> Option<String> {
     text.filter(|text| !text.is_empty())
-}
-
-/// Reads an ACL token from a file. An unreadable or empty file is an error, because falling back to another token could
-/// have unintended effects.
-fn read_token_file(file: &Path) -> Result<String, Error> {
-    let name = file.display();
-    let failed = |why: String| Error::Unsupported(format!("Error loading token file {name}: {why}"));
-    let text = lictor_runtime::read_file(file, MAX_TOKEN_FILE_BYTES)
-        .map_err(|error| failed(format!("open {name}: {}", go_file_reason(&error))))?;
-    non_empty(Some(lictor_core::text_file::token(&text).map_err(failed)?))
-        .ok_or_else(|| failed("the file is empty".to_owned()))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Errors that prevent an agent from starting. The messages are meant for operators.
 
+pub(crate) use lictor_tls::describe;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -102,14 +103,6 @@ impl StartError {
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { doing, path: path.to_owned(), source }
     }
-}
-
-/// Formats an I/O error for use inside a sentence, with a lowercase first letter and without the error number.
-pub(crate) fn describe(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error ").next().unwrap_or_default();
-    let mut letters = text.chars();
-    letters.next().map_or_else(String::new, |first| first.to_lowercase().chain(letters).collect())
 }
 
 #[cfg(test)]

@@ -47,7 +47,6 @@ mod tcp;
 pub mod timer;
 pub mod tls;
 mod udp;
-mod whole_file;
 
 #[cfg(test)]
 use lictor_test_signals as _;
@@ -62,9 +61,9 @@ pub use disk::{FilesError, Quota};
 pub use error::StartError;
 pub use gossip::GossipSockets;
 pub use handle::Handle;
+pub use lictor_tls::{read_all, read_file};
 pub use new_file::NewFile;
 pub use process::shell;
 pub use random::random_seed;
 pub use runtime::{Options, Runtime, Storage};
 pub use takeover::plan_takeover;
-pub use whole_file::{read_all, read_file};

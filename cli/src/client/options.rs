@@ -2,10 +2,7 @@
 
 use std::path::PathBuf;
 
-use lictor_http::parse::go_boolean;
-use lictor_runtime::tls::Files;
-
-use super::Error;
+use api_client::Config;
 
 /// The heading of the connection options in help texts.
 pub const CONNECTION_OPTIONS: &str = "Connection options";
@@ -40,37 +37,21 @@ pub struct Agent {
     pub(super) tls_server_name: Option<String>,
 }
 
-/// TLS settings from the options and the environment.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tls {
-    pub(super) files: Files,
-    pub(super) server_name: Option<String>,
-    /// Whether to skip the verification of the agent's certificate.
-    pub(super) skip_verify: bool,
-}
-
 impl Agent {
-    /// Returns the TLS settings. An option that was not given falls back to its environment variable.
-    pub(super) fn tls(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Tls, Error> {
-        let path = |option: &Option<PathBuf>, name| {
-            let given = option.clone().filter(|path| !path.as_os_str().is_empty());
-            given.or_else(|| variable(name).map(PathBuf::from))
-        };
-        Ok(Tls {
-            files: Files {
-                ca_file: path(&self.ca_file, "CONSUL_CACERT"),
-                ca_path: path(&self.ca_path, "CONSUL_CAPATH"),
-                cert_file: path(&self.client_cert, "CONSUL_CLIENT_CERT"),
-                key_file: path(&self.client_key, "CONSUL_CLIENT_KEY"),
-                ..Files::default()
-            },
-            server_name: self
-                .tls_server_name
-                .clone()
-                .filter(|name| !name.is_empty())
-                .or_else(|| variable("CONSUL_TLS_SERVER_NAME")),
-            skip_verify: switch(&variable, "CONSUL_HTTP_SSL_VERIFY")? == Some(false),
-        })
+    /// Overrides the settings from the environment. An empty option counts as not given.
+    pub(super) fn apply(self, mut config: Config) -> Config {
+        let text = |option: Option<String>| option.filter(|text| !text.is_empty());
+        let path = |option: Option<PathBuf>| option.filter(|path| !path.as_os_str().is_empty());
+        let token = text(self.token);
+        config.token_file = self.token_file.or(config.token_file.filter(|_| token.is_none()));
+        config.token = token.or(config.token);
+        config.address = text(self.http_addr).or(config.address);
+        config.ca_file = path(self.ca_file).or(config.ca_file);
+        config.ca_path = path(self.ca_path).or(config.ca_path);
+        config.client_cert = path(self.client_cert).or(config.client_cert);
+        config.client_key = path(self.client_key).or(config.client_key);
+        config.tls_server_name = text(self.tls_server_name).or(config.tls_server_name);
+        config
     }
 }
 
@@ -79,27 +60,6 @@ impl Agent {
 pub(super) fn variable(name: &str) -> Option<String> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
     Some(value.to_string_lossy().into_owned())
-}
-
-/// Parses a boolean environment variable. Fails if the value is neither true nor false, because a wrong guess could
-/// send a token in clear text or to an unverified agent.
-pub(super) fn switch(variable: impl Fn(&str) -> Option<String>, name: &str) -> Result<Option<bool>, Error> {
-    let Some(value) = variable(name) else { return Ok(None) };
-    let read = go_boolean(&value).map(Some);
-    read.ok_or_else(|| Error::Unsupported(format!("{name} must be true or false, not \"{value}\"")))
-}
-
-/// Fails if the environment selects a namespace or partition. Ignoring it would make a command change other data than
-/// the user intends.
-pub(super) fn check_tenancy(variable: impl Fn(&str) -> Option<String>) -> Result<(), Error> {
-    for name in ["CONSUL_NAMESPACE", "CONSUL_PARTITION"] {
-        if let Some(value) = variable(name).filter(|value| value != "default") {
-            return Err(Error::Unsupported(format!(
-                "{name} is {value:?}, but Lictor has no namespaces or partitions: unset the variable"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Options of commands that query the cluster.

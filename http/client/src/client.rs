@@ -46,7 +46,7 @@ struct Settings {
 }
 
 impl Client {
-    /// Creates a client for the agent at `host:port`, `http://host:port` or `unix:///path`.
+    /// Creates a client for the agent at an [address](crate::Config::address).
     ///
     /// The client does not connect until the first request, so an invalid address is reported by that request. Requests
     /// need a tokio runtime.
@@ -54,6 +54,37 @@ impl Client {
     #[must_use]
     pub fn new(address: &str) -> Self {
         Self::with_transport(crate::http_transport::HttpTransport::new(address))
+    }
+
+    /// Creates a client from Consul's environment variables, which [`Config`](crate::Config) lists.
+    ///
+    /// # Errors
+    /// Fails if a variable, or a file that it names, is invalid.
+    #[cfg(feature = "hyper")]
+    pub fn from_env() -> Result<Self> {
+        Self::from_config(&crate::Config::from_env()?)
+    }
+
+    /// Creates a client. Reads the token and the certificates once, but does not connect yet.
+    ///
+    /// # Errors
+    /// Fails if the address or a file is invalid, or if the feature `tls` is needed but disabled.
+    #[cfg(feature = "hyper")]
+    pub fn from_config(config: &crate::Config) -> Result<Self> {
+        let dialer = crate::dialer::Dialer::new(config)?;
+        Self::with_transport(crate::HttpTransport::with_dialer(dialer)).with_credentials(config)
+    }
+
+    /// Sets the token and the basic authentication from `config`.
+    ///
+    /// # Errors
+    /// Fails if the token file is unreadable or empty.
+    #[cfg(feature = "hyper")]
+    pub fn with_credentials(self, config: &crate::Config) -> Result<Self> {
+        let client = self.with_token(config.load_token()?);
+        let Some(auth) = &config.basic_auth else { return Ok(client) };
+        let (user, password) = auth.split_once(':').unwrap_or((auth, ""));
+        Ok(client.with_basic_auth(user, password))
     }
 
     /// Creates a client that uses `transport`.

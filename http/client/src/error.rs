@@ -31,7 +31,7 @@ pub enum Error {
     /// The response is not the expected JSON.
     #[error("unreadable answer: {0}")]
     Decode(String),
-    /// The request cannot be expressed in HTTP, and was not sent.
+    /// The client's settings are invalid, or the request cannot be expressed in HTTP. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
     /// The agent does not support a parameter or endpoint that the request needs. Nothing was written.

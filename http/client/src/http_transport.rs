@@ -13,12 +13,15 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+#[cfg(feature = "tls")]
+use lictor_tls::explain as explain_tls;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::config::Config;
+pub use crate::dialer::{Dialer, Stream};
 use crate::transport::{Body, BoxError, BoxFuture, Transport, TransportError};
 
 /// The default number of idle connections that are kept.
@@ -26,11 +29,6 @@ const MAX_IDLE: usize = 8;
 /// The idle timeout for pooled connections. It is much shorter than the idle timeouts of agents and proxies. Otherwise
 /// they could close a connection just as the client sends a write, which would leave the write's outcome unknown.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A byte stream to an agent.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
 type Connect = dyn Fn() -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync;
 type Outgoing = UnsyncBoxBody<Bytes, TransportError>;
@@ -46,9 +44,9 @@ pub struct HttpTransport {
 
 /// The cause of a [`TransportError`] from an [`HttpTransport`].
 #[derive(Debug, thiserror::Error)]
-#[error("{context}: {cause}")]
+#[error("{message}")]
 pub struct HttpError {
-    context: String,
+    message: String,
     cause: BoxError,
 }
 
@@ -61,38 +59,28 @@ impl HttpError {
 }
 
 impl HttpTransport {
-    /// Creates a transport to `host:port`, `http://host:port` or `unix:///path`. The default port is 8500.
+    /// Creates a transport to an [address](Config::address). Each request fails if the address is invalid.
     #[must_use]
     pub fn new(address: &str) -> Self {
-        let authority = match address.split_once("://") {
-            None => address,
-            Some(("http", authority)) => authority.trim_end_matches('/'),
-            #[cfg(unix)]
-            Some(("unix", path)) => {
-                let path = path.to_owned();
-                return Self::with_connector("localhost", move || tokio::net::UnixStream::connect(path.clone()));
+        match Dialer::new(&Config { address: Some(address.to_owned()), ..Config::default() }) {
+            Ok(dialer) => Self::with_dialer(dialer),
+            Err(error) => {
+                let message = error.to_string();
+                Self::with_connector(address, move || std::future::ready(Err::<TcpStream, _>(invalid(&message))))
             }
-            Some((scheme, _)) => {
-                let message = format!(
-                    "the URL scheme {scheme} is not built in: pass a connector for it to HttpTransport::with_connector"
-                );
-                let refuse = move || std::future::ready(Err::<TcpStream, _>(invalid(&message)));
-                return Self::with_connector(address, refuse);
-            }
-        };
-        let has_port = authority.rsplit(']').next().is_some_and(|end| end.contains(':'));
-        let authority = if has_port { authority.to_owned() } else { format!("{authority}:8500") };
-        Self::with_connector(&authority.clone(), move || {
-            let connecting = TcpStream::connect(authority.clone());
-            async {
-                let stream = connecting.await?;
-                stream.set_nodelay(true)?;
-                Ok(stream)
-            }
+        }
+    }
+
+    pub(crate) fn with_dialer(dialer: Dialer) -> Self {
+        let host = dialer.host().to_owned();
+        let dialer = Arc::new(dialer);
+        Self::with_connector(&host, move || {
+            let dialer = Arc::clone(&dialer);
+            async move { dialer.handshake(dialer.dial().await?).await }
         })
     }
 
-    /// Creates a transport that calls `connect` for each new connection. Use it for TLS or an in-process stream.
+    /// Creates a transport that calls `connect` for each new connection. Use it for another TLS library or an in-process stream.
     ///
     /// `host` is the value of the `Host` header. A connection error of the kind [`io::ErrorKind::InvalidInput`] or
     /// [`io::ErrorKind::InvalidData`] is treated as permanent, because rustls uses these kinds to report a failed
@@ -102,7 +90,7 @@ impl HttpTransport {
     /// # use lictor_client::{Client, HttpTransport};
     /// let transport = HttpTransport::with_connector("agent.example:8501", || async {
     ///     let stream = tokio::net::TcpStream::connect("agent.example:8501").await?;
-    ///     // Wrap the stream with tokio-rustls here.
+    ///     // Wrap the stream here.
     ///     Ok(stream)
     /// });
     /// let client = Client::with_transport(transport);
@@ -127,7 +115,9 @@ impl HttpTransport {
     }
 
     fn error(&self, doing: &str, cause: impl Into<BoxError>) -> HttpError {
-        HttpError { context: format!("{doing} {}", self.host), cause: cause.into() }
+        let cause: BoxError = cause.into();
+        let reason = explain_tls(&*cause).unwrap_or_else(|| cause.to_string());
+        HttpError { message: format!("{doing} {}: {reason}", self.host), cause }
     }
 
     async fn connect(&self) -> Result<Connection, TransportError> {
@@ -161,7 +151,14 @@ impl HttpTransport {
 
     async fn send_on_new_connection(&self, request: Request<Outgoing>) -> Result<Response<Body>, TransportError> {
         let mut connection = self.connect().await?;
-        let response = connection.sender.send_request(request).await.map_err(|error| self.interrupted(error))?;
+        let response = connection.sender.send_request(request).await.map_err(|error| {
+            // In TLS 1.3, the refusal of a client's certificate arrives after the handshake.
+            #[cfg(feature = "tls")]
+            if lictor_tls::is_certificate_refused(&error) {
+                return TransportError::rejected(self.error("cannot connect to", error));
+            }
+            self.interrupted(error)
+        })?;
         Ok(self.with_body(response, connection))
     }
 
@@ -227,6 +224,11 @@ impl fmt::Debug for HttpTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpTransport").field("host", &self.host).finish_non_exhaustive()
     }
+}
+
+#[cfg(not(feature = "tls"))]
+fn explain_tls(_: &dyn std::error::Error) -> Option<String> {
+    None
 }
 
 fn invalid(message: &str) -> io::Error {

@@ -36,12 +36,17 @@
 //!
 //! The library accesses the network, the clock and the executor only through a [`Transport`], and has no other source
 //! of nondeterminism. The same code therefore runs in production and in the simulator. The default feature `hyper`
-//! provides the transport for real networks.
+//! provides the transport for real networks, and the feature `tls` adds HTTPS. `Client::from_env` reads the same
+//! environment variables as Consul's clients.
 
 pub mod changes;
 mod client;
 #[cfg(feature = "hyper")]
 mod clock;
+#[cfg(feature = "hyper")]
+mod config;
+#[cfg(feature = "hyper")]
+mod dialer;
 pub mod endpoints;
 mod error;
 #[cfg(feature = "hyper")]
@@ -53,6 +58,8 @@ pub mod transport;
 pub mod watch;
 
 pub use client::{Client, Request, Response};
+#[cfg(feature = "hyper")]
+pub use config::Config;
 pub use endpoints::txn::Op;
 pub use error::{Error, Result};
 #[cfg(feature = "hyper")]

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use lictor_core::gossip::{Encryption, Key};
+use lictor_tls::provider;
+use lictor_tls::verifier::AcceptAny;
 use ring::hmac;
 use rustls::client::Resumption;
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
@@ -23,8 +25,6 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use super::accept::{accept, refuse};
-use super::material::provider;
-use super::verifier::AcceptAny;
 
 /// The first byte of a connection that is authenticated with a gossip key. The TLS handshake follows.
 pub(crate) const KEYED: u8 = b'K';

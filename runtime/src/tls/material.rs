@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use lictor_core::status::Validity;
-use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, ring};
+use lictor_tls::{Credentials, provider, system_roots, verifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::ring;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
@@ -18,8 +19,8 @@ use rustls::{
 use super::authority::validity;
 use super::issued::LeafOnly;
 use super::trust::{self, Trust};
-use super::verifier::{AcceptAny, ByName, Clients};
-use super::{CipherSuites, Error, Files, Issued, MinVersion, explain, pem};
+use super::verifier::Clients;
+use super::{CipherSuites, Error, Files, Issued, MinVersion};
 
 static NEWEST: [&SupportedProtocolVersion; 1] = [&TLS13];
 
@@ -55,51 +56,9 @@ impl Material {
     /// Fails if a file is unreadable or corrupt, if the key does not match the certificate, or if only one of
     /// `cert_file` and `key_file` is set.
     pub fn load(files: &Files) -> Result<Self, Error> {
-        let mut trusted = Vec::new();
-        if let Some(file) = &files.ca_file {
-            trusted.push((file, pem::certificates(file)?));
-        }
-        if let Some(directory) = &files.ca_path {
-            trusted.push((directory, pem::certificates_of_directory(directory)?));
-        }
-        let mut roots = RootCertStore::empty();
-        for (path, certificates) in &trusted {
-            for certificate in certificates {
-                let added = roots.add(certificate.clone());
-                added.map_err(|error| {
-                    pem::content(path, format!("one of the CA certificates cannot be used: {error}"))
-                })?;
-            }
-        }
-        let identity = match (&files.cert_file, &files.key_file) {
-            (None, None) => None,
-            (Some(certificate), Some(key)) => {
-                let chain = pem::certificates(certificate)?;
-                let own = chain.first().cloned();
-                let made = CertifiedKey::from_der(chain, pem::private_key(key)?, &ring::default_provider());
-                Some(Arc::new(made.map_err(|error| match error {
-                    rustls::Error::InconsistentKeys(_) => pem::content(
-                        key,
-                        format!("the key does not match the certificate in {}", certificate.display()),
-                    ),
-                    rustls::Error::InvalidCertificate(_) => {
-                        let named = own.and_then(|own| trust::unusable(&error, &own));
-                        pem::content(certificate, named.or_else(|| explain(&error)).unwrap_or_default())
-                    }
-                    _ => pem::content(key, format!("the key cannot be used: {error}")),
-                })?))
-            }
-            (Some(_), None) => {
-                return Err(Error::Incomplete("a certificate file is set, but its key file is not".to_owned()));
-            }
-            (None, Some(_)) => {
-                return Err(Error::Incomplete("a key file is set, but its certificate file is not".to_owned()));
-            }
-        };
-        let roots = (!trusted.is_empty()).then(|| Arc::new(roots));
+        let Credentials { roots, authorities, identity, .. } = Credentials::load(files)?;
         let chain = identity.as_ref().map_or(&[][..], |identity| &identity.cert);
-        let authorities = trusted.iter().flat_map(|(_, certificates)| certificates);
-        let ranked = authorities.map(|ca| (chain.iter().any(|own| trust::names_issuer(own, ca)), validity(ca)));
+        let ranked = authorities.iter().map(|ca| (chain.iter().any(|own| trust::names_issuer(own, ca)), validity(ca)));
         let ca_validity = ranked.max().and_then(|(_, validity)| validity);
         Ok(Self { roots, identity, ca_validity, min_version: files.min_version, ..Self::default() })
     }
@@ -241,15 +200,7 @@ impl Material {
     }
 
     pub(super) fn client_trusting(&self, roots: Arc<RootCertStore>) -> Arc<ClientConfig> {
-        let builder = self.client_builder();
-        match WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build() {
-            Ok(standard) => {
-                let verifier = Arc::new(ByName { standard, trust: Trust { roots, provider: provider() } });
-                self.with_identity(builder.dangerous().with_custom_certificate_verifier(verifier))
-            }
-            // There are no trusted CAs, so every server is rejected.
-            Err(_) => self.with_identity(builder.with_root_certificates(roots)),
-        }
+        self.with_identity(verifier::trusting(self.client_builder(), roots))
     }
 
     pub(super) fn client_builder(&self) -> ConfigBuilder<ClientConfig, WantsVerifier> {
@@ -280,26 +231,9 @@ impl Material {
     }
 }
 
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
-/// Returns the system's trusted root certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override the system's store if
-/// they are set.
-fn system_roots() -> RootCertStore {
-    let found = rustls_native_certs::load_native_certs();
-    for error in found.errors {
-        tracing::warn!("cannot read some of the system's CA certificates: {error}");
-    }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    roots
-}
-
 /// Builds a client configuration that accepts any server certificate. The client presents the certificate in
 /// `material`, if there is one.
 #[must_use]
 pub fn unverified(material: &Material) -> Arc<ClientConfig> {
-    let verifier = Arc::new(AcceptAny::new(ring::default_provider()));
-    material.with_identity(material.client_builder().dangerous().with_custom_certificate_verifier(verifier))
+    material.with_identity(verifier::unverified(material.client_builder()))
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use arc_swap::ArcSwap;
 use lictor_core::status::Inspection;
 use lictor_core::wire::cluster_tag;
+use lictor_tls::provider;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
@@ -15,7 +16,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::material::{ClientCertificates, provider};
+use super::material::ClientCertificates;
 use super::rejections::{Rejected, Rejections};
 use super::trust::Trust;
 use super::verifier::AnyName;

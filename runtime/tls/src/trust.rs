@@ -19,8 +19,10 @@ const ANY_USAGE: KeyPurposeId<'_> = KeyPurposeId::new(&[0x55, 0x1d, 0x25, 0x00])
 
 /// The TLS role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub enum Purpose {
+    /// The side that accepts the connection.
     Server,
+    /// The side that opens the connection.
     Client,
 }
 
@@ -56,14 +58,16 @@ impl ExtendedKeyUsageValidator for Purpose {
 
 /// The trusted root certificates, and the crypto provider for verifying chains against them.
 #[derive(Clone, Debug)]
-pub(super) struct Trust {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) provider: Arc<CryptoProvider>,
+pub struct Trust {
+    /// The trusted CAs.
+    pub roots: Arc<RootCertStore>,
+    /// The signature algorithms.
+    pub provider: Arc<CryptoProvider>,
 }
 
 impl Trust {
     /// Verifies that a TLS server certificate chains to a trusted CA, without checking its names.
-    pub(super) fn verify_issuer(
+    pub fn verify_issuer(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -80,7 +84,7 @@ impl Trust {
     ///
     /// - It becomes valid when `anyExtendedKeyUsage` is allowed.
     /// - It is itself a trusted root, such as a self-signed certificate from `openssl req -x509`.
-    pub(super) fn recheck(
+    pub fn recheck(
         &self,
         error: rustls::Error,
         purpose: Purpose,
@@ -132,7 +136,7 @@ fn named(error: rustls::Error, certificate: &CertificateDer<'_>) -> rustls::Erro
 
 /// Explains why a certificate cannot be used as an end-entity certificate, regardless of its issuer. Returns `None` if
 /// `error` has a different cause.
-pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) -> Option<String> {
+pub fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) -> Option<String> {
     let why = match reason(error)? {
         webpki::Error::UnsupportedCertVersion => "uses X.509 version 1, which cannot specify a key usage",
         webpki::Error::CaUsedAsEndEntity => "is a CA certificate (CA:TRUE), not an end-entity certificate",
@@ -147,12 +151,12 @@ pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) 
 }
 
 /// Returns whether a certificate's subject and issuer are equal. Does not verify the signature.
-pub(super) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+pub fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     parsed(certificate).is_some_and(|parsed| parsed.subject() == parsed.issuer())
 }
 
 /// Returns whether `certificate` names `issuer` as its issuer. Does not verify the signature.
-pub(super) fn names_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
+pub fn names_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     parsed(certificate).zip(parsed(issuer)).is_some_and(|(own, issuer)| own.issuer() == issuer.subject())
 }
 
@@ -169,7 +173,7 @@ fn reason(error: &rustls::Error) -> Option<&webpki::Error> {
 }
 
 /// Returns the explanation that `Trust::recheck` attached to `error`, if any.
-pub(super) fn description(error: &CertificateError) -> Option<String> {
+pub(crate) fn description(error: &CertificateError) -> Option<String> {
     let CertificateError::Other(other) = error else { return None };
     other.0.downcast_ref::<Unusable>().map(ToString::to_string)
 }

@@ -77,7 +77,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(lines.join(&b'\n'))
 }
 
-pub(super) fn content(path: &Path, why: impl Into<String>) -> Error {
+/// Returns the error for a file with unusable content.
+pub fn content(path: &Path, why: impl Into<String>) -> Error {
     Error::Content { path: path.to_owned(), why: why.into() }
 }
 

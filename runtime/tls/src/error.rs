@@ -6,8 +6,6 @@ use std::path::PathBuf;
 
 use rustls::{AlertDescription, CertificateError};
 
-use crate::error::describe;
-
 /// An error from loading certificates or keys.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -32,14 +30,38 @@ pub enum Error {
     Incomplete(String),
 }
 
+/// Formats an I/O error for use inside a sentence, with a lowercase first letter and without the error number.
+#[must_use]
+pub fn describe(error: &io::Error) -> String {
+    let text = error.to_string();
+    let text = text.split(" (os error ").next().unwrap_or_default();
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| first.to_lowercase().chain(letters).collect())
+}
+
 /// Returns an explanation of a TLS failure, to be embedded in a longer message. Returns `None` if `error` was not
 /// caused by TLS.
 #[must_use]
 pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
+    tls_cause(error).map(describe_tls)
+}
+
+/// Returns whether the peer has refused our certificate, or demands one. The peer has then read no request.
+#[must_use]
+pub fn is_certificate_refused(error: &(dyn StdError + 'static)) -> bool {
+    use AlertDescription::{
+        BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, UnknownCA, UnsupportedCertificate,
+    };
+    let Some(rustls::Error::AlertReceived(alert)) = tls_cause(error) else { return false };
+    [BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, UnknownCA, UnsupportedCertificate]
+        .contains(alert)
+}
+
+fn tls_cause<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(tls) = error.downcast_ref::<rustls::Error>() {
-            return Some(describe_tls(tls));
+            return Some(tls);
         }
         // `io::Error::source` skips the wrapped error and returns that error's source, so unwrap it explicitly.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
