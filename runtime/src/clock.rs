@@ -1,7 +1,9 @@
 //! The clock that the driver passes to the engine. It counts nanoseconds since the clock was started.
 
 use lictor_core::time::{Duration, Instant};
-use rustix::time::{ClockId, Timespec, clock_gettime};
+use rustix::time::{Timespec, clock_gettime};
+
+use crate::platform;
 
 /// A monotonic clock that keeps running while the machine is suspended (`CLOCK_BOOTTIME`). A leader that was suspended
 /// for a minute must see that its lease has expired. Otherwise it would serve stale reads after a new leader has
@@ -15,13 +17,13 @@ impl Clock {
     /// Starts a clock at zero.
     #[must_use]
     pub fn start() -> Self {
-        Self { origin: clock_gettime(ClockId::Boottime) }
+        Self { origin: clock_gettime(platform::CLOCK) }
     }
 
     /// Returns the current time.
     #[must_use]
     pub fn now(&self) -> Instant {
-        let passed = clock_gettime(ClockId::Boottime) - self.origin;
+        let passed = clock_gettime(platform::CLOCK) - self.origin;
         // The clock never runs backwards, so neither part can be negative.
         let seconds = u64::try_from(passed.tv_sec).unwrap_or(0);
         let nanos = u64::try_from(passed.tv_nsec).unwrap_or(0);

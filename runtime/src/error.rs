@@ -1,11 +1,11 @@
 //! Errors that prevent an agent from starting. The messages are meant for operators.
 
-pub(crate) use lictor_tls::describe;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use lictor_core::id::PeerId;
 use lictor_core::wal::Corrupt;
+pub(crate) use lictor_tls::describe;
 
 use crate::disk::FilesError;
 

@@ -9,9 +9,6 @@
 //! Front ends such as [`dns`] call the agent through a [`Handle`]. [`tls`] loads their certificates, and
 //! [`descriptors`] limits how many connections each may have open. [`statistics`] provides the values for the metrics.
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("Lictor's agent and commands need Linux. On other systems, use a container or a virtual machine.");
-
 mod auto_encrypt;
 mod bootstrap;
 mod check_runner;
@@ -33,6 +30,7 @@ mod io;
 mod new_file;
 mod notices;
 mod panic_abort;
+mod platform;
 mod process;
 mod random;
 mod read_samples;

@@ -1,5 +1,7 @@
 //! Random numbers from the operating system.
 
+use ring::rand::{SecureRandom as _, SystemRandom};
+
 /// Returns an unpredictable seed.
 #[must_use]
 pub fn random_seed() -> u64 {
@@ -9,14 +11,6 @@ pub fn random_seed() -> u64 {
 /// Returns cryptographically secure random bytes.
 pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    let mut filled = 0;
-    while filled < N {
-        match rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()) {
-            Ok(count) => filled += count,
-            Err(rustix::io::Errno::INTR) => {}
-            // Every supported Linux kernel provides `getrandom`.
-            Err(errno) => panic!("cannot get random bytes from the operating system: {errno}"),
-        }
-    }
+    SystemRandom::new().fill(&mut bytes).expect("the operating system should provide random bytes");
     bytes
 }

@@ -50,7 +50,7 @@ fn prepare(stream: &TcpStream) {
     for (what, result) in [
         ("TCP_NODELAY", socket.set_tcp_nodelay(true)),
         ("SO_KEEPALIVE", socket.set_tcp_keepalive(&keepalive)),
-        ("TCP_USER_TIMEOUT", socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))),
+        ("TCP_USER_TIMEOUT", crate::platform::set_user_timeout(stream, UNACKNOWLEDGED)),
     ] {
         if let Err(error) = result {
             tracing::debug!("cannot set {what} on a peer connection: {error}");

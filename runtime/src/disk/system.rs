@@ -6,10 +6,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::Errno;
 
 use super::Quota;
+use crate::platform;
 
 /// The permissions of new files. Only the agent's user has access, because the files contain client data.
 const FILE_MODE: u32 = 0o600;
@@ -266,7 +266,7 @@ fn size_below(directory: &Path) -> Result<u64, FilesError> {
 /// Extends a file from `before` to `size` bytes, and allocates disk space for the whole file.
 pub(super) fn allocate(file: &File, before: u64, size: u64) -> io::Result<()> {
     loop {
-        return match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, size) {
+        return match platform::preallocate(file, size, false) {
             Ok(()) => Ok(()),
             Err(Errno::INTR) => continue,
             // This file system does not support preallocation. On most such file systems, writing zeros reserves the
@@ -291,7 +291,7 @@ fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
 /// writes. Returns `false` if the disk is full or the file system does not support preallocation.
 pub(super) fn allocate_past_end(open: &Open, size: u64) -> Result<bool, FilesError> {
     loop {
-        return match rustix::fs::fallocate(&open.file, FallocateFlags::KEEP_SIZE, 0, size) {
+        return match platform::preallocate(&open.file, size, true) {
             Ok(()) => Ok(true),
             Err(Errno::INTR) => continue,
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOSPC | Errno::DQUOT) => Ok(false),
@@ -306,7 +306,7 @@ pub(super) fn has_on_disk(path: &Path, offset: u64, bytes: &[u8]) -> bool {
     let read = File::open(path).and_then(|file| {
         file.sync_all()?;
         // A failed sync may have left cached pages that are marked clean but were never written.
-        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
+        platform::drop_cached_pages(&file)?;
         file.read_exact_at(&mut found, offset)
     });
     read.is_ok() && found == bytes

@@ -16,7 +16,6 @@ use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope, ExecMessage};
 use lictor_core::wire::{self, Content, Malformed};
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -380,7 +379,7 @@ async fn connect(address: SocketAddr) -> io::Result<WatchedStream> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(timed_out("the connection attempt timed out")))?;
     super::prepare(&stream);
-    if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
+    if let Err(error) = crate::platform::limit_unsent(&stream, UNSENT_BYTES) {
         tracing::debug!("cannot set TCP_NOTSENT_LOWAT on a peer connection: {error}");
     }
     Ok(WatchedStream::new(stream))

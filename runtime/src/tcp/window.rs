@@ -10,15 +10,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::GetStruct;
-use nix::{getsockopt_impl, libc};
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::UNACKNOWLEDGED;
+use crate::platform;
 
 /// The timeout for a peer that has paused reading. A partition that starts during the pause can also take this long to
 /// detect, because the interval between zero-window probes keeps growing.
@@ -31,18 +28,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// not send its first zero-window probe immediately after the window closes.
 const WINDOW_CHECKS: u8 = 4;
 
-/// The first fields of `struct tcp_info`: state, congestion state, retransmissions, unanswered probes, and backoff.
-type Counters = [u8; 5];
-
-/// The socket option `TCP_INFO`.
-#[derive(Clone, Copy)]
-struct TcpInfo;
-
-getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, Counters, GetStruct<Counters>);
-
 /// Returns whether the peer is reachable but its receive window is closed. In that state TCP is backing off without
 /// retransmitting, and at most one probe is unanswered.
-fn is_window_closed([_, _, retransmissions, probes, backoff]: Counters) -> bool {
+fn is_window_closed([_, _, retransmissions, probes, backoff]: [u8; 5]) -> bool {
     backoff > 0 && retransmissions == 0 && probes <= 1
 }
 
@@ -69,10 +57,10 @@ impl WatchedStream {
     /// the window is closed. Uses the short timeout if the window is open or `TCP_INFO` is unavailable.
     fn maybe_check_window(&mut self, cx: &mut Context<'_>) {
         while self.left > 0 && self.check_timer.poll_tick(cx).is_ready() {
-            let is_closed = getsockopt(&self.stream, TcpInfo).is_ok_and(is_window_closed);
+            let is_closed = platform::tcp_counters(&self.stream).is_some_and(is_window_closed);
             let (timeout, left) = if is_closed { (UNREAD, WINDOW_CHECKS) } else { (UNACKNOWLEDGED, self.left - 1) };
             self.left = left;
-            if timeout != self.timeout && SockRef::from(&self.stream).set_tcp_user_timeout(Some(timeout)).is_ok() {
+            if timeout != self.timeout && platform::set_user_timeout(&self.stream, timeout).is_ok() {
                 self.timeout = timeout;
             }
         }
@@ -122,7 +110,8 @@ impl AsyncWrite for WatchedStream {
 
 #[cfg(test)]
 mod tests {
-    use socket2::SockFilter;
+    use nix::libc;
+    use socket2::{SockFilter, SockRef};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio::time::{sleep, timeout};

@@ -274,7 +274,7 @@ fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
     let then = crate::clock::time_of_day().unwrap() - age;
     let (chain, _) = authority.issue(&own, ("c", key.public_key_raw()), &names, then).unwrap();
     let (issued, chain) = (Issued::new(names), chain.into_iter().map(Into::into).collect());
-    issued.replace(rustls::sign::CertifiedKey::from_der(chain, key.into(), &material::provider()).unwrap());
+    issued.replace(rustls::sign::CertifiedKey::from_der(chain, key.into(), &lictor_tls::provider()).unwrap());
     let trusting = Material::load(&Files { ca_file: issuer.ca_file.clone(), ..Files::default() }).unwrap();
     let policy = Policy { verify_server_hostname: true, server_name: SERVER.to_owned(), ..Policy::default() };
     PeerTls::new(policy, &trusting.with_issued(Some(issued))).unwrap()

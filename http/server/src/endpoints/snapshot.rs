@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use lictor_core::api::snapshot::{Image, Request, Step, conditional_id};
 use lictor_core::api::{self, Call, Consistency, Error, Read, ReadOptions, Reply, Response, kv, session, status};
 use lictor_core::id::{Index, Term};
-use rustix::rand::{GetRandomFlags, getrandom};
+use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -380,7 +380,9 @@ fn verified(mut file: File, limit: u64, spool: &Path) -> Result<(archive::Meta, 
 
 fn random_id() -> io::Result<Uuid> {
     let mut bytes = [0; 16];
-    getrandom(&mut bytes, GetRandomFlags::empty())?;
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| io::Error::other("the operating system provides no random bytes"))?;
     Ok(uuid::Builder::from_random_bytes(bytes).into_uuid())
 }
 

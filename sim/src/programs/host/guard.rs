@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, setsid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, setsid, wait};
 use serde::{Deserialize, Serialize};
 
 use super::interrupt::on_signal;
@@ -89,7 +89,7 @@ fn shut_down() {
 fn supervise(command: &[OsString]) -> io::Result<Exit> {
     // In a new session, the guard does not receive Ctrl-C, and the program cannot use the user's terminal.
     setsid()?;
-    set_child_subreaper(Some(getpid()))?;
+    super::platform::adopt_orphans()?;
     on_signal(shut_down)?;
     // With a separate process group, a script that ends with `kill 0` does not kill the guard.
     let program = Command::new(&command[0]).args(&command[1..]).stdin(Stdio::null()).process_group(0).spawn()?;

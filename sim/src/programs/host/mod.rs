@@ -6,6 +6,7 @@ pub(super) mod dns;
 pub(super) mod guard;
 pub(super) mod interrupt;
 mod lines;
+mod platform;
 pub(super) mod port;
 pub(super) mod process;
 pub(super) mod subnet;

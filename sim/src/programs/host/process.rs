@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
-use rustix::pty::{self, OpenptFlags};
+use rustix::pty;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
@@ -106,7 +106,7 @@ impl Drop for Process {
 
 /// Returns the two ends of a new pseudo-terminal: the nonblocking master, and the terminal for the program.
 fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
-    let master = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
+    let master = super::platform::open_master()?;
     pty::grantpt(&master)?;
     pty::unlockpt(&master)?;
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;

@@ -2,8 +2,7 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The number of subnets, from 127.64.0.0/24 to 127.127.255.0/24.
@@ -24,7 +23,7 @@ impl Subnet {
         for _ in 0..SUBNETS {
             let number =
                 std::process::id().wrapping_mul(251).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % SUBNETS;
-            match UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("lictor-sim-subnet-{number}"))?) {
+            match UnixDatagram::bind_addr(&super::platform::abstract_address(&format!("lictor-sim-subnet-{number}"))?) {
                 Ok(socket) => {
                     return Ok(Self { octets: [64 + (number >> 8) as u8, number as u8], _reservation: socket });
                 }
