@@ -196,6 +196,7 @@ impl Calls {
             has_met_outdated: false,
             skips_copy: false,
             source: None,
+            proposed_with: None,
         };
         self.open.insert(ticket, Box::new(open));
         ticket

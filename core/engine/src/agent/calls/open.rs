@@ -142,6 +142,8 @@ pub(crate) struct OpenCall {
     pub(crate) skips_copy: bool,
     /// The row that the call counts towards in a server's table of load.
     pub(crate) source: Option<Source>,
+    /// The permissions with which a secondary datacenter has proposed a transaction.
+    pub(crate) proposed_with: Option<Box<Authority>>,
 }
 
 impl OpenCall {

@@ -128,6 +128,20 @@ impl Agent {
         }
     }
 
+    /// Keeps the permissions of a transaction for [`redact`](Self::redact). If they come from the down policy, no cache
+    /// has them once the outage has ended.
+    pub(super) fn keep_permissions(&mut self, ticket: Ticket) {
+        let config = &self.cx.config;
+        if config.acl.is_on()
+            && !authorize::keeps_tokens(config)
+            && let Some(open) = self.calls.get(ticket).filter(|open| matches!(open.call.request, Request::Txn(_)))
+            && let Some(Ok(authority)) = self.authority_of(caller_token(config, &open.call))
+            && let Some(open) = self.calls.get_mut(ticket)
+        {
+            open.proposed_with = Some(Box::new(authority));
+        }
+    }
+
     /// Filters a write's reply, removing the results that the caller may not see. This is needed because a transaction
     /// can contain reads as well as writes.
     pub(in crate::agent) fn redact(&self, ticket: Ticket, mut reply: Reply) -> Reply {
@@ -136,7 +150,8 @@ impl Agent {
             && let Some(open) = self.calls.get(ticket)
         {
             let token = caller_token(&self.cx.config, &open.call);
-            match self.authority_of(token).or_else(|| self.calls.tokens.latest(token)) {
+            let known = self.authority_of(token).or_else(|| self.calls.tokens.latest(token));
+            match known.or_else(|| open.proposed_with.as_deref().cloned().map(Ok)) {
                 Some(Ok(authority)) => authorize::redact_outcome(&authority, outcome),
                 // The token was deleted while the write was in flight.
                 Some(Err(_)) | None => outcome.results.clear(),

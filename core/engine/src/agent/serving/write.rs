@@ -184,6 +184,7 @@ impl Agent {
 
     /// Appends a call's command to the log, unless the active protocol version or a limit prevents it.
     pub(super) fn append(&mut self, ticket: Ticket, command: &Command) {
+        self.keep_permissions(ticket);
         let (mut bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));
