@@ -90,7 +90,9 @@ fn check_result(
         expected.iter().map(Row::node_name).eq(normalized(rows.to_vec()).iter().map(Row::node_name))
     };
     let is_filtered_checks = matches!((request, unwrapped(response)), (Request::Refined(_), Response::Checks(_)));
-    let lacks_fields = || window.may_lack_fields() && (is_filtered_checks || has_same_nodes());
+    // Until protocol 9 is active, new service tags do not raise the index of the service's checks.
+    let may_have_newer_tags = state.protocol < Protocol::V9 && matches!(unwrapped(response), Response::Checks(_));
+    let lacks_fields = || (may_have_newer_tags || window.may_lack_fields()) && (is_filtered_checks || has_same_nodes());
     let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide() || lacks_fields());
     require!(
         is_result(&state, request, response) || is_exempt("filter/exact-result"),

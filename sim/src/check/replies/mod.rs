@@ -152,9 +152,12 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
     let found =
         results.find(|(_, expected)| has_index(expected.index) && is_expected(world, call, reply, &expected.reply));
     drop(results);
+    // No down policy permits managing ACLs, which it takes to see the token of a prepared query.
+    let hides_tokens =
+        matches!(reply, Ok(Response::Queries(read)) if read.value.iter().any(|it| it.token == "<hidden>"));
+    let is_down_policy = || world.may_miss_primary_since(call.invoked) && (hides_tokens || shows_nothing(reply));
     require!(
-        found.is_some()
-            || exempts("reply/read-matches-model", world.may_miss_primary_since(call.invoked) && shows_nothing(reply)),
+        found.is_some() || exempts("reply/read-matches-model", is_down_policy()),
         "reply/read-matches-model",
         [],
         "the result or index of a read matches no state since index {low}\n    found: {:.2000}\n    expected at that \
@@ -256,12 +259,18 @@ fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcom
         is_expected(world, call, reply, expected) || !sees_everything(world, call) && is_filtered(reply, expected)
     };
     let entry = entries().find(|step| step.effect.reply.as_ref().is_some_and(fits));
+    // The down policy can take a token's permissions between the proposal and the reply.
+    let has_lost_permissions = || {
+        world.hosts[call.host].config.acl.when_down != lictor_core::config::DownPolicy::Allow
+            && world.may_miss_primary_since(call.invoked)
+            && entries().any(|step| step.effect.reply.as_ref().is_some_and(|expected| is_filtered(reply, expected)))
+    };
     let may_skip_log = !matches!(reply, Ok(Response::Done(true))) || matches!(request, Request::Session(_));
     let may_be_unlogged = may_skip_log
         && model.states(call.floor, model.applied()).rev().any(|state| needs_no_entry(state, request, reply));
 
     require!(
-        entry.is_some() || may_be_unlogged,
+        entry.is_some() || may_be_unlogged || exempts("reply/write-matches-model", has_lost_permissions()),
         "reply/write-matches-model",
         [],
         "no log entry explains the reply to a write\n    found: {:.2000}\n    entries of this write, with their \
