@@ -184,7 +184,6 @@ impl Agent {
 
     /// Appends a call's command to the log, unless the active protocol version or a limit prevents it.
     pub(super) fn append(&mut self, ticket: Ticket, command: &Command) {
-        self.keep_permissions(ticket);
         let (mut bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));
@@ -215,6 +214,7 @@ impl Agent {
                     self.calls.settling.insert(id);
                 }
                 self.calls.enter(ticket, Stage::Proposed(position), None);
+                self.keep_permissions(ticket);
             }
             // A leadership transfer is in progress.
             None => self.hold(ticket),
