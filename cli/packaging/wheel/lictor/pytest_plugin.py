@@ -1,0 +1,42 @@
+"""The pytest plugin, which provides the fixture `lictor_cluster` and the marker `lictor`."""
+
+# pytest loads this module in every run, and versions before 7 lack the annotated types.
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from . import Cluster, ClusterError, temporary_cluster
+
+LOG_LINES = 20
+MARKER = "lictor(servers=3, hcl='')"
+# Settings that were meant for another cluster. Some clients prefer them even to explicit arguments.
+REMOVED_VARIABLES = ("CONSUL_HTTP_SSL", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", f"{MARKER}: set the size and configuration of the fixture lictor_cluster.")
+
+
+@pytest.fixture  # type: ignore[untyped-decorator]  # .ci/lint does not follow imports.
+def lictor_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """Runs a cluster for one test, and points CONSUL_HTTP_ADDR at it. Configure it with `pytest.mark.lictor`."""
+    marker = request.node.get_closest_marker("lictor", pytest.mark.lictor.mark)
+    if marker.args or marker.kwargs.keys() - {"servers", "hcl"}:
+        pytest.fail(f"the marker `lictor` takes only these keyword arguments: {MARKER}", pytrace=False)
+    for name in REMOVED_VARIABLES:
+        monkeypatch.delenv(name, raising=False)
+    with ExitStack() as stack:
+        try:
+            cluster = stack.enter_context(temporary_cluster(**marker.kwargs))
+        except ClusterError as error:
+            raise pytest.fail.Exception(str(error), pytrace=False) from None
+        monkeypatch.setenv("CONSUL_HTTP_ADDR", cluster.servers[0].http or cluster.url)
+        monkeypatch.setenv("LICTOR_DEV_FILE", str(cluster.ready_file))
+        yield cluster
+        # The logs are about to be deleted. pytest shows these sections if the test has failed.
+        for server in cluster.servers:
+            lines = server.log.read_text("utf-8", errors="replace").splitlines()
+            request.node.add_report_section("teardown", f"lictor {server.node}", "\n".join(lines[-LOG_LINES:]))

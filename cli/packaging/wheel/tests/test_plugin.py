@@ -1,0 +1,93 @@
+"""Tests of the installed wheel. `.ci/packages wheel` runs them."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import consul
+import pytest
+from lictor import temporary_cluster
+
+pytest_plugins = ["pytester"]
+
+
+def is_running(pid):
+    try:
+        return "zombie" not in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+@pytest.mark.lictor(servers=1, hcl='datacenter = "east"')
+def test_marker_configures_the_cluster(lictor_cluster):
+    assert len(lictor_cluster.servers) == 1
+    assert lictor_cluster.url == "http://" + os.environ["CONSUL_HTTP_ADDR"]
+    assert consul.Consul().catalog.datacenters() == ["east"]
+
+
+def test_concurrent_clusters_share_no_data(lictor_cluster):
+    assert len(lictor_cluster.servers) == 3
+    assert consul.Consul().kv.put("a", "1")
+    with temporary_cluster(servers=1) as other:
+        assert consul.Consul(*other.servers[0].http.split(":")).kv.get("a")[1] is None
+
+
+def test_paused_and_killed_servers_are_removed():
+    with temporary_cluster() as cluster:
+        os.kill(cluster.servers[0].pid, signal.SIGSTOP)
+        os.kill(cluster.servers[1].pid, signal.SIGKILL)
+    assert not any(is_running(server.pid) or server.log.exists() for server in cluster.servers)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [("servers=10", "*10*servers*"), ("hcl='no_such_key = 1'", "*no_such_key*"), ("size=1", "*only these keyword*")],
+)
+def test_invalid_marker_reports_the_cause(pytester, arguments, message):
+    pytester.makepyfile(f"import pytest\n@pytest.mark.lictor({arguments})\ndef test(lictor_cluster): pass")
+    result = pytester.runpytest_subprocess(timeout=120)
+    result.assert_outcomes(errors=1)
+    result.stdout.fnmatch_lines([message])
+
+
+@pytest.mark.parametrize(
+    ("ending", "status"),
+    [
+        ("assert False", pytest.ExitCode.TESTS_FAILED),
+        ("os.killpg(0, signal.SIGINT)", pytest.ExitCode.INTERRUPTED),
+        ("os.killpg(0, signal.SIGKILL)", -signal.SIGKILL),
+    ],
+)
+def test_aborted_test_leaves_no_process_or_data(pytester, monkeypatch, ending, status):
+    monkeypatch.setenv("TMPDIR", str(pytester.path))
+    pytester.makepyfile(f"""
+        import os, shutil, signal
+        import consul, pytest
+
+        # A background job inherits an ignored SIGINT.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+        @pytest.fixture
+        def writes_in_teardown(lictor_cluster):
+            yield
+            assert consul.Consul().kv.put("a", "1")
+
+        def test(writes_in_teardown):
+            shutil.copy(os.environ["LICTOR_DEV_FILE"], "copy.json")
+            {ending}
+    """)
+    command = [sys.executable, "-m", "pytest"]
+    result = subprocess.run(command, capture_output=True, text=True, start_new_session=True, timeout=120, check=False)
+    assert result.returncode == status, result.stdout + result.stderr
+    if status == pytest.ExitCode.TESTS_FAILED:
+        assert "Captured lictor s3" in result.stdout
+    cluster = json.loads(Path("copy.json").read_text())
+    deadline = time.monotonic() + 30
+    while any(is_running(process["pid"]) for process in [cluster, *cluster["servers"]]):
+        assert time.monotonic() < deadline, "the cluster is still running"
+        time.sleep(0.01)
+    assert not Path(cluster["servers"][0]["log"]).parent.exists()
