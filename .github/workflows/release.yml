@@ -1,5 +1,5 @@
 # Builds the files of a release. A tag such as v1.2.3 also creates a draft release, which a maintainer publishes by hand.
-# Nothing is pushed to crates.io or to a container registry.
+# Nothing is pushed to crates.io, PyPI or a container registry.
 name: Release
 
 on:
@@ -54,6 +54,10 @@ jobs:
           sudo apt-get install -y ./dist/*.deb
           lictor dev -- lictor kv put released true
           lictor-sim run --seed 1
+      - name: Build and test the wheel, with the programs of the Debian package
+        run: |
+          LICTOR_PROGRAMS=/usr/bin python3 -m pip wheel --wheel-dir dist ./cli/packaging/wheel
+          .ci/packages --programs /usr/bin wheel
       - name: Build and run the image
         run: |
           cli/packaging/build-image --tool docker --binary /usr/bin/lictor
