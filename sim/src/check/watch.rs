@@ -20,6 +20,9 @@ use crate::{require, tally, violation};
 /// plus 1 % for rounding.
 const DRIFT_PERCENT: u32 = 5;
 
+/// The token of the key clients in a cluster with ACLs.
+const CLIENT_TOKEN: &str = "root";
+
 /// Checks the response to a blocking query. Returns whether a change woke the query.
 pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model) -> Result<bool, String> {
     let (Some(wait), Some(read)) = (op.blocks(), read_options(&op.request)) else { return Ok(false) };
@@ -31,7 +34,7 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     // A restore has the same effect.
     let is_old = model.log_index(read.index) < model.forgotten_at(model.applied());
     // A listing also returns if its token has changed. Replication rewrites the token after a restore in the primary.
-    let token = model.at(model.applied()).acl.token(crate::workload::tokens::MASTER);
+    let token = model.at(model.applied()).acl.token(CLIENT_TOKEN);
     let has_new_token = token.is_some_and(|token| token.modify_index > token.create_index.max(read.index));
     require!(
         !early || change.is_some() || is_old || tally::exempts("watch/no-spurious-wake-up", has_new_token),

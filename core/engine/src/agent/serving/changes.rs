@@ -48,7 +48,7 @@ impl Agent {
             && let Some(open) = self.calls.get(ticket)
             // A consistent read must not depend on clocks, and a read-index round proves nothing about this moment.
             && (consistency == Consistency::Stale
-                || consistency == Consistency::Default && self.serves_as_leader() && now < self.raft.lease_until())
+                || consistency == Consistency::Default && self.raft.is_leader() && now < self.raft.lease_until())
         {
             summary.held = now.since(open.opened);
         }
