@@ -68,24 +68,6 @@ fn change_crosses_the_network_once_for_all_watchers() {
 }
 
 #[test]
-fn held_read_also_answers_the_watchers_that_arrived_meanwhile() {
-    for (consistency, confirmations) in [(Consistency::Default, 0), (Consistency::Consistent, 1)] {
-        let (mut cluster, index) = with_copy(1);
-        let watchers = [(); 2].map(|()| {
-            let call = cluster.call_as(CLIENT, "t", health_of("db", ReadOptions { consistency, ..blocking(index) }));
-            cluster.run(SECOND);
-            call
-        });
-        cluster.take_messages();
-        cluster.record_messages();
-        register(&mut cluster, "y", "db");
-        assert_eq!(watchers.map(|call| nodes_in(&cluster.wait_for_reply(call)).0.len()), [31; 2]);
-        let is_read = |body: &Body| matches!(body, Body::Forward(it) if matches!(it.call.request, Request::Changes(_)));
-        assert_eq!(cluster.take_messages().iter().filter(|(_, sent)| is_read(&sent.body)).count(), confirmations);
-    }
-}
-
-#[test]
 fn copy_follows_the_node_index_and_is_dropped_when_unused() {
     let (mut cluster, _) = with_copy(2);
     register(&mut cluster, "x1", "web");

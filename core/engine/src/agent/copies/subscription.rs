@@ -1,8 +1,7 @@
 //! One copy with the calls that wait for it, and with its single open read at the servers.
 //!
-//! The reads are numbered. A read *covers* the calls that arrived before it was sent, or while the server was still
-//! holding it. A call is answered only after a covering read has returned.
-//! The answer is therefore as current, and as freshly authorized, as a forwarded call's.
+//! The reads are numbered. A read *covers* the calls that arrived before it was sent, and a call is answered only after
+//! a covering read has returned. The answer is therefore as current, and as freshly authorized, as a forwarded call's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +13,6 @@ use crate::api::refined::Refinement;
 use crate::api::{Call, Error, ReadMeta, Reply, Request};
 use crate::id::{Index, Ticket};
 use crate::time::{Duration, Instant};
-
-/// The limit for the time that a server reports to have held a read.
-const LONGEST_HOLD: Duration = Duration::from_secs(3600);
 
 /// A call that a copy may be able to answer.
 #[derive(Clone, Copy, Debug)]
@@ -76,9 +72,6 @@ pub(super) struct Subscription {
     /// The numbers of the last read that was sent, and of the last one that left the copy complete.
     sent: u64,
     confirmed: u64,
-    /// The time at which the last read was sent, and the earliest time at which the `confirmed` one can have been evaluated.
-    sent_at: Instant,
-    confirmed_at: Instant,
     waiters: BTreeMap<Ticket, Waiter>,
     due: BTreeSet<Ticket>,
     blocked: BTreeSet<Ticket>,
@@ -96,8 +89,6 @@ impl Subscription {
             reading: None,
             sent: 0,
             confirmed: 0,
-            sent_at: Instant::ZERO,
-            confirmed_at: Instant::ZERO,
             waiters,
             due,
             blocked,
@@ -136,7 +127,7 @@ impl Subscription {
             Some((_, at)) => return Outcome::Wait(Some(*at)),
             None => {}
         }
-        let is_covered = self.confirmed > waiter.after || self.confirmed_at > waiter.since;
+        let is_covered = self.confirmed > waiter.after;
         let known = call.request.read_options().map_or(Index(0), |read| read.index);
         // A copy that is older than the client's index cannot tell which result the client has.
         if self.contents.index().is_none_or(|index| index < known && !is_covered) {
@@ -183,7 +174,6 @@ impl Subscription {
         request.position = position;
         self.reading = Some(if must_confirm { Reading::Confirmation(request.purpose) } else { Reading::Watch });
         self.sent += 1;
-        self.sent_at = cx.now;
         cx.act(Action::Call(InternalCall::Copy(id), call));
     }
 
@@ -197,8 +187,6 @@ impl Subscription {
         }
         if self.contents.index().is_some() {
             self.confirmed = self.sent;
-            // The discount allows for more clock drift than the leader's lease does.
-            self.confirmed_at = self.sent_at + self.contents.summary.held.min(LONGEST_HOLD) * 3 / 4;
             if std::mem::replace(&mut self.version, self.contents.version()) != self.version {
                 woken.append(&mut self.blocked);
             }

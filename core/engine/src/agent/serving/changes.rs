@@ -36,22 +36,13 @@ impl Agent {
         }
         let Some(request) = self.changes_request(ticket) else { return };
         let selection = Arc::clone(&request.selection);
-        let consistency = request.read.consistency;
         // A copy must notice that its history was replaced, which takes the log ID of protocol 11.
         let needed = if request.purpose == Purpose::Stream { Protocol::V10 } else { Protocol::V11 };
         if let Err(error) = self.check_stream(needed, &selection, authority) {
             return self.calls.reply(ticket, Err(error));
         }
 
-        let mut batch = self.read_changes(ticket, authority, (until, meta), has_turn);
-        if let Some(summary) = batch.as_mut().and_then(|batch| batch.summary.as_mut())
-            && let Some(open) = self.calls.get(ticket)
-            // A consistent read must not depend on clocks, and a read-index round proves nothing about this moment.
-            && (consistency == Consistency::Stale
-                || consistency == Consistency::Default && self.raft.is_leader() && now < self.raft.lease_until())
-        {
-            summary.held = now.since(open.opened);
-        }
+        let batch = self.read_changes(ticket, authority, (until, meta), has_turn);
         if !self.calls.is_offloaded(ticket) {
             self.settle_changes(ticket, batch, index, meta, Some(authority));
         }

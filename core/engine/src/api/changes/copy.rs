@@ -77,6 +77,4 @@ pub(crate) struct Summary {
     /// The number of instances and their checks, if the server cannot tell which ones were removed. A copy that has
     /// more rows must start over.
     pub(crate) rows: Option<usize>,
-    /// How long the server had held the read when it last verified the token and the consistency mode, or zero.
-    pub(crate) held: crate::time::Duration,
 }

@@ -14,7 +14,7 @@ structs! {
     Scope { selectors, permissions, cluster }
     Partial { base, last }
     Batch { events, position; V11: summary }
-    Summary { changed, registered, rules, restored_at, empty, sees_all, accessor, nodes, rows, held }
+    Summary { changed, registered, rules, restored_at, empty, sees_all, accessor, nodes, rows }
     Event { kind, index, has_more, entries, deleted, services }
     ServiceChange { name, is_complete, instances, removed }
 }
