@@ -174,10 +174,11 @@ fn journal_capacity(rng: &mut Rng) -> CheckOutcome {
     let mut later = Stream::open(cluster)?;
     cluster.must(0, put("k/b", 0))?;
     let version_bytes = ROW_BYTES + 1 + MOST_INSTANCE_BYTES;
-    cluster.must(0, put("x/a", 16 * MIB - 3 * KEY_BYTES - versions * version_bytes))?;
+    cluster.must(0, put("x/a", 8 * MIB))?;
+    cluster.must(0, put("x/b", 8 * MIB - 4 * KEY_BYTES - versions * version_bytes))?;
     stream.clone().expect(cluster, "changes that fill the journal", &[(Change, 1, false); 2])?;
     // This write would still fit if the instances were free.
-    cluster.must(0, put("x/b", versions * MOST_INSTANCE_BYTES - KEY_BYTES))?;
+    cluster.must(0, put("x/c", versions * MOST_INSTANCE_BYTES - KEY_BYTES))?;
     stream.expect(cluster, "an overflow of the journal", &[(Merged, 2, false)])?;
     later.expect(cluster, "an overflow that discards only older changes", &[(Change, 1, false)])
 }
