@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use lictor_core::agent::Agent;
 use lictor_core::id::CallId;
 use lictor_core::io::{self, Incoming, Input, Notice, Outgoing, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
@@ -46,8 +47,7 @@ impl World {
     pub(crate) fn has_queued_reads(&self, host: usize) -> bool {
         let has_task =
             || self.hosts[host].inbox.iter().any(|input| matches!(input, Incoming::Input(Input::ReadDone(_))));
-        let has_more = || self.agent(host).is_some_and(|agent| agent.poll_timeout() == Some(Instant::ZERO));
-        has_task() || has_more()
+        has_task() || self.agent(host).is_some_and(Agent::has_queued_reads)
     }
 
     pub(super) fn schedule_run(&mut self, host: usize) {

@@ -424,6 +424,12 @@ impl Agent {
         (self.calls.blocked_len(), self.calls.busy_len())
     }
 
+    /// Returns whether expensive reads wait for a later batch, for checkers.
+    #[must_use]
+    pub fn has_queued_reads(&self) -> bool {
+        self.calls.has_queued()
+    }
+
     /// Returns the number of open calls that the agent itself has made, for checkers.
     #[must_use]
     pub fn internal_calls(&self) -> usize {
