@@ -283,3 +283,15 @@ fn leader_reads_without_a_commit_only_if_all_earlier_entries_are_committed() {
         assert_eq!(raft.confirmed_round().is_some(), may_read);
     }
 }
+
+#[test]
+fn read_rounds_do_not_postpone_the_leaders_timer() {
+    let mut raft = server(&[1, 2, 3]);
+    let now = elect(&mut raft);
+    let due = raft.poll_timeout();
+    raft.handle_timeout(now + MS);
+    raft.request_read_index();
+    raft.begin_requested_round();
+    assert!(settle(&mut raft).iter().any(|(_, sent)| matches!(sent.kind, MessageKind::Heartbeat { .. })));
+    assert_eq!(raft.poll_timeout(), due);
+}

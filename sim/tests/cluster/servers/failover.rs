@@ -161,15 +161,3 @@ fn large_reply_crosses_a_slow_link_once_and_can_be_cancelled() {
         assert!(count_sent(&mut cluster, Body::is_reply) < 40);
     }
 }
-
-#[test]
-fn isolated_leader_steps_down_under_constant_reads() {
-    let mut cluster = Cluster::servers(3);
-    let leader = cluster.run_until_leader();
-    cluster.isolate(leader);
-    for _ in 0..300 {
-        cluster.call(leader, get("k", Consistency::Consistent));
-        cluster.run(SECOND / 100);
-    }
-    assert!(!cluster.agent(leader).raft().is_leader());
-}

@@ -3,7 +3,7 @@
 
 use lictor_core::api::acl::{NewToken, Replication, Request};
 use lictor_core::api::prepared::{Query, Service};
-use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, catalog, kv, prepared};
+use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, catalog, kv, prepared, txn};
 use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use lictor_sim::Cluster;
 
@@ -134,6 +134,24 @@ fn replicated_change_during_a_lookup_does_not_apply_the_down_policy() {
         let reply = cluster.wait_for_reply(watch);
         assert!(matches!(&reply, Ok(Response::KvEntries(read)) if read.value.is_empty()), "{reply:?}");
     }
+}
+
+#[test]
+fn transaction_keeps_its_results_if_the_outage_ends_before_its_commit() {
+    let mut cluster = joined_datacenters(2, guarded(DownPolicy::Allow));
+    let id = token(&mut cluster, 1);
+    cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
+    let leader = (11..=13).find(|host| cluster.agent(*host).raft().is_leader()).unwrap();
+    assert_eq!(may_write(&mut cluster, leader, &id), DONE);
+    (11..=13).for_each(|host| cluster.delay_disk(host, SECOND * 3));
+    let index = lictor_core::id::Index(0);
+    let set =
+        txn::KvOp { verb: txn::Verb::Set, key: "k".into(), value: "2".into(), flags: 0, index, session: String::new() };
+    let call = cluster.call_as(leader, &id, txn::Request { ops: vec![set.into()], read: ReadOptions::default() });
+    cluster.run(SECOND / 100);
+    cluster.heal();
+    let reply = cluster.wait_for_reply(call);
+    assert!(matches!(&reply, Ok(Response::Txn(outcome)) if outcome.results.len() == 1), "{reply:?}");
 }
 
 /// Returns the status of token replication in a datacenter.
