@@ -20,8 +20,6 @@ pub(super) const MAX_JOINS: usize = 64;
 const UNUSED_HOST: usize = 200;
 /// The shortest possible timeout of a name lookup, allowing for a fast clock.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of an attempt to join, plus an allowance for clock drift.
-const LONGEST_ATTEMPT: Duration = Duration::from_millis(10_500);
 
 /// The target of an address in a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,8 +119,10 @@ impl Join {
             return matches!(reply, Err(Error::Busy { what: Busy::Joins, limit }) if *limit == MAX_ADDRESSES as u64);
         }
         // A join shares an unfinished attempt for the same address, which may have begun during a fault.
-        let began = Instant::ZERO + world.now().since(Instant::ZERO).saturating_sub(LONGEST_ATTEMPT);
-        let is_reliable = world.is_calm_since(call.invoked.min(began)) && world.agents().count() == world.host_count();
+        let options = config.wan.as_ref().filter(|_| self.wan).map_or(&config.gossip.options, |wan| &wan.options);
+        let longest_attempt = options.push_pull_timeout * 105 / 100;
+        let began = Instant::ZERO + call.invoked.since(Instant::ZERO).saturating_sub(longest_attempt);
+        let is_reliable = world.is_calm_since(began) && world.agents().count() == world.host_count();
         let may_time_out = world.now().since(call.invoked) >= RESOLVE_TIMEOUT && !is_reliable;
         let own = self.count(|target| *target == Target::Own);
         let local = self.count(|target| matches!(target, Target::Local(_)));
