@@ -54,11 +54,7 @@ impl<'a> Builds<'a> {
                 return Err(why);
             }
             // A killed compiler can leave partial artifacts that fail to link, so clean and rebuild.
-            let packages =
-                ["base", "raft", "gossip", "core", "api", "client", "sim"].map(|name| format!("-plictor-{name}"));
-            let mut clean = self.command(&["clean", "--profile", "quick"]);
-            clean.args(packages);
-            succeed(clean)?;
+            succeed(self.command(&["clean", "--workspace", "--profile", "quick"]))?;
             build()
         })?;
         Ok(self.target.join("quick/lictor-sim"))
