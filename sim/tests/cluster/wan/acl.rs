@@ -143,6 +143,8 @@ fn transaction_keeps_its_results_if_the_outage_ends_before_its_commit() {
     cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
     let leader = (11..=13).find(|host| cluster.agent(*host).raft().is_leader()).unwrap();
     assert_eq!(may_write(&mut cluster, leader, &id), DONE);
+    // The lookup must fail for good, or its late answer would put the token into the cache.
+    cluster.run(SECOND * 20);
     (11..=13).for_each(|host| cluster.delay_disk(host, SECOND * 3));
     let index = lictor_core::id::Index(0);
     let set =
@@ -150,6 +152,9 @@ fn transaction_keeps_its_results_if_the_outage_ends_before_its_commit() {
     let call = cluster.call_as(leader, &id, txn::Request { ops: vec![set.into()], read: ReadOptions::default() });
     cluster.run(SECOND / 100);
     cluster.heal();
+    // The lookup of another token ends the outage.
+    assert!(cluster.ask_as(leader, ROOT, get("k", Consistency::Stale)).is_ok());
+    assert!(!cluster.has_reply(call));
     let reply = cluster.wait_for_reply(call);
     assert!(matches!(&reply, Ok(Response::Txn(outcome)) if outcome.results.len() == 1), "{reply:?}");
 }
