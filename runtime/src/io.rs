@@ -82,27 +82,24 @@ impl Io {
 
     /// Reads up to `limit` bytes of a file in the data directory, and sends them to the agent.
     pub(crate) fn read_file(&self, file: FileName, limit: u64) {
-        let (path, tasks) = (self.directory.as_ref().map(|directory| directory.join(&file)), self.tasks.clone());
-        self.tasks.runtime().spawn_blocking(move || {
+        let path = self.directory.as_ref().map(|directory| directory.join(&file));
+        self.tasks.spawn_blocking(move || {
             let mut bytes = Vec::new();
             if let Some(path) = path.filter(|path| path.is_file())
                 && let Err(error) = File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
             {
                 tracing::warn!("cannot read {}: {error}", path.display());
             }
-            tasks.send(Input::FileRead { file, bytes: bytes.into() });
+            Some(Input::FileRead { file, bytes: bytes.into() })
         });
     }
 
     /// Runs a task on a blocking thread, and sends its outcome to the agent.
     pub(crate) fn run_in_background(&self, task: BackgroundTask) {
-        let tasks = self.tasks.clone();
-        self.tasks.runtime().spawn_blocking(move || {
+        self.tasks.spawn_blocking(move || {
             // Without the outcome, all later long reads would wait forever.
             let _guard = AbortOnPanic("a background task of the agent");
-            if let Some(outcome) = task.run() {
-                tasks.send(Input::ReadDone(outcome));
-            }
+            task.run().map(Input::ReadDone)
         });
     }
 

@@ -1,15 +1,16 @@
 //! Tracks the agent's background tasks, so that the runtime can cancel them and wait for them at shutdown.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use lictor_core::io::Input;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::event::Event;
 use crate::guard::Guard;
@@ -19,14 +20,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The shutdown handle for all tracked tasks. Dropping the handle cancels the tasks without waiting for them.
 #[derive(Debug)]
-pub(crate) struct TaskTrackerEnd(watch::Sender<bool>);
+pub(crate) struct TaskTrackerEnd {
+    tasks: tokio_util::task::TaskTracker,
+    cancel: DropGuard,
+}
 
 impl TaskTrackerEnd {
-    /// Cancels all tasks and waits for them to finish. Every `TaskTracker` held outside the tasks must be dropped
-    /// first.
+    /// Cancels all tasks and waits for them to finish.
     pub(crate) async fn end(self) {
-        self.0.send_replace(true);
-        if timeout(TIMEOUT, self.0.closed()).await.is_err() {
+        drop(self.cancel);
+        self.tasks.close();
+        if timeout(TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("a background task did not stop within {TIMEOUT:?}: shutting down without waiting for it");
         }
     }
@@ -37,15 +41,17 @@ impl TaskTrackerEnd {
 pub(crate) struct TaskTracker {
     runtime: Handle,
     events: Sender<Event>,
-    end: watch::Receiver<bool>,
+    tasks: tokio_util::task::TaskTracker,
+    cancel: CancellationToken,
     guard: Option<Arc<Guard>>,
 }
 
 impl TaskTracker {
     /// Returns a tracker whose tasks run on `runtime` and send their results to the agent through `events`.
     pub(crate) fn new(runtime: Handle, events: Sender<Event>) -> (Self, TaskTrackerEnd) {
-        let (owner, end) = watch::channel(false);
-        (Self { runtime, events, end, guard: None }, TaskTrackerEnd(owner))
+        let (tasks, cancel) = (tokio_util::task::TaskTracker::new(), CancellationToken::new());
+        let end = TaskTrackerEnd { tasks: tasks.clone(), cancel: cancel.clone().drop_guard() };
+        (Self { runtime, events, tasks, cancel, guard: None }, end)
     }
 
     /// Sets the guard, which kills running commands if the agent is killed.
@@ -61,24 +67,20 @@ impl TaskTracker {
 
     /// Spawns a task that is cancelled when the agent stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        let mut end = self.end.clone();
-        let task = async move {
-            tokio::select! {
-                biased;
-                _ = end.wait_for(|end| *end) => {}
-                () = work => {}
-            }
-        };
-        self.runtime.spawn(task).abort_handle()
+        // With a trait object, tokio's task code is compiled once for all callers.
+        let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work);
+        self.tasks.spawn_on(self.cancel.clone().run_until_cancelled_owned(work), &self.runtime).abort_handle()
     }
 
     /// Spawns a task that is not cancelled when the agent stops. Shutdown waits for the task instead.
     pub(crate) fn spawn_last(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let end = self.end.clone();
-        self.runtime.spawn(async move {
-            work.await;
-            drop(end);
-        });
+        self.tasks.spawn_on(work, &self.runtime);
+    }
+
+    /// Runs `work` on a blocking thread, and sends its result to the agent. Shutdown waits for it.
+    pub(crate) fn spawn_blocking(&self, work: impl FnOnce() -> Option<Input> + Send + 'static) {
+        let tracker = self.clone();
+        self.tasks.spawn_blocking_on(move || work().map(|input| tracker.send(input)), &self.runtime);
     }
 
     /// Sends an input to the agent.
@@ -115,8 +117,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn end_cancels_tasks_and_waits_for_spawn_last_tasks() {
-        let (events, _inbox) = channel();
+    async fn end_cancels_tasks_and_waits_for_those_that_cannot_be_cancelled() {
+        let (events, inbox) = channel();
         let (tasks, end) = TaskTracker::new(Handle::current(), events);
         let gone = Arc::new(AtomicU32::new(0));
         let counted = Counted(gone.clone());
@@ -129,8 +131,12 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(50)).await;
             drop(counted);
         });
-        drop(tasks);
+        tasks.spawn_blocking(|| {
+            std::thread::sleep(Duration::from_millis(100));
+            Some(Input::FileRead { file: "a".into(), bytes: "b".into() })
+        });
         end.end().await;
+        assert!(matches!(inbox.try_recv(), Ok(Event::Input(Input::FileRead { .. }))));
         assert_eq!(gone.load(Ordering::SeqCst), 2);
     }
 }

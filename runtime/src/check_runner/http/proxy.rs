@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::go_url::GoUrl;
@@ -26,8 +27,7 @@ pub(super) struct Proxies {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Direct {
     All,
-    /// A network address and its prefix length.
-    Network(IpAddr, u32),
+    Network(IpNet),
     /// An IP address with an optional port.
     Address(IpAddr, Option<u16>),
     /// A domain with an optional port. Matches all subdomains, and also the domain itself unless `is_subdomains_only`
@@ -81,7 +81,7 @@ impl Direct {
             return Some(Self::Address(ip, None));
         }
         if let Some((ip, bits)) = entry.split_once('/') {
-            return Some(Self::Network(ip.parse().ok()?, bits.parse().ok()?));
+            return Some(Self::Network(IpNet::new(ip.parse().ok()?, bits.parse().ok()?).ok()?));
         }
         let (name, port) = match entry.rsplit_once(':') {
             Some((name, port)) => (name, Some(port.parse().ok()?)),
@@ -99,7 +99,7 @@ impl Direct {
     fn has(&self, host: &str, ip: Option<IpAddr>, port: u16) -> bool {
         match (self, ip) {
             (Self::All, _) => true,
-            (Self::Network(network, bits), Some(ip)) => is_within(ip, *network, *bits),
+            (Self::Network(network), Some(ip)) => network.contains(&ip),
             (Self::Address(own, only), Some(ip)) => *own == ip && only.is_none_or(|only| port == only),
             (Self::Name { name, is_subdomains_only, port: only }, None) => {
                 let below = host.strip_suffix(name.as_str()).is_some_and(|rest| rest.ends_with('.'));
@@ -107,16 +107,6 @@ impl Direct {
             }
             _ => false,
         }
-    }
-}
-
-/// Returns whether the first `bits` bits of `ip` and `network` are equal.
-fn is_within(ip: IpAddr, network: IpAddr, bits: u32) -> bool {
-    let same = |differing_from: u32, length: u32| differing_from >= bits.min(length);
-    match (ip, network) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => same((a.to_bits() ^ b.to_bits()).leading_zeros(), 32),
-        (IpAddr::V6(a), IpAddr::V6(b)) => same((a.to_bits() ^ b.to_bits()).leading_zeros(), 128),
-        _ => false,
     }
 }
 
