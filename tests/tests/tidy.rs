@@ -93,6 +93,26 @@ fn http_translation_has_no_impure_dependencies() {
     }
 }
 
+/// Cargo compiles a crate again if the features of any of its dependencies differ.
+#[test]
+fn both_programs_and_the_tests_share_one_build_of_the_engine() {
+    let features = |options: &[&str]| -> BTreeSet<(String, String)> {
+        let tree = cargo(&[&["tree", "--prefix=none", "--format={p}|{f}", "--locked"], options].concat());
+        let rows = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
+        rows.map(|(package, features)| (package.to_owned(), features.to_owned())).collect()
+    };
+    let engine = features(&["-p", "lictor-api", "--edges=no-dev"]);
+    let workspace = features(&["--workspace"]);
+    for program in ["lictor", "lictor-sim"] {
+        let alone = features(&["-p", program, "--edges=no-dev"]);
+        let differing: Vec<_> = workspace
+            .difference(&alone)
+            .filter(|(package, _)| engine.iter().any(|(used, _)| used == package))
+            .collect();
+        assert!(differing.is_empty(), "the manifest of {program} must enable these features: {differing:?}");
+    }
+}
+
 #[test]
 fn the_client_is_built_without_the_server_and_the_runtime() {
     let client = built_from("lictor-client");

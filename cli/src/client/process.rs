@@ -1,6 +1,7 @@
 //! The async runtime and the signal handling of commands that connect to an agent.
 
 use std::fs;
+use std::pin::{Pin, pin};
 
 use rustix::process::Signal;
 
@@ -31,7 +32,14 @@ impl Runtime {
     /// # Panics
     /// Panics if called from within another runtime.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.0.as_ref().expect("the async runtime exists until this value is dropped").block_on(future)
+        let mut output = None;
+        self.run(pin!(async { output = Some(future.await) }));
+        output.expect("the future has completed")
+    }
+
+    /// Takes a trait object, so that tokio's scheduler is compiled once instead of once for each type of request.
+    fn run(&self, future: Pin<&mut dyn Future<Output = ()>>) {
+        self.0.as_ref().expect("the async runtime exists until this value is dropped").block_on(future);
     }
 }
 

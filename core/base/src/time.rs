@@ -40,6 +40,7 @@ impl Instant {
 
     /// Returns the earlier of two optional deadlines.
     #[must_use]
+    #[inline]
     pub fn earlier(first: Option<Self>, second: Option<Self>) -> Option<Self> {
         match (first, second) {
             (Some(first), Some(second)) => Some(first.min(second)),

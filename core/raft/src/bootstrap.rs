@@ -12,6 +12,7 @@ use lictor_base::time::Instant;
 impl Raft {
     /// Returns whether this server has never been part of a cluster: it has no entries, term, leader or configuration.
     #[must_use]
+    #[inline]
     pub fn is_blank(&self) -> bool {
         self.log.last() == Position::START
             && self.term == Term(0)

@@ -555,6 +555,7 @@ impl Raft {
 
     /// Returns the active configuration, which is the latest configuration in the log.
     #[must_use]
+    #[inline]
     pub fn members(&self) -> &Arc<Configuration> {
         self.membership.latest()
     }
@@ -627,6 +628,7 @@ impl Raft {
 
     /// Returns a summary of the state.
     #[must_use]
+    #[inline]
     pub fn status(&self) -> Status {
         Status {
             role: match self.role {

@@ -67,7 +67,20 @@ pub fn verify_state(archive: impl Read, limit: u64) -> Result<Meta, Error> {
 ///
 /// # Errors
 /// Fails if the archive is corrupt, is too large or has an unsupported version, or if `take` fails.
-pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Result<(), String>) -> Result<Meta, Error> {
+pub fn read(
+    mut archive: impl Read,
+    limit: u64,
+    mut take: impl FnMut(&[u8]) -> Result<(), String>,
+) -> Result<Meta, Error> {
+    read_files(&mut archive, limit, &mut take)
+}
+
+/// Implements [`read`]. With trait objects, this code is compiled once for all callers.
+fn read_files(
+    archive: &mut dyn Read,
+    limit: u64,
+    take: &mut dyn FnMut(&[u8]) -> Result<(), String>,
+) -> Result<Meta, Error> {
     let mut tar = Tar::open(archive)?;
     let meta_json = tar.read_small_file(META)?;
     let meta: Meta = serde_json::from_slice(&meta_json)

@@ -15,6 +15,7 @@ mod udp;
 
 use std::collections::HashMap;
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 
 use lictor_core::check_run::{CheckKind, Connection};
@@ -130,10 +131,17 @@ impl Tools {
 
 /// Runs a single check without an agent and returns the result. Must be called within a tokio runtime.
 pub async fn run_once(question: CheckKind, timeout: Duration) -> CheckResult {
-    // The result is returned directly, so the event channel needs no receiver.
-    let (events, _) = std::sync::mpsc::channel();
-    let (tasks, _end) = TaskTracker::new(tokio::runtime::Handle::current(), events);
-    CheckRunner::new(tasks).tools.ask(CheckRun { id: CheckRunId(0), question, timeout }).await
+    boxed_check(CheckRun { id: CheckRunId(0), question, timeout }).await
+}
+
+/// Returns a trait object, because the calling crate would otherwise compile all checks again, with their HTTP clients.
+fn boxed_check(check: CheckRun) -> Pin<Box<dyn Future<Output = CheckResult> + Send>> {
+    Box::pin(async move {
+        // The result is returned directly, so the event channel needs no receiver.
+        let (events, _) = std::sync::mpsc::channel();
+        let (tasks, _end) = TaskTracker::new(tokio::runtime::Handle::current(), events);
+        CheckRunner::new(tasks).tools.ask(check).await
+    })
 }
 
 async fn within(limit: Duration, check: impl Future<Output = CheckResult>) -> CheckResult {

@@ -113,17 +113,18 @@ pub fn verify(archive: impl Read, limit: u64, directory: &Path) -> Result<(Meta,
 /// # Errors
 /// Fails in the same cases as [`convert`].
 pub fn load(
-    archive: impl Read,
+    mut archive: impl Read,
     limit: u64,
     directory: &Path,
 ) -> Result<(Meta, lictor_core::store::Store, LeftOut), Error> {
-    let (meta, contents, left_out) = read_contents(archive, limit, directory)?;
+    let (meta, contents, left_out) = read_contents(&mut archive, limit, directory)?;
     let store = contents.into_store().map_err(|error| Error::State(error.to_string()))?;
     Ok((meta, store, left_out))
 }
 
+/// Takes a trait object, so that the decoders of all records are compiled once instead of in each calling crate.
 fn read_contents(
-    archive: impl Read,
+    archive: &mut dyn Read,
     limit: u64,
     directory: &Path,
 ) -> Result<(Meta, lictor_core::store::Contents, LeftOut), Error> {

@@ -130,8 +130,8 @@ fn archive_of(records: &[(u8, serde_json::Value)]) -> Vec<u8> {
     archive
 }
 
-fn read_back(archive: &[u8]) -> Result<(Contents, LeftOut), Error> {
-    read_contents(archive, LIMIT, &std::env::temp_dir()).map(|(_, contents, left_out)| (contents, left_out))
+fn read_back(mut archive: &[u8]) -> Result<(Contents, LeftOut), Error> {
+    read_contents(&mut archive, LIMIT, &std::env::temp_dir()).map(|(_, contents, left_out)| (contents, left_out))
 }
 
 #[test]
