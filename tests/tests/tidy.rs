@@ -114,9 +114,9 @@ fn both_programs_and_the_tests_share_one_build_of_the_engine() {
 }
 
 #[test]
-fn the_client_is_built_without_the_server_and_the_runtime() {
+fn the_client_is_built_without_the_engine() {
     let client = built_from("lictor-client");
-    for banned in ["lictor-http", "lictor-runtime"] {
+    for banned in ["lictor-core", "lictor-raft", "lictor-gossip"] {
         assert!(!client.contains(banned), "lictor-client is built from {banned}: {client:?}");
     }
 }
@@ -162,8 +162,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("file", &[]),
     ("check_run", &[]),
     ("log_text", &[]),
-    ("text_file", &[]),
-    ("discovery", &["log_text", "text_file"]),
+    ("discovery", &["log_text"]),
     ("auto_encrypt", &["api", "config", "log_text", "server_info"]),
     ("state_file", &["wire"]),
     ("keyring", &[]),

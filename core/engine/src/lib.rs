@@ -99,7 +99,6 @@ mod services;
 pub mod spelling;
 mod state;
 pub mod status;
-pub mod text_file;
 
 // These are the public paths. Code inside the crate imports each module through its folder.
 pub use disk::{file, state_file, wal};
@@ -109,7 +108,7 @@ pub use services::{causes, check_run, dns, event, exec, registrations};
 pub use state::{prepared, snapshot, store, view, watch};
 
 #[doc(no_inline)]
-pub use lictor_base::{admission, duration, id, reach, rng, time};
+pub use lictor_base::{admission, duration, id, reach, rng, text_file, time};
 #[doc(no_inline)]
 pub use lictor_gossip::{self as gossip, coordinate};
 #[doc(no_inline)]

@@ -11,6 +11,7 @@ use lictor_core::api::history::Problem;
 use lictor_core::api::{Error, ReadMeta};
 use lictor_core::error::Busy;
 use lictor_core::hcl::TooDeep;
+pub use lictor_types::APPLIED;
 use serde::Serialize;
 
 use crate::body_writer::{BodyWriter, CHUNK_BYTES, Room};
@@ -26,10 +27,6 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 /// The header that identifies a response as a health report. If this header is present, an HTTP error status describes
 /// a service or the agent's readiness. It does not mean that the request has failed.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
-
-/// A response header confirming that the agent applied a query parameter. Clients need this confirmation, because
-/// Consul and older agents silently ignore some parameters.
-pub const APPLIED: HeaderName = HeaderName::from_static("x-lictor-applied");
 
 /// A response header with a warning for the user about a write that has succeeded.
 const WARNING: HeaderName = HeaderName::from_static("x-lictor-warning");

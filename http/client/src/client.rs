@@ -324,7 +324,7 @@ impl Request {
 
     /// Returns the percent-encoded path and query.
     fn target(&self) -> String {
-        let mut target = format!("/v1/{}", lictor_api::path::encode(self.path.as_bytes()));
+        let mut target = format!("/v1/{}", lictor_types::path::encode(self.path.as_bytes()));
         let params = self.params.iter().map(|(name, value)| (name.as_str(), &value[..]));
         for (position, (name, value)) in
             params.chain(self.client.datacenter().map(|name| ("dc", name.as_bytes()))).enumerate()
@@ -382,7 +382,7 @@ impl Response {
     /// caller can report the agent's error message.
     pub(crate) fn confirmed(self, parameter: &str) -> Result<Self> {
         let is_answer = matches!(self.status, StatusCode::OK | StatusCode::NOT_FOUND);
-        if is_answer && self.headers.get(lictor_api::response::APPLIED).is_none_or(|applied| applied != parameter) {
+        if is_answer && self.headers.get(lictor_types::APPLIED).is_none_or(|applied| applied != parameter) {
             return Err(Error::Unsupported(format!(
                 "the agent does not support the query parameter ?{parameter}, because it runs Consul or an older \
                  release of Lictor: upgrade the agent"

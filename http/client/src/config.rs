@@ -57,7 +57,7 @@ impl Config {
         let path = |name| text(name).map(PathBuf::from);
         let switch = |name: &str, default| {
             let Some(value) = text(name) else { return Ok(default) };
-            lictor_api::go_json::go_boolean(&value)
+            lictor_base::api::parse_boolean(&value)
                 .ok_or_else(|| Error::Invalid(format!("{name} must be true or false, not \"{value}\"")))
         };
         for name in ["CONSUL_NAMESPACE", "CONSUL_PARTITION"] {
@@ -99,7 +99,7 @@ fn read_token(file: &Path) -> Result<String, String> {
     if text.len() as u64 > MAX_TOKEN_FILE_BYTES {
         return Err(format!("the input exceeds the size limit of {} KiB", MAX_TOKEN_FILE_BYTES >> 10));
     }
-    let token = lictor_core::text_file::token(&text)?;
+    let token = lictor_base::text_file::token(&text)?;
     if token.is_empty() { Err("the file is empty".to_owned()) } else { Ok(token) }
 }
 

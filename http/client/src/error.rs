@@ -18,7 +18,7 @@ pub enum Error {
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// The response did not arrive within the given timeout.
-    #[error("the agent did not respond within {}", lictor_core::duration::format(*.0))]
+    #[error("the agent did not respond within {}", lictor_base::duration::format(*.0))]
     Timeout(Duration),
     /// The agent responded with an error status. The message has the same wording as in Consul's client.
     #[error("Unexpected response code: {}{}", status.as_u16(), Parenthesized(text))]

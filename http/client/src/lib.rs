@@ -64,7 +64,7 @@ pub use endpoints::txn::Op;
 pub use error::{Error, Result};
 #[cfg(feature = "hyper")]
 pub use http_transport::HttpTransport;
-pub use lictor_api::types;
+pub use lictor_types::objects as types;
 pub use lock::{Guard, Lock, LockError, LockOptions, Semaphore};
 pub use query::{Consistency, Indexed, Query};
 pub use transport::Transport;

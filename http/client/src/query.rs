@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use lictor_core::duration;
+use lictor_base::duration;
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, Request, Response};

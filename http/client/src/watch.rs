@@ -12,14 +12,12 @@
 //! # }
 //! ```
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
-use lictor_api::types::Entry;
-use lictor_core::api::event::index_of;
-use regex::bytes::Regex;
+use lictor_base::api::index_of;
+use lictor_types::objects::Entry;
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
@@ -34,11 +32,6 @@ const FIRST_DELAY: Duration = Duration::from_secs(5);
 const MAX_DELAY: Duration = Duration::from_secs(180);
 /// The interval at which an endpoint without an index is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A pattern that matches the `CreateIndex` and `ModifyIndex` fields of a JSON object. The pattern cannot match inside
-/// a string, because quotes are escaped there.
-static INDEXES: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r#",\s*"(?:Create|Modify)Index":\s*[0-9]+"#).expect("the pattern is valid"));
 
 /// A repeating query that reports each change in its result. See [`Query::watch`].
 #[derive(Debug)]
@@ -138,8 +131,18 @@ impl<T> Watch<T> {
     }
 }
 
+/// Removes the `CreateIndex` and `ModifyIndex` fields that follow a comma. Their names cannot match inside a string,
+/// because quotes are escaped there.
 fn without_indexes(body: &[u8]) -> Bytes {
-    INDEXES.replace_all(body, &b""[..]).into_owned().into()
+    fn after_index(field: &[u8]) -> Option<&[u8]> {
+        let field = field.strip_prefix(b",")?.trim_ascii_start();
+        let value = field.strip_prefix(b"\"CreateIndex\":").or_else(|| field.strip_prefix(b"\"ModifyIndex\":"))?;
+        let value = value.trim_ascii_start();
+        let digits = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        (digits > 0).then(|| &value[digits..])
+    }
+    let fields = body.chunk_by(|_, next| *next != b',');
+    fields.flat_map(|field| after_index(field).unwrap_or(field)).copied().collect()
 }
 
 /// Returns the JSON of the events that follow the event with this `index`. If no event has that index, returns all
@@ -267,4 +270,18 @@ fn handler_entries(body: &[u8]) -> Result<Vec<HandlerEntry>> {
         session: session.unwrap_or_default(),
     };
     Ok(decode::<Vec<Entry>>(body)?.into_iter().map(convert).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_indexes;
+
+    #[test]
+    fn only_numeric_index_fields_are_removed() {
+        let body = b"[{\"A\":1,\"CreateIndex\":12,\n  \"ModifyIndex\": 345},{\"B\":2}]";
+        assert_eq!(without_indexes(body), r#"[{"A":1},{"B":2}]"#);
+        for kept in ["", r#"{"Output":"a,\"ModifyIndex\":3"}"#, r#"{"Meta":{"a":"","CreateIndex":"7"}}"#] {
+            assert_eq!(without_indexes(kept.as_bytes()), kept);
+        }
+    }
 }

@@ -8,7 +8,8 @@ use super::Lines;
 use crate::rust_source::{begins_formatting, begins_function, blocks};
 
 /// The folders of the production crates that the simulator links.
-const CRATES: [&str; 6] = ["core/base", "core/raft", "core/gossip", "core/engine", "http/api", "http/client"];
+const CRATES: [&str; 7] =
+    ["core/base", "core/raft", "core/gossip", "core/engine", "http/types", "http/api", "http/client"];
 
 /// The number of executed lines and the total number of instrumented lines.
 #[derive(Clone, Copy, Debug, Default)]

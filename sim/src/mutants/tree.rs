@@ -9,7 +9,7 @@ use super::merge::Files;
 use super::patch::Mutant;
 
 /// The path prefixes of the source files. The simulator and the tests of the core crates need these files.
-const SOURCES: [&str; 6] = ["core/", "http/api/", "http/client/", "sim/", "Cargo.", ".cargo/"];
+const SOURCES: [&str; 7] = ["core/", "http/types/", "http/api/", "http/client/", "sim/", "Cargo.", ".cargo/"];
 
 /// The path prefixes within `SOURCES` that do not affect the results.
 const EXCLUDED: [&str; 2] = ["sim/mutants/", "sim/src/mutants/"];

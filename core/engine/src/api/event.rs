@@ -2,6 +2,7 @@
 //! most once.
 
 use bytes::Bytes;
+pub use lictor_base::api::index_of;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -70,11 +71,4 @@ impl EventList {
         self.events.retain(wanted);
         self.index = self.events.last().map_or(1, |newest| index_of(newest.id));
     }
-}
-
-/// Returns an event's index, which is the XOR of the two halves of its ID. The index is never 0.
-#[must_use]
-pub fn index_of(id: Uuid) -> u64 {
-    let (high, low) = id.as_u64_pair();
-    (high ^ low).max(1)
 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+pub use lictor_base::api::MAX_PAGE_ITEMS;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -16,9 +17,6 @@ use crate::time::Duration;
 
 /// The maximum number of prefixes that can have history enabled.
 pub const MAX_PREFIXES: usize = 64;
-
-/// The maximum number of items in one page.
-pub const MAX_PAGE_ITEMS: usize = 10_000;
 
 /// The maximum total size of the keys and values in one page, in bytes. A page can always hold at least one item.
 pub const MAX_PAGE_BYTES: usize = 8 << 20;

@@ -3,18 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub use lictor_base::api::{MAX_TTL, MIN_TTL};
 use serde::{Deserialize, Serialize};
 
 use super::{Error, LONG, LONG_BYTES, ReadOptions};
 use crate::duration;
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
-
-/// The minimum TTL of a key.
-pub const MIN_TTL: Duration = Duration::from_secs(1);
-
-/// The maximum TTL of a key, which is 365 days.
-pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The maximum number of keys on a page.
 pub const MAX_PAGE_KEYS: u32 = 10_000;
@@ -161,11 +156,7 @@ impl ExpiringPut {
 /// # Errors
 /// Fails with a message that names the limits.
 pub fn check_ttl(ttl: Duration) -> Result<(), Error> {
-    if (MIN_TTL..=MAX_TTL).contains(&ttl) {
-        return Ok(());
-    }
-    let [ttl, min, max] = [ttl, MIN_TTL, MAX_TTL].map(duration::format);
-    Err(Error::BadDefinition(format!("the ttl {ttl} is out of range: use a duration from {min} to {max}")))
+    lictor_base::api::check_ttl(ttl).map_err(Error::BadDefinition)
 }
 
 /// Parses a TTL such as `30s`, and checks that it is within the limits.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+pub use lictor_base::api::Writes;
 use serde::{Deserialize, Serialize};
 
 use super::ReadOptions;
@@ -153,19 +154,6 @@ impl Health {
             Writes::Working
         }
     }
-}
-
-/// The availability of writes in a cluster that has a leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum Writes {
-    /// A quorum of the voters is healthy.
-    Working,
-    /// The healthy voters do not form a quorum, so writes may stall.
-    AtRisk,
-    /// The leader cannot commit.
-    Failing,
 }
 
 /// The reason why a server is unhealthy. The `Display` text is a short phrase about the server, such as `lagging`.

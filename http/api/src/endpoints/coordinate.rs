@@ -6,8 +6,7 @@ use lictor_core::coordinate::Coordinate;
 
 use crate::form::{Form, Parsing, Shape, decoded};
 use crate::response::{self, Refusal};
-use crate::types::borrowed::Seconds;
-use crate::types::{CoordinateJson, DatacenterCoordinatesJson, NodeCoordinateJson};
+use crate::types::{CoordinateJson, DatacenterCoordinatesJson, NodeCoordinateJson, Seconds};
 
 /// Parses a request for the coordinates of the servers in all datacenters.
 pub(crate) fn of_datacenters(form: Form<'_>) -> Parsing {

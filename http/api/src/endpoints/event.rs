@@ -4,8 +4,7 @@ use lictor_core::api::event::{Event, EventList, Request};
 
 use crate::form::{Form, Parsing, Shape, required};
 use crate::params::Params;
-use crate::types::EventJson;
-use crate::types::borrowed::Base64;
+use crate::types::{Base64, EventJson};
 
 /// The version of the event format.
 const VERSION: u32 = 1;

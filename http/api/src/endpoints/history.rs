@@ -18,9 +18,9 @@ use super::kv::{self, key_text};
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::response::{self, HttpResponse, Refusal, Target};
-use crate::types::borrowed::Text;
 use crate::types::{
     EntryJson, HistoryPrefixJson, KeyDiffJson, KeyDifferenceJson, KeyHistoryJson, KeyVersionJson, RollbackOutcomeJson,
+    Text,
 };
 
 /// The number of versions or differences per page if `?limit` is absent.

@@ -17,8 +17,7 @@ use serde::{Serialize, Serializer};
 use super::acl::json::time;
 use crate::form::{Form, Parsing, Shape, text};
 use crate::response::{self, HttpResponse, Refusal, Target};
-use crate::types::borrowed::{Base64, Text};
-use crate::types::{EntryJson, NEXT_AFTER, STORE_INDEX};
+use crate::types::{Base64, EntryJson, NEXT_AFTER, STORE_INDEX, Text};
 
 /// The bytes that are percent-encoded in a continuation marker. The encoding lets a client copy the marker into a query
 /// string unchanged.

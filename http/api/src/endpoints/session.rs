@@ -13,8 +13,7 @@ use lictor_core::id::SessionId;
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
-use crate::types::borrowed::Text;
-use crate::types::{CreatedSessionJson, SessionCheckJson, SessionJson};
+use crate::types::{CreatedSessionJson, SessionCheckJson, SessionJson, Text};
 
 /// The threshold that determines the unit of a lock delay. Values below it are seconds, and all other values are
 /// nanoseconds. As in Consul, this rule applies to both numbers and strings.

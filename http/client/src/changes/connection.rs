@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
-use lictor_api::types::ChangeEvent;
+use lictor_types::objects::ChangeEvent;
 
 use super::Subscription;
 use crate::client::{Client, Request, decode};

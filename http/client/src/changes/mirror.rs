@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use lictor_api::types::{Entry, ServiceHealth};
+use lictor_types::objects::{Entry, ServiceHealth};
 
 use super::stream::ChangeStream;
 use super::update::{InstanceId, Update, UpdateKind, instance_id};

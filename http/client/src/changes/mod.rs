@@ -23,7 +23,7 @@ mod update;
 
 use std::time::Duration;
 
-use lictor_api::types::ChangeSelectors;
+use lictor_types::objects::ChangeSelectors;
 pub use mirror::Mirror;
 pub use stream::ChangeStream;
 pub use update::{Update, UpdateKind};

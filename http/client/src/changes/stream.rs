@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use lictor_api::types::ChangeEvent;
+use lictor_types::objects::ChangeEvent;
 
 use super::Subscription;
 use super::connection::Connection;

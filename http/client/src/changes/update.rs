@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lictor_api::types::{ChangeEvent, Entry, RemovedInstance, ServiceChange, ServiceHealth};
+use lictor_types::objects::{ChangeEvent, Entry, RemovedInstance, ServiceChange, ServiceHealth};
 
 /// A transition from one state of the store to a later state. An update never contains a partial transaction.
 ///

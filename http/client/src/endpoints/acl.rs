@@ -1,7 +1,7 @@
 //! Endpoints for access control: tokens, policies, roles and login.
 
 use http::Method;
-use lictor_api::types::AclReplication;
+use lictor_types::objects::AclReplication;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::Method;
-use lictor_api::types::{AgentInfo, Check, Member, Reloaded, Service};
-use lictor_core::duration;
+use lictor_base::duration;
+use lictor_types::objects::{AgentInfo, Check, Member, Reloaded, Service};
 use serde::Serialize;
 use serde_json::json;
 

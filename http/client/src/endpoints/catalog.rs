@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use lictor_api::types::{CatalogService, Check, DatacenterCoordinates, Node, NodeCoordinate, NodeServices, Service};
+use lictor_types::objects::{
+    CatalogService, Check, DatacenterCoordinates, Node, NodeCoordinate, NodeServices, Service,
+};
 use serde::Serialize;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Endpoints for firing and listing user events.
 
 use bytes::Bytes;
-use lictor_api::types::Event;
+use lictor_types::objects::Event;
 
 use crate::client::Request;
 use crate::error::Result;

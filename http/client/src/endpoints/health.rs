@@ -1,6 +1,6 @@
 //! Endpoints for reading health checks and the health of service instances.
 
-use lictor_api::types::{Check, ServiceHealth};
+use lictor_types::objects::{Check, ServiceHealth};
 
 use crate::query::{Changes, Query};
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use lictor_api::types::{Entry, HistoryPrefix, KeyDiff, KeyHistory, NEXT_AFTER, RollbackOutcome};
-use lictor_core::api::history::MAX_PAGE_ITEMS;
-use lictor_core::duration;
+use lictor_base::api::MAX_PAGE_ITEMS;
+use lictor_base::duration;
+use lictor_types::objects::{Entry, HistoryPrefix, KeyDiff, KeyHistory, NEXT_AFTER, RollbackOutcome};
 use percent_encoding::percent_decode;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};

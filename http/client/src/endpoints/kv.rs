@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use lictor_api::types::{Entry, EntryWithTtl, NEXT_AFTER, STORE_INDEX};
-use lictor_core::api::kv::check_ttl;
-use lictor_core::duration;
+use lictor_base::api::check_ttl;
+use lictor_base::duration;
+use lictor_types::objects::{Entry, EntryWithTtl, NEXT_AFTER, STORE_INDEX};
 use percent_encoding::percent_decode;
 use serde::de::DeserializeOwned;
 
@@ -187,7 +187,7 @@ impl Put {
     async fn send(self) -> Result<bool> {
         let Self { request, key, ttl } = self;
         let Some(ttl) = ttl else { return request.decoded().await };
-        check_ttl(ttl).map_err(|error| Error::Invalid(error.to_string()))?;
+        check_ttl(ttl).map_err(Error::Invalid)?;
         request.client.kv().get_with_ttl(&key).await?;
         let response = request.param("ttl", duration::format(ttl)).send().await?;
         // Check again, because a load balancer may have sent the read and the write to different agents.

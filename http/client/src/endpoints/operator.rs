@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use lictor_api::types::{Autopilot, ClusterHealth, Keyring, RaftConfiguration};
+use lictor_types::objects::{Autopilot, ClusterHealth, Keyring, RaftConfiguration};
 use serde_json::json;
 
 use crate::error::Result;

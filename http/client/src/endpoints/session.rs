@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lictor_api::types::{CreatedSession, Session};
-use lictor_core::duration;
+use lictor_base::duration;
+use lictor_types::objects::{CreatedSession, Session};
 use serde::Serialize;
 
 use crate::error::{Error, Result};

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
-use lictor_api::types::{Check, Node, Service, TxnOutcome};
+use lictor_types::objects::{Check, Node, Service, TxnOutcome};
 use serde::Serialize;
 
 use crate::client::Client;

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use lictor_api::types::Entry;
+use lictor_types::objects::Entry;
 
 use super::error::{LockError, LockKind};
 use super::guard::{Guard, Holdable, Sequencer};

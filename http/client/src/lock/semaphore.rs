@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::time::Duration;
 
-use lictor_api::types::Entry;
+use lictor_types::objects::Entry;
 use serde::{Deserialize, Serialize};
 
 use super::error::{LockError, LockKind};

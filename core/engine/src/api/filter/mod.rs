@@ -14,6 +14,7 @@ mod value;
 use std::fmt;
 use std::sync::OnceLock;
 
+pub use lictor_base::api::parse_boolean;
 use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
@@ -252,16 +253,6 @@ fn test(fields: &'static [Field], condition: Condition) -> Result<Test, String> 
         _ => Operand::Text(value),
     };
     Ok(Test { path: selector, key_at, operator, negated, operand })
-}
-
-/// Parses a boolean in any of the spellings that Go accepts.
-#[must_use]
-pub fn parse_boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
 }
 
 impl Expression {

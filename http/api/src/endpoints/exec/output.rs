@@ -12,8 +12,7 @@ use lictor_core::id::SessionId;
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::response::Refusal;
-use crate::types::borrowed::Base64;
-use crate::types::{ExecChunkJson, ExecInboxJson};
+use crate::types::{Base64, ExecChunkJson, ExecInboxJson};
 
 /// Parses a request that opens an output stream.
 pub(crate) fn open(form: Form<'_>) -> Parsing {

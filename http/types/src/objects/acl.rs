@@ -1,6 +1,6 @@
 //! The JSON types of the ACL endpoints.
 
-use super::object::Omit;
+use crate::declare::Omit;
 
 object! {
     /// The state of ACL replication in a secondary datacenter. Times are in RFC 3339 format.

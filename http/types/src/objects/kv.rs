@@ -1,16 +1,12 @@
 //! The JSON types for keys, sessions and transactions.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderName;
-use lictor_core::api::session::Behavior;
-use lictor_core::id::SessionId;
 
-use super::borrowed::{Base64, Text};
-use super::catalog::{Check, CheckJson, Node, NodeJson, Service, ServiceJson};
-use super::object::Omit;
+use super::catalog::{Check, Node, Service};
+use crate::declare::Omit;
 
 /// The response header that holds the `?after` value for the next page. The value is percent-encoded. The header is
 /// absent on the last page.

@@ -9,10 +9,9 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::borrowed::Text;
-
 /// Declares the two Rust types of a JSON object. For example, `Entry / EntryJson` declares the owned type `Entry` and
-/// the borrowed type `EntryJson`.
+/// the borrowed type `EntryJson`. A borrowed type may refer to the engine, so this crate only exports a macro of the same
+/// name, which `types.rs` in `lictor-api` expands.
 ///
 /// A field is written as `"JsonName" name: Owned => Borrowed`. Without the arrow, both types use `Owned`. Serde options
 /// may follow the JSON name in brackets, and apply to both types.
@@ -25,10 +24,15 @@ macro_rules! object {
     ) => {
         object! { $(#[$meta])* $owned { $($(#[$doc])* $json $([$($serde)*])? $field: $type,)* } }
 
-        #[doc = concat!("The borrowed counterpart of [`", stringify!($owned), "`].")]
-        #[derive(serde::Serialize)]
-        pub(crate) struct $twin $(<$lifetime>)? {
-            $(#[serde(rename = $json $(, $($serde)*)?)] pub(crate) $field: last_type!($type $(, $borrowed)?),)*
+        #[doc(hidden)]
+        #[macro_export]
+        macro_rules! $twin {
+            () => {
+                #[derive(serde::Serialize)]
+                pub(crate) struct $twin $(<$lifetime>)? {
+                    $(#[serde(rename = $json $(, $($serde)*)?)] pub(crate) $field: last_type!($type $(, $borrowed)?),)*
+                }
+            };
         }
     };
     (
@@ -43,8 +47,8 @@ macro_rules! object {
             $(
                 $(#[$doc])*
                 #[serde(rename = $json $(, $($serde)*)?)]
-                #[serde(serialize_with = "crate::types::object::Field::write")]
-                #[serde(deserialize_with = "crate::types::object::Field::read")]
+                #[serde(serialize_with = "crate::declare::Field::write")]
+                #[serde(deserialize_with = "crate::declare::Field::read")]
                 pub $field: $type,
             )*
         }
@@ -53,20 +57,10 @@ macro_rules! object {
     };
 }
 
-/// Expands to the second type if two types are given, and otherwise to the only type.
-macro_rules! last_type {
-    ($only:ty) => {
-        $only
-    };
-    ($first:ty, $second:ty) => {
-        $second
-    };
-}
-
 /// Implements [`Field`] with the type's own serde implementation.
 macro_rules! plain_field {
     ($type:ty $(where $parameter:ident)?) => {
-        impl$(<$parameter: Serialize + DeserializeOwned>)? $crate::types::object::Field for $type {
+        impl$(<$parameter: Serialize + DeserializeOwned>)? $crate::declare::Field for $type {
             fn read<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 <Option<Self> as serde::Deserialize>::deserialize(deserializer).map(Option::unwrap_or_default)
             }
@@ -80,7 +74,7 @@ macro_rules! plain_field {
 
 /// A type that can be a field in the owned form of a JSON object. The trait defines how the field is serialized and
 /// deserialized.
-pub(super) trait Field: Sized {
+pub(crate) trait Field: Sized {
     /// Deserializes the field. `null` yields the default value.
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
 
@@ -108,8 +102,7 @@ impl Field for Bytes {
     }
 
     fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let text = || Text(base64::display::Base64Display::new(self, &base64::engine::general_purpose::STANDARD));
-        (!self.is_empty()).then(text).serialize(serializer)
+        (!self.is_empty()).then(|| STANDARD.encode(self)).serialize(serializer)
     }
 }
 
@@ -126,7 +119,7 @@ impl Field for Duration {
 }
 
 /// A value that is omitted from JSON when it is empty, as with Go's `omitempty`.
-pub(super) trait Omit {
+pub trait Omit {
     /// Returns whether the value should be omitted.
     fn is_empty(&self) -> bool;
 }

@@ -87,7 +87,10 @@ fn is_clean(path: &[u8]) -> bool {
     true
 }
 
-pub(crate) fn hex(digit: u8) -> Option<u8> {
+/// Returns the value of a hexadecimal digit.
+#[doc(hidden)]
+#[must_use]
+pub fn hex(digit: u8) -> Option<u8> {
     char::from(digit).to_digit(16).map(|d| d as u8)
 }
 

@@ -1,14 +1,11 @@
 //! The JSON types for the agent, gossip members and user events.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
-use super::borrowed::Base64;
 use super::coordinate::Coordinate;
-use super::object::Omit;
+use crate::declare::Omit;
 
 object! {
     /// The description of an agent, as `/v1/agent/self` returns it.

@@ -1,9 +1,5 @@
 //! The JSON types for network coordinates.
 
-use lictor_core::coordinate::DIMENSIONS;
-
-use super::borrowed::Seconds;
-
 object! {
     /// A Vivaldi network coordinate. All distances are in seconds.
     Coordinate / CoordinateJson {

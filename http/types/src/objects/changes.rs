@@ -1,10 +1,8 @@
 //! The events of a change stream (`/v1/changes`). Consul does not have these objects.
 
-use std::borrow::Cow;
-
-use super::catalog::{ServiceHealth, ServiceHealthJson};
-use super::kv::{Entry, EntryJson};
-use super::object::Omit;
+use super::catalog::ServiceHealth;
+use super::kv::Entry;
+use crate::declare::Omit;
 
 object! {
     /// The body of `POST /v1/changes`.

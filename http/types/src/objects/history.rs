@@ -1,12 +1,7 @@
 //! The JSON types for key history.
 
-use std::borrow::Cow;
-
-use uuid::Uuid;
-
-use super::borrowed::Text;
-use super::kv::{Entry, EntryJson};
-use super::object::Omit;
+use super::kv::Entry;
+use crate::declare::Omit;
 
 object! {
     /// A prefix for which history is enabled.

@@ -3,8 +3,6 @@
 
 use bytes::Bytes;
 
-use super::borrowed::Base64;
-
 object! {
     /// The destination to which nodes send a job's output.
     ExecInbox / ExecInboxJson {

@@ -1,12 +1,10 @@
 //! The JSON types for raft, autopilot and the gossip keyring.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
-use lictor_core::api::operator::Writes;
-use uuid::Uuid;
+use lictor_base::api::Writes;
 
-use super::object::Omit;
+use crate::declare::Omit;
 
 object! {
     /// The Raft configuration.

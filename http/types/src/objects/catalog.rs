@@ -1,11 +1,8 @@
 //! The JSON types for nodes, services and checks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use lictor_core::api::catalog as stored;
-
-use super::object::Omit;
+use crate::declare::Omit;
 
 object! {
     /// A node in the catalog.
@@ -43,12 +40,6 @@ object! {
 impl Omit for Weights {
     fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-}
-
-impl Omit for WeightsJson {
-    fn is_empty(&self) -> bool {
-        false
     }
 }
 
@@ -226,10 +217,3 @@ impl ServiceHealth {
         if self.service.address.is_empty() { &self.node.address } else { &self.service.address }
     }
 }
-
-/// Serializes stored service instances as a JSON object keyed by ID.
-pub(crate) struct ServicesByIdJson<'a>(pub(crate) &'a [Arc<stored::Service>]);
-
-/// A list of stored checks that serializes as JSON. The optional second field is the checks' service instance, whose
-/// tags are written as `ServiceTags`.
-pub(crate) struct ChecksJson<'a>(pub(crate) &'a [Arc<stored::Check>], pub(crate) Option<&'a stored::Service>);

@@ -1,0 +1,25 @@
+//! The JSON objects of the HTTP API, shared by the server and the client library.
+//!
+//! Each type treats a missing or `null` field as the field's default value and ignores unknown fields, so it can
+//! deserialize the responses of every Lictor and Consul release. Fields are declared in the order in which Consul writes
+//! them.
+
+mod acl;
+mod agent;
+mod catalog;
+mod changes;
+mod coordinate;
+mod exec;
+mod history;
+mod kv;
+mod operator;
+
+pub use acl::*;
+pub use agent::*;
+pub use catalog::*;
+pub use changes::*;
+pub use coordinate::*;
+pub use exec::*;
+pub use history::*;
+pub use kv::*;
+pub use operator::*;
