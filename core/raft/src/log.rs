@@ -145,6 +145,7 @@ impl Log {
 
     /// Returns the position of the last entry.
     #[must_use]
+    #[inline]
     pub fn last(&self) -> Position {
         self.entries.back().map_or(self.base, Entry::position)
     }
