@@ -61,6 +61,8 @@ def temporary_cluster(*, servers: int = 3, hcl: str = "") -> Iterator[Cluster]:
     Removes the servers and their data when the block ends or this process dies. Does not change the environment.
     Raises `ClusterError` if the cluster does not start.
     """
+    if not isinstance(hcl, str):
+        raise ClusterError(f"`hcl` must be a string, not {type(hcl).__name__}")
     with TemporaryDirectory(prefix="lictor-fixture-") as directory:
         ready_file = Path(directory, "cluster.json")
         log = Path(directory, "dev.log")

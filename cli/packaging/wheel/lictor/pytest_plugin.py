@@ -20,17 +20,26 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"{MARKER}: set the size and configuration of the fixture lictor_cluster.")
 
 
+@pytest.fixture(autouse=True)  # type: ignore[untyped-decorator]
+def _lictor_marker(request: pytest.FixtureRequest) -> None:
+    """Starts the cluster for a marked test, whose client would otherwise call the machine's real agent."""
+    if request.node.get_closest_marker("lictor"):
+        request.getfixturevalue("lictor_cluster")
+
+
 @pytest.fixture  # type: ignore[untyped-decorator]  # .ci/lint does not follow imports.
 def lictor_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """Runs a cluster for one test, and points CONSUL_HTTP_ADDR at it. Configure it with `pytest.mark.lictor`."""
-    marker = request.node.get_closest_marker("lictor", pytest.mark.lictor.mark)
-    if marker.args or marker.kwargs.keys() - {"servers", "hcl"}:
+    # The closest marker comes last, so that its arguments override those of the class and the module.
+    markers = list(request.node.iter_markers("lictor"))[::-1]
+    arguments = {name: value for marker in markers for name, value in marker.kwargs.items()}
+    if any(marker.args for marker in markers) or arguments.keys() - {"servers", "hcl"}:
         pytest.fail(f"the marker `lictor` takes only these keyword arguments: {MARKER}", pytrace=False)
     for name in REMOVED_VARIABLES:
         monkeypatch.delenv(name, raising=False)
     with ExitStack() as stack:
         try:
-            cluster = stack.enter_context(temporary_cluster(**marker.kwargs))
+            cluster = stack.enter_context(temporary_cluster(**arguments))
         except ClusterError as error:
             raise pytest.fail.Exception(str(error), pytrace=False) from None
         monkeypatch.setenv("CONSUL_HTTP_ADDR", cluster.servers[0].http or cluster.url)

@@ -29,6 +29,14 @@ def test_marker_configures_the_cluster(lictor_cluster):
     assert consul.Consul().catalog.datacenters() == ["east"]
 
 
+@pytest.mark.lictor(servers=1, hcl='datacenter = "east"')
+class TestMarkedClass:
+    @pytest.mark.lictor(hcl='datacenter = "west"')
+    def test_markers_merge_and_start_the_cluster(self):
+        assert len(json.loads(Path(os.environ["LICTOR_DEV_FILE"]).read_text())["servers"]) == 1
+        assert consul.Consul().catalog.datacenters() == ["west"]
+
+
 def test_concurrent_clusters_share_no_data(lictor_cluster):
     assert len(lictor_cluster.servers) == 3
     assert consul.Consul().kv.put("a", "1")
@@ -45,7 +53,12 @@ def test_paused_and_killed_servers_are_removed():
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
-    [("servers=10", "*10*servers*"), ("hcl='no_such_key = 1'", "*no_such_key*"), ("size=1", "*only these keyword*")],
+    [
+        ("servers=10", "*10*servers*"),
+        ("hcl='no_such_key = 1'", "*no_such_key*"),
+        ("hcl=None", "*must be a string*"),
+        ("size=1", "*only these keyword*"),
+    ],
 )
 def test_invalid_marker_reports_the_cause(pytester, arguments, message):
     pytester.makepyfile(f"import pytest\n@pytest.mark.lictor({arguments})\ndef test(lictor_cluster): pass")
