@@ -17,7 +17,7 @@ pub struct Agent {
     /// ACL token. [default: $CONSUL_HTTP_TOKEN, or the agent's default token]
     #[arg(long, value_name = "token", help_heading = CONNECTION_OPTIONS)]
     pub(super) token: Option<String>,
-    /// File that contains the ACL token. Overrides any other token. [default: $CONSUL_HTTP_TOKEN_FILE]
+    /// File that contains the ACL token. Overrides -token. [default: $CONSUL_HTTP_TOKEN_FILE, unless -token is set]
     #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) token_file: Option<PathBuf>,
     /// File of CA certificates to trust for HTTPS. [default: $CONSUL_CACERT, or the system's CA certificates]

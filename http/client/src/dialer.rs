@@ -62,6 +62,11 @@ impl Dialer {
         }
     }
 
+    /// Returns the host and port, or the socket's path.
+    pub(crate) fn peer(&self) -> String {
+        if let Socket::Unix(path) = &self.socket { path.display().to_string() } else { self.host().to_owned() }
+    }
+
     /// Returns whether connections use TLS.
     #[must_use]
     pub const fn is_encrypted(&self) -> bool {
@@ -125,7 +130,10 @@ impl Tls {
     fn load(authority: &str, config: &Config) -> Result<Self, String> {
         let Config { ca_file, ca_path, client_cert: cert_file, client_key: key_file, .. } = config.clone();
         let files = lictor_tls::Files { ca_file, ca_path, cert_file, key_file, ..lictor_tls::Files::default() };
-        let credentials = lictor_tls::Credentials::load(&files).map_err(|error| error.to_string())?;
+        let credentials = lictor_tls::Credentials::load(&files).map_err(|error| match error {
+            lictor_tls::Error::Incomplete(why) => format!("{why} (see CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY)"),
+            other => other.to_string(),
+        })?;
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
         let name = config.tls_server_name.as_deref().unwrap_or(host);
         let name =
@@ -208,6 +216,12 @@ mod tests {
         ] {
             assert!(parse(address, false).unwrap_err().to_string().contains(why), "{address}");
         }
+    }
+
+    #[tokio::test]
+    async fn connection_error_names_the_unix_socket() {
+        let error = crate::Client::new("unix:///dev/null/socket").kv().get("a").await.unwrap_err();
+        assert!(error.to_string().contains("cannot connect to /dev/null/socket: "), "{error}");
     }
 
     #[cfg(feature = "tls")]

@@ -13,8 +13,6 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-#[cfg(feature = "tls")]
-use lictor_tls::explain as explain_tls;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -37,6 +35,8 @@ type Outgoing = UnsyncBoxBody<Bytes, TransportError>;
 #[derive(Clone)]
 pub struct HttpTransport {
     host: Arc<str>,
+    /// The host or the socket's path, for error messages.
+    peer: Arc<str>,
     connect: Arc<Connect>,
     pool: Pool,
     clock: Clock,
@@ -72,12 +72,13 @@ impl HttpTransport {
     }
 
     pub(crate) fn with_dialer(dialer: Dialer) -> Self {
-        let host = dialer.host().to_owned();
+        let (host, peer) = (dialer.host().to_owned(), dialer.peer().into());
         let dialer = Arc::new(dialer);
-        Self::with_connector(&host, move || {
+        let transport = Self::with_connector(&host, move || {
             let dialer = Arc::clone(&dialer);
             async move { dialer.handshake(dialer.dial().await?).await }
-        })
+        });
+        Self { peer, ..transport }
     }
 
     /// Creates a transport that calls `connect` for each new connection. Use it for another TLS library or an in-process stream.
@@ -104,7 +105,13 @@ impl HttpTransport {
             let connecting = connect();
             Box::pin(async { Ok(Box::new(connecting.await?) as Box<dyn Stream>) })
         };
-        Self { host: host.into(), connect: Arc::new(connect), pool: Pool::new(MAX_IDLE), clock: Clock::start() }
+        Self {
+            host: host.into(),
+            peer: host.into(),
+            connect: Arc::new(connect),
+            pool: Pool::new(MAX_IDLE),
+            clock: Clock::start(),
+        }
     }
 
     /// Sets how many idle connections are kept for reuse. The default is 8. With 0, each request opens a new
@@ -117,7 +124,7 @@ impl HttpTransport {
     fn error(&self, doing: &str, cause: impl Into<BoxError>) -> HttpError {
         let cause: BoxError = cause.into();
         let reason = explain_tls(&*cause).unwrap_or_else(|| cause.to_string());
-        HttpError { message: format!("{doing} {}: {reason}", self.host), cause }
+        HttpError { message: format!("{doing} {}: {reason}", self.peer), cause }
     }
 
     async fn connect(&self) -> Result<Connection, TransportError> {
@@ -224,6 +231,22 @@ impl fmt::Debug for HttpTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpTransport").field("host", &self.host).finish_non_exhaustive()
     }
+}
+
+/// Describes a TLS failure, and names the setting that can fix it.
+#[cfg(feature = "tls")]
+fn explain_tls(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    use tokio_rustls::rustls::CertificateError::{NotValidForNameContext, UnknownIssuer};
+    use tokio_rustls::rustls::Error::InvalidCertificate;
+
+    let hint = match lictor_tls::tls_cause(error)? {
+        InvalidCertificate(UnknownIssuer) => " (set `ca_file` or CONSUL_CACERT to trust that authority)",
+        InvalidCertificate(NotValidForNameContext { .. }) => {
+            " (if this is the intended agent, set `tls_server_name` or CONSUL_TLS_SERVER_NAME)"
+        }
+        _ => "",
+    };
+    Some(lictor_tls::explain(error)? + hint)
 }
 
 #[cfg(not(feature = "tls"))]

@@ -57,7 +57,9 @@ pub fn is_certificate_refused(error: &(dyn StdError + 'static)) -> bool {
         .contains(alert)
 }
 
-fn tls_cause<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
+/// Returns the TLS error among the causes of `error`.
+#[must_use]
+pub fn tls_cause<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(tls) = error.downcast_ref::<rustls::Error>() {
@@ -114,9 +116,11 @@ fn describe_alert(alert: AlertDescription) -> String {
         // TLS uses the same alert for a certificate that has expired and for one that is not valid yet.
         AlertDescription::CertificateExpired => "our certificate has expired or is not valid yet",
         AlertDescription::UnknownCA => "it does not trust the CA that signed our certificate",
-        AlertDescription::BadCertificate
-        | AlertDescription::UnsupportedCertificate
-        | AlertDescription::CertificateUnknown => "it does not accept our certificate",
+        // Consul also sends this alert to a client that has no certificate.
+        AlertDescription::BadCertificate => "it does not accept our certificate, or we presented none",
+        AlertDescription::UnsupportedCertificate | AlertDescription::CertificateUnknown => {
+            "it does not accept our certificate"
+        }
         AlertDescription::ProtocolVersion => "it does not support TLS 1.2 or 1.3",
         AlertDescription::HandshakeFailure => {
             "it requires a client certificate, or it has no algorithm in common with Lictor (which supports TLS 1.2 \

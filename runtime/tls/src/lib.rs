@@ -13,7 +13,7 @@ mod whole_file;
 use std::path::PathBuf;
 
 pub use credentials::{Credentials, provider, system_roots};
-pub use error::{Error, describe, explain, is_certificate_refused};
+pub use error::{Error, describe, explain, is_certificate_refused, tls_cause};
 pub use whole_file::{read_all, read_file};
 
 /// The files and options from which credentials are loaded. All of them are optional.

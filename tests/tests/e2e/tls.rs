@@ -172,19 +172,24 @@ fn verify_incoming_https_requires_a_client_certificate() {
         told(&command.output().unwrap())
     };
     assert_eq!(get(Some(&authority)), "1\n");
-    let get_by_library = |has_certificate: bool| {
+    let get_by_library = |unset: &str| {
         let config = api_client::Config::from_variables(|name| match name {
+            _ if name.contains(unset) => None,
             "CONSUL_HTTP_ADDR" => Some(address.clone()),
             "CONSUL_CACERT" => Some(authority.text("consul-agent-ca.pem")),
-            "CONSUL_CLIENT_CERT" if has_certificate => Some(authority.text("dc1-cli-consul-0.pem")),
-            "CONSUL_CLIENT_KEY" if has_certificate => Some(authority.text("dc1-cli-consul-0-key.pem")),
+            "CONSUL_CLIENT_CERT" => Some(authority.text("dc1-cli-consul-0.pem")),
+            "CONSUL_CLIENT_KEY" => Some(authority.text("dc1-cli-consul-0-key.pem")),
             _ => None,
         });
-        let client = api_client::Client::from_config(&config.unwrap()).unwrap();
+        let client = api_client::Client::from_config(&config.unwrap())?;
         tokio::runtime::Runtime::new().unwrap().block_on(client.kv().get("a").into_future())
     };
-    assert_eq!(get_by_library(true).unwrap().unwrap().text(), Some("1"));
-    let refused = get_by_library(false).unwrap_err();
+    assert_eq!(get_by_library("TOKEN").unwrap().unwrap().text(), Some("1"));
+    for variable in ["CONSUL_CACERT", "CONSUL_CLIENT_KEY"] {
+        let error = get_by_library(variable).unwrap_err().to_string();
+        assert!(error.contains(variable), "{error}");
+    }
+    let refused = get_by_library("CLIENT").unwrap_err();
     assert!(refused.to_string().contains("it requires a client certificate") && !refused.is_transient(), "{refused}");
     let without = get(None);
     assert!(without.contains("it requires a client certificate"), "{without}");
