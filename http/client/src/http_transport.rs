@@ -123,23 +123,19 @@ impl HttpTransport {
 
     fn error(&self, doing: &str, cause: impl Into<BoxError>) -> HttpError {
         let cause: BoxError = cause.into();
-        let reason = explain_tls(&*cause).unwrap_or_else(|| cause.to_string());
+        let source = cause.downcast_ref::<hyper::Error>().and_then(std::error::Error::source);
+        let reason = explain_tls(&*cause)
+            .unwrap_or_else(|| source.map_or_else(|| cause.to_string(), |source| format!("{cause}: {source}")));
         HttpError { message: format!("{doing} {}: {reason}", self.peer), cause }
     }
 
-    async fn connect(&self) -> Result<Connection, TransportError> {
-        let stream = (self.connect)().await.map_err(|error| match error.kind() {
+    async fn connect(&self) -> Result<Box<dyn Stream>, TransportError> {
+        (self.connect)().await.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
                 TransportError::rejected(self.error("cannot connect to", error))
             }
             _ => TransportError::unreachable(self.error("cannot connect to", error)),
-        })?;
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (sender, connection) =
-            handshake.map_err(|error| TransportError::unreachable(self.error("cannot connect to", error)))?;
-        let mut task = JoinSet::new();
-        task.spawn(connection);
-        Ok(Connection { sender, _task: task })
+        })
     }
 
     fn interrupted(&self, error: hyper::Error) -> TransportError {
@@ -157,8 +153,14 @@ impl HttpTransport {
     }
 
     async fn send_on_new_connection(&self, request: Request<Outgoing>) -> Result<Response<Body>, TransportError> {
-        let mut connection = self.connect().await?;
-        let response = connection.sender.send_request(request).await.map_err(|error| {
+        let handshake = http1::handshake(TokioIo::new(self.connect().await?)).await;
+        let (mut sender, connection) =
+            handshake.map_err(|error| TransportError::unreachable(self.error("cannot connect to", error)))?;
+        // Queue the request first: hyper reports a connection's failure only to a request that is already waiting.
+        let response = sender.send_request(request);
+        let mut task = JoinSet::new();
+        task.spawn(connection);
+        let response = response.await.map_err(|error| {
             // In TLS 1.3, the refusal of a client's certificate arrives after the handshake.
             #[cfg(feature = "tls")]
             if lictor_tls::is_certificate_refused(&error) {
@@ -166,7 +168,7 @@ impl HttpTransport {
             }
             self.interrupted(error)
         })?;
-        Ok(self.with_body(response, connection))
+        Ok(self.with_body(response, Connection { sender, _task: task }))
     }
 
     /// Wraps the response body so that the connection returns to the pool once the body has been read to the end.
@@ -293,6 +295,23 @@ impl Pool {
         let mut idle = self.usable();
         if idle.len() < self.limit {
             idle.push((connection, Instant::now()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn connection_that_fails_at_once_reports_the_cause() {
+        let transport = HttpTransport::with_connector("agent", || async {
+            Ok(tokio::io::join(&b"SSH-2.0\r\n"[..], tokio::io::sink()))
+        });
+        // The connection's task races with the caller.
+        for _ in 0..5000 {
+            let error = transport.send(Request::default()).await.map(drop).unwrap_err().to_string();
+            assert!(error.contains("unexpected message"), "{error}");
         }
     }
 }

@@ -53,13 +53,15 @@ pub(super) async fn exchange(
 ) -> hyper::Result<Answer> {
     let (mut sender, connection) =
         http1::Builder::new().max_buf_size(HEAD_BYTES).max_headers(HEADERS).handshake(TokioIo::new(stream)).await?;
+    // Queue the request first: hyper reports a connection's failure only to a request that is already waiting.
+    let response = sender.send_request(request);
     let connection = tasks.spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!("a health check's connection failed: {error}");
         }
     });
     let mut guard = Guard(Some(connection.clone()));
-    let response = sender.send_request(request).await?;
+    let response = response.await?;
     guard.0 = None;
     Ok(Answer { response, connection })
 }
