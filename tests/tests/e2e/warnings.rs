@@ -102,8 +102,12 @@ fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
     let options = with_acl(server_of(1, "s", directory), json!({ "replication": ROOT }));
     let secondary = start(options, &[&wan[..], &[&join, "-datacenter=dc2"]].concat());
     let other = start(with_acl(joining(client("c1", directory), &primary), json!({})), &[]);
-    until("a local token is created", || {
-        (ask(&secondary, ROOT, "PUT", "/v1/acl/token", r#"{"Local": true}"#).status == 200).then_some(())
+    // Before the first replication, the primary stores the token, so that nothing relies on the replica.
+    until("the secondary stores a local token", || {
+        let created = ask(&secondary, ROOT, "PUT", "/v1/acl/token", r#"{"Local": true}"#);
+        let token = (created.status == 200).then(|| created.json())?;
+        let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+        ask(&primary, ROOT, "GET", &path, "").text().contains("ACL not found").then_some(())
     });
     wait_for_status(&secondary, "dc2: HEALTHY");
 
