@@ -246,6 +246,7 @@ fn explain_tls(error: &(dyn std::error::Error + 'static)) -> Option<String> {
         InvalidCertificate(NotValidForNameContext { .. }) => {
             " (if this is the intended agent, set `tls_server_name` or CONSUL_TLS_SERVER_NAME)"
         }
+        _ if lictor_tls::is_certificate_refused(error) => " (check `client_cert` or CONSUL_CLIENT_CERT)",
         _ => "",
     };
     Some(lictor_tls::explain(error)? + hint)

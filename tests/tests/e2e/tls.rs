@@ -191,6 +191,7 @@ fn verify_incoming_https_requires_a_client_certificate() {
     }
     let refused = get_by_library("CLIENT").unwrap_err();
     assert!(refused.to_string().contains("it requires a client certificate") && !refused.is_transient(), "{refused}");
+    assert!(refused.to_string().contains("CONSUL_CLIENT_CERT"), "{refused}");
     let without = get(None);
     assert!(without.contains("it requires a client certificate"), "{without}");
     let foreign = get(Some(&other));
