@@ -99,7 +99,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "The ACL replica on {{ $labels.instance }} does not follow the primary datacenter"
+          summary: "The ACL replica on {{ $labels.instance }} does not follow the primary datacenter, or has no replication token"
       - alert: LictorOtherClusterRefused
         expr: lictor_cluster_refused_agents > 0
         for: 1m

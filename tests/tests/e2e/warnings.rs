@@ -1,6 +1,7 @@
 //! Tests that a server's problems show in its metrics, and in `lictor status` and the overview of another agent.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use lictor_tests::agent::Signal;
@@ -88,20 +89,18 @@ fn failing_audit_log_and_counts_agree_at_another_agent() {
     wait_for_status(&other, "dc1: HEALTHY");
 }
 
-#[test]
-fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
-    let directory = tempfile::tempdir().unwrap();
-    let directory = directory.path();
-    let with_acl = |options, tokens: Value| {
-        let acl = json!({ "enabled": true, "enable_token_replication": true, "tokens": tokens });
-        configured(directory, options, &json!({ "primary_datacenter": "dc1", "acl": acl }))
-    };
+fn with_acl(directory: &Path, options: Vec<String>, tokens: &Value) -> Vec<String> {
+    let acl = json!({ "enabled": true, "enable_token_replication": true, "tokens": tokens });
+    configured(directory, options, &json!({ "primary_datacenter": "dc1", "acl": acl }))
+}
+
+/// Starts a primary server, and a secondary one that stores a local token.
+fn start_datacenters(directory: &Path) -> (Agent, Agent) {
     let wan = ["-serf-wan-port=0", FAST_WAN];
-    let primary = start(with_acl(server_of(1, "p", directory), json!({ "initial_management": ROOT })), &wan);
-    let join = format!("-retry-join-wan=127.0.0.1:{}", primary.get("/v1/agent/members?wan=1").json()[0]["Port"]);
-    let options = with_acl(server_of(1, "s", directory), json!({ "replication": ROOT }));
-    let secondary = start(options, &[&wan[..], &[&join, "-datacenter=dc2"]].concat());
-    let other = start(with_acl(joining(client("c1", directory), &primary), json!({})), &[]);
+    let options = with_acl(directory, server_of(1, "p", directory), &json!({ "initial_management": ROOT }));
+    let primary = start(options, &wan);
+    let options = with_acl(directory, server_of(1, "s", directory), &json!({ "replication": ROOT }));
+    let secondary = start(options, &[&wan[..], &[&join_wan(&primary), "-datacenter=dc2"]].concat());
     // Before the first replication, the primary stores the token, so that nothing relies on the replica.
     until("the secondary stores a local token", || {
         let created = ask(&secondary, ROOT, "PUT", "/v1/acl/token", r#"{"Local": true}"#);
@@ -110,6 +109,39 @@ fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
         ask(&primary, ROOT, "GET", &path, "").text().contains("ACL not found").then_some(())
     });
     wait_for_status(&secondary, "dc2: HEALTHY");
+    (primary, secondary)
+}
+
+fn join_wan(primary: &Agent) -> String {
+    let members = primary.get("/v1/agent/members?wan=1").json();
+    let own = members.as_array().unwrap().iter().find(|member| member["Name"] == "p.dc1").unwrap();
+    format!("-retry-join-wan=127.0.0.1:{}", own["Port"])
+}
+
+#[test]
+fn follower_without_a_replication_token_shows_until_it_gets_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let (primary, secondary) = start_datacenters(directory);
+    // The follower must stay a non-voter. As the leader, it would report a frozen replica instead.
+    assert!(lictor(&secondary, &["operator", "autopilot", "set-config", "-server-stabilization-time=1h"]).0);
+    let options = with_acl(directory, joining(client("f", directory), &secondary), &json!({}));
+    let more = ["-server", "-datacenter=dc2", "-serf-wan-port=0", &join_wan(&primary)];
+    let follower = start(options, &more);
+    wait_for_both(&secondary, "dc2", "The replication token is missing on f.");
+    wait_for_metric(&follower, "lictor_acl_replication_failing", 1.0);
+
+    let token = json!({ "Token": ROOT }).to_string();
+    assert_eq!(ask(&follower, ROOT, "PUT", "/v1/agent/token/replication", &token).status, 200);
+    wait_for_metric(&follower, "lictor_acl_replication_failing", 0.0);
+}
+
+#[test]
+fn frozen_replica_and_unreachable_datacenter_show_at_a_client_agent() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let (primary, secondary) = start_datacenters(directory);
+    let other = start(with_acl(directory, joining(client("c1", directory), &primary), &json!({})), &[]);
 
     assert_eq!(ask(&secondary, ROOT, "PUT", "/v1/agent/token/replication", r#"{"Token": ""}"#).status, 200);
     wait_for_both(&secondary, "dc2", "the replica is frozen");

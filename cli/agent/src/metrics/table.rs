@@ -164,7 +164,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "lictor.acl.replication_failures_total", "", |r| one(r.agent.totals.replication_failures),
             "Number of times that this server, as the leader, failed to copy ACL tokens from the primary datacenter."),
         row(Gauge, "lictor.acl.replication_failing", "", |r| of_server(r, r.findings.count(status::Kind::Replication)),
-            "1 while this server's ACL replica is frozen or stale, or its replication fails, otherwise 0."),
+            "1 while this server's ACL replica is frozen or stale, or its replication fails or lacks a token, otherwise 0."),
     ]),
     ("Local services and checks", &[
         row(Gauge, "lictor.services", "", |r| one(r.agent.services),

@@ -16,6 +16,8 @@ impl Agent {
         if self.cx.config.server {
             if self.has_stale_replica() || self.replication_status().is_some_and(|status| status.error.is_some()) {
                 conditions.push(Condition::new(Level::Failing, Kind::Replication));
+            } else if self.relies_on_replica() && self.cx.config.acl.replication_token.is_none() {
+                conditions.push(Condition::new(Level::Warning, Kind::Replication));
             }
             if !self.view.identity().refusals.is_empty() {
                 conditions.push(Condition::new(Level::Failing, Kind::OtherCluster));

@@ -166,6 +166,10 @@ impl Condition {
             }
             Kind::PeerRefused => format!("A peer's TLS certificate is refused by {who}. The log there names the peer."),
             Kind::AutoEncrypt => format!("No server issues a certificate to {who}. The log there gives the reason."),
+            Kind::Replication if self.level == Level::Warning => format!(
+                "The replication token is missing on {who}. Set acl.tokens.replication there, or requests can be \
+                 denied during an outage of the primary datacenter."
+            ),
             Kind::Replication => {
                 format!(
                     "The ACL replica on {who} does not follow the primary datacenter. Check acl.tokens.replication."

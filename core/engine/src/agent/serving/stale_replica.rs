@@ -19,7 +19,7 @@ impl Agent {
     }
 
     /// Returns whether local tokens or logins may rely on this server's replica.
-    fn relies_on_replica(&self) -> bool {
+    pub(in crate::agent) fn relies_on_replica(&self) -> bool {
         self.is_secondary_server() && self.store.has_own_acl_records()
     }
 
