@@ -14,6 +14,7 @@ pub use rustix::process::Signal;
 use crate::binary::lictor;
 use crate::http::{Answer, Http};
 use crate::netns::Namespace;
+use crate::ports::Ports;
 use crate::wait::until;
 
 /// The default options of test agents, which select the loopback address and ephemeral ports. A test can override each
@@ -32,6 +33,8 @@ const OPTIONS: [&str; 7] = [
 #[derive(Debug)]
 pub struct Agent {
     process: Process,
+    /// Declared after `process`, which must release the ports first.
+    ports: Ports,
     address: SocketAddr,
     gossip: SocketAddr,
     namespace: Option<Namespace>,
@@ -99,7 +102,7 @@ impl Agent {
             assert!(!process.has_ended(), "the agent did not start:\n{lines}");
             None
         });
-        Self { process, address, gossip, namespace }
+        Self { ports: Ports(banner_ports(&process.output())), process, address, gossip, namespace }
     }
 
     /// Starts an agent in development mode, which keeps all state in memory.
@@ -190,10 +193,7 @@ impl Agent {
     /// Returns the TCP ports that are listed in the agent's startup banner.
     #[must_use]
     pub fn ports(&self) -> Vec<u16> {
-        let output = self.output();
-        let lines = output.lines().filter(|line| line.contains(" Addr: "));
-        let words = lines.flat_map(|line| line.split_once('(').map_or("", |(_, ports)| ports).split([' ', ',', ')']));
-        words.filter_map(|word| word.parse().ok()).filter(|port| *port > 0).collect()
+        self.ports.0.clone()
     }
 
     /// Returns the agent's output so far.
@@ -234,6 +234,13 @@ impl Agent {
 #[must_use]
 pub fn server_options(directory: &Path) -> Vec<String> {
     vec!["-server".into(), "-bootstrap".into(), format!("-data-dir={}", directory.display())]
+}
+
+/// Parses the ports in the banner's address lines.
+fn banner_ports(output: &str) -> Vec<u16> {
+    let lines = output.lines().filter(|line| line.contains(" Addr: "));
+    let words = lines.flat_map(|line| line.split_once('(').map_or("", |(_, ports)| ports).split([' ', ',', ')']));
+    words.filter_map(|word| word.parse().ok()).filter(|port| *port > 0).collect()
 }
 
 /// Parses the address in the banner line `Client Addr: 127.0.0.1 (HTTP: 40123, …`.

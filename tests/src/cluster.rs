@@ -23,7 +23,7 @@ pub fn client(name: &str, directory: &Path) -> Vec<String> {
 }
 
 /// Returns a `-bind` option with a loopback address that no other agent uses. The agent can then get the same ports
-/// after a restart. On the shared address 127.0.0.1, another socket could take those ports while the agent is down.
+/// after a restart. On the shared address 127.0.0.1, another socket could take those ports as the agent exits.
 #[must_use]
 pub fn own_address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);

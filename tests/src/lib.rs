@@ -12,6 +12,7 @@ pub mod http;
 pub mod installed;
 pub mod load;
 pub mod netns;
+mod ports;
 pub mod wait;
 
 use lictor_test_signals as _;
