@@ -11,13 +11,23 @@
 //! assert!(lictor_base::reach::marks()["a follower truncates entries of a former leader"]);
 //! ```
 //!
-//! A mark costs one memory load and does not affect the engine's behavior.
+//! A mark costs two memory loads and does not affect the engine's behavior. The simulator [observes](observe) marks, so
+//! that it can inject a fault at the moment when an agent takes the branch.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[doc(hidden)]
 pub use linkme;
+
+/// Whether any thread has called [`observe`]. Until then, marks skip the thread-local list.
+static IS_OBSERVED: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    /// The marks that this thread has reached during the current call of [`observe`].
+    static OBSERVED: RefCell<Option<Vec<&'static str>>> = const { RefCell::new(None) };
+}
 
 /// A marked branch.
 #[doc(hidden)]
@@ -39,6 +49,14 @@ impl Mark {
         if !self.reached.load(Ordering::Relaxed) {
             self.reached.store(true, Ordering::Relaxed);
         }
+        if IS_OBSERVED.load(Ordering::Relaxed) {
+            self.report();
+        }
+    }
+
+    #[cold]
+    fn report(&self) {
+        OBSERVED.with_borrow_mut(|observed| observed.iter_mut().for_each(|names| names.push(self.name)));
     }
 }
 
@@ -67,4 +85,28 @@ pub fn marks() -> BTreeMap<&'static str, bool> {
         *marks.entry(mark.name).or_default() |= mark.reached.load(Ordering::Relaxed);
     }
     marks
+}
+
+/// Runs `work`, and also returns the names of the marks that it reached on this thread, in order.
+pub fn observe<T>(work: impl FnOnce() -> T) -> (T, Vec<&'static str>) {
+    if !IS_OBSERVED.load(Ordering::Relaxed) {
+        IS_OBSERVED.store(true, Ordering::Relaxed);
+    }
+    let outer = OBSERVED.replace(Some(Vec::new()));
+    let result = work();
+    (result, OBSERVED.replace(outer).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn observer_sees_each_visit_during_its_work() {
+        let visit = || crate::reached!("a test visits a mark");
+        visit();
+
+        assert_eq!(observe(|| [visit(), visit()]).1, ["a test visits a mark"; 2]);
+        assert!(observe(|| ()).1.is_empty());
+    }
 }

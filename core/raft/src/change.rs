@@ -102,6 +102,7 @@ impl Raft {
             return Err(ChangeError::TooSoon);
         }
         let position = self.append(Payload::Configuration(configuration)).ok_or(ChangeError::NotLeader)?;
+        lictor_base::reached!("a leader changes the members");
         self.track_new_members();
         Ok(position)
     }

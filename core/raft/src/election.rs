@@ -24,6 +24,7 @@ use super::read::ReadIndexRounds;
 use super::{Configuration, Event, Leader, Payload, Raft, Role, StepDown, quorum};
 use lictor_base::bounds;
 use lictor_base::id::{PeerId, Term};
+use lictor_base::rare::Choice;
 use lictor_base::time::{Duration, Instant};
 
 /// The number of times that the election timeout can double.
@@ -281,7 +282,7 @@ impl Raft {
         }
         let may_grant = !self.is_vote_blocked() && last.is_up_to_date_with(self.log.last());
         // A new term would void the election for which this server is still writing its vote.
-        let granted = may_grant && !self.is_vote_pending() && !self.chooses_rarely(8);
+        let granted = may_grant && !self.is_vote_pending() && !self.chooses_rarely(Choice::DenyPreVote);
         if granted && self.early_campaigns > 0 {
             // Give the candidate time to write its vote, which may take longer than one turn.
             self.election_deadline = self.election_deadline.max(self.now + self.config.election_timeout / 2);

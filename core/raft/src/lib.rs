@@ -190,6 +190,7 @@ pub use stable::UnstableEntries;
 use transfer::LeadershipTransfer;
 
 use lictor_base::id::{Index, PeerId, Term, WriteSeq};
+use lictor_base::rare::{Choice, Odds};
 use lictor_base::rng::Rng;
 use lictor_base::time::{Duration, Instant};
 
@@ -249,6 +250,7 @@ pub struct Raft {
     id: PeerId,
     config: Options,
     rng: Rng,
+    rare_odds: Odds,
     now: Instant,
     term: Term,
     vote: Option<PeerId>,
@@ -358,6 +360,7 @@ impl Raft {
         let mut raft = Self {
             id,
             rng,
+            rare_odds: Odds::new(config.rare_choices),
             now,
             term: hard_state.term,
             vote: hard_state.vote,
@@ -655,10 +658,14 @@ impl Raft {
         self.probation.is_none() && self.membership.may_lead(self.id, self.log.commit())
     }
 
-    /// Returns `true` with a probability of 1 in `n` if `rare_choices` is enabled. Callers use this to exercise rare
-    /// behavior that the protocol always permits.
-    fn chooses_rarely(&mut self, n: u64) -> bool {
-        self.config.rare_choices && self.rng.one_in(n)
+    /// Replaces the odds that [`Options::rare_choices`] has set. Intended for simulations only.
+    pub const fn set_rare_odds(&mut self, odds: Odds) {
+        self.rare_odds = odds;
+    }
+
+    /// Decides whether to exercise a rare behavior that the protocol always permits.
+    fn chooses_rarely(&mut self, choice: Choice) -> bool {
+        self.rare_odds.chooses(choice, &mut self.rng)
     }
 
     fn is_sole_voter(&self) -> bool {

@@ -54,6 +54,7 @@ impl Raft {
     /// a founder of the cluster. Also call it after a restart if the probation had not ended.
     pub fn begin_probation(&mut self) {
         if self.probation.is_none() {
+            lictor_base::reached!("a server goes on probation");
             self.probation = Some(Probation { ticket: self.rng.u64(), ends_at: None });
         }
     }
@@ -145,8 +146,10 @@ impl Raft {
             && round <= leader.rounds.current()
         {
             if is_readmitted {
+                lictor_base::reached!("a leader readmits a server after its probation");
                 progress.standing.loss = None;
             } else if ticket.is_some() && ticket != progress.standing.ticket {
+                lictor_base::reached!("a leader learns that a follower has lost its state");
                 let last = self.log.last().index;
                 *progress = Progress::new(last, self.now);
                 progress.standing.loss = Some((last, leader.rounds.current()));

@@ -18,6 +18,7 @@ use super::message::{Message, MessageKind};
 use super::relative::Present;
 use super::{Raft, Role, quorum};
 use lictor_base::id::{Index, PeerId, Round};
+use lictor_base::rare::Choice;
 use lictor_base::time::Instant;
 
 /// The read-index rounds of one term.
@@ -138,7 +139,7 @@ impl Raft {
     /// Starts a heartbeat round to confirm leadership, if a read in this batch needs that confirmation. Must be called
     /// before [`Raft::poll_ready`].
     pub fn begin_requested_round(&mut self) {
-        let is_early = self.chooses_rarely(32);
+        let is_early = self.chooses_rarely(Choice::EarlyHeartbeat);
         if let Role::Leader(leader) = &self.role
             && (leader.rounds.requested || is_early)
         {

@@ -10,6 +10,7 @@ use super::message::{Message, MessageKind};
 use super::progress::Progress;
 use super::{Raft, Role, quorum};
 use lictor_base::id::{Index, PeerId};
+use lictor_base::rare::Choice;
 use lictor_base::time::Duration;
 
 impl Raft {
@@ -34,7 +35,7 @@ impl Raft {
     pub(super) fn send_appends(&mut self) {
         let retry_timeout = self.retry_timeout();
         // A limit of one byte yields one entry per message.
-        let max_bytes = if self.chooses_rarely(8) { 1 } else { self.config.append_bytes };
+        let max_bytes = if self.chooses_rarely(Choice::SingleEntry) { 1 } else { self.config.append_bytes };
         let Role::Leader(leader) = &mut self.role else { return };
         let (last, commit) = (self.log.last().index, self.log.commit());
         for (peer, progress) in &mut leader.progress {

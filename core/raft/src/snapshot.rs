@@ -140,6 +140,7 @@ impl Raft {
             self.stable.send_when_durable(leader, Message { term: self.term, kind });
             return;
         }
+        lictor_base::reached!("a follower receives a snapshot chunk");
         self.pieces.push((leader, piece));
     }
 

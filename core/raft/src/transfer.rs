@@ -132,6 +132,7 @@ impl Raft {
     pub(super) fn handle_timeout_now(&mut self, from: PeerId) {
         let may_lead = self.membership.latest().is_voter(self.id) && !self.is_on_probation();
         if may_lead && self.leader == Some(from) && matches!(self.role, Role::Follower) {
+            lictor_base::reached!("a follower takes over from its leader");
             self.begin_term(true);
         }
     }

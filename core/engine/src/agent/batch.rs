@@ -16,6 +16,7 @@ use crate::peers::link::WriteNote;
 use crate::peers::packet::{Audit, Notes};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
+use crate::rare::Choice;
 use crate::recovery::needed;
 use crate::state::store::kv::Sweeping;
 use crate::state::store::results::Annotation;
@@ -225,7 +226,7 @@ impl Agent {
         self.membership.refresh_view(&mut self.cx);
         self.cx.protocols = Arc::clone(&self.membership.view().protocols);
         let mut view = self.take_view();
-        if self.cx.chooses_rarely(&mut self.rng, 16) {
+        if self.cx.chooses_rarely(&mut self.rng, Choice::HideLease) {
             view = view.without_lease();
         }
         if std::mem::take(&mut self.has_swept) || !view.is_equivalent_to(&self.view) {
@@ -268,7 +269,7 @@ impl Agent {
     /// yet, so an observer that inspects the agent between batches never misses a committed entry.
     fn maybe_sweep(&mut self, published: Index) {
         if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
-            let bytes = if self.cx.chooses_rarely(&mut self.rng, 1024) { 0 } else { LOG_BYTES };
+            let bytes = if self.cx.chooses_rarely(&mut self.rng, Choice::TrimLog) { 0 } else { LOG_BYTES };
             let has_entries = self.raft.trim(published, bytes, self.cx.config.snapshots.kept_bytes);
             let limits = &self.cx.config.limits;
             let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });

@@ -24,6 +24,7 @@ use crate::peers::rpc::{Body, Envelope};
 use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::raft::Annotation;
+use crate::rare::{Choice, Odds};
 use crate::recovery::LOG_MARK;
 use crate::rng::Rng;
 use crate::services::registrations::StateFileChange;
@@ -47,6 +48,7 @@ pub(super) enum Origin {
 pub(super) struct Context {
     pub(super) now: Instant,
     pub(super) config: Arc<Config>,
+    pub(super) rare_odds: Odds,
     /// The file tasks that the driver has not completed yet.
     pub(super) file_tasks: FileTasks,
     /// The checksum of the datacenter's name. Every message carries this checksum.
@@ -67,6 +69,7 @@ impl Context {
         let cluster = wire::cluster_tag(&config.datacenter);
         Self {
             now,
+            rare_odds: Odds::new(config.rare_choices),
             config,
             file_tasks: FileTasks::default(),
             cluster,
@@ -78,10 +81,9 @@ impl Context {
         }
     }
 
-    /// Decides whether to take a code path that is legal but rare. Always returns `false` unless `rare_choices` is
-    /// enabled. Simulations enable that option, and then get `true` with probability `1/n`.
-    pub(super) fn chooses_rarely(&self, rng: &mut Rng, n: u64) -> bool {
-        self.config.rare_choices && rng.one_in(n)
+    /// Decides whether to take a code path that is legal but rare. Only simulations ever get `true`.
+    pub(super) fn chooses_rarely(&self, rng: &mut Rng, choice: Choice) -> bool {
+        self.rare_odds.chooses(choice, rng)
     }
 
     /// Sets the wall-clock time. Ignores a difference of less than one second, which only reflects the delay between

@@ -89,6 +89,7 @@ use crate::io::{Incoming, Input, Outgoing};
 use crate::peers::packet::Header;
 use crate::peers::rpc::Body;
 use crate::raft::{InitialState, Raft, Status};
+use crate::rare::Odds;
 use crate::recovery::{Recovered, bootstrap};
 use crate::rng::Rng;
 use crate::services::exec::Runner;
@@ -266,6 +267,12 @@ impl Agent {
         // tokens and a probation.
         agent.view = Arc::new(agent.take_view());
         agent
+    }
+
+    /// Replaces the odds that [`Config::rare_choices`] has set. Intended for simulations only.
+    pub const fn set_rare_odds(&mut self, odds: Odds) {
+        self.cx.rare_odds = odds;
+        self.raft.set_rare_odds(odds);
     }
 
     /// Handles an input. Any resulting outputs are returned by [`poll`](Self::poll). If `now` is earlier

@@ -17,6 +17,7 @@ use crate::peers::wire::Malformed;
 use crate::raft::{
     Change, ChangeError, Entry, Message, MessageKind, Position, Progress, SnapshotRequest, UnstableEntries,
 };
+use crate::rare::Choice;
 use crate::recovery::needed;
 use crate::state::store::Command;
 
@@ -105,7 +106,7 @@ impl Agent {
         for (leader, piece) in raft.take_pieces() {
             snapshots.receive_piece(cx, &RaftView::of(raft), leader, piece);
         }
-        let is_early = cx.chooses_rarely(&mut self.rng, 512);
+        let is_early = cx.chooses_rarely(&mut self.rng, Choice::EarlySnapshot);
         snapshots.poll(cx, &RaftView::of(raft), &self.store, || raft.snapshot_meta(), is_early);
         while let Some(request) = raft.poll_snapshot(cx.config.snapshots.inflight_pieces) {
             match request {

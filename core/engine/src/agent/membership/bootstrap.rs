@@ -262,6 +262,7 @@ impl Bootstrapper {
                 }
                 self.withdraw(cx);
                 let (number, promised) = (cx.rng.u64(), BTreeSet::from([cx.agent.config.id]));
+                lictor_base::reached!("a server proposes to found a cluster");
                 self.proposal = Some(Proposal { number, configuration, promised });
                 self.send_unanswered(cx.agent, cx.gossip);
                 self.maybe_bootstrap(cx);
@@ -315,6 +316,7 @@ impl Bootstrapper {
         let is_too_old = |server: ServerInfo| proposal.promised.contains(&server.id) && server.protocol < Protocol::V11;
         let log = (self.snapshot.is_some() || !cx.servers().any(is_too_old)).then_some(LogId(proposal.number));
         cx.agent.act(Action::Bootstrap(proposal.configuration, log));
+        lictor_base::reached!("a server founds a cluster");
         self.has_founded = true;
         self.next = None;
     }
@@ -417,6 +419,7 @@ impl Bootstrapper {
     pub(super) fn handle_persisted(&mut self, cx: &mut Context, gossip: &Gossip, number: u64, outcome: JobOutcome) {
         match &mut self.promise {
             Some(promise) if promise.number == number && outcome == JobOutcome::Done => {
+                lictor_base::reached!("a server promises to found a cluster");
                 promise.is_durable = true;
                 self.send_unanswered(cx, gossip);
             }

@@ -13,6 +13,7 @@ use crate::api::{Consistency, Error, Read, ReadMeta, ReadOptions, Request, Respo
 use crate::id::{Index, Ticket};
 use crate::identity::LogOrigin;
 use crate::protocol::Protocol;
+use crate::rare::Choice;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::background::BackgroundTask;
@@ -142,7 +143,8 @@ impl Agent {
         (until, meta): (Instant, ReadMeta),
         has_turn: bool,
     ) -> Option<Batch> {
-        let batch_bytes = if self.cx.chooses_rarely(&mut self.rng, 2) { SMALL_BATCH_BYTES } else { BATCH_BYTES };
+        let batch_bytes =
+            if self.cx.chooses_rarely(&mut self.rng, Choice::SmallBatch) { SMALL_BATCH_BYTES } else { BATCH_BYTES };
         let history_id = self.history_id();
         let (config, store, call) = (&self.cx.config, &self.store, &self.calls.get(ticket)?.call);
         let Request::Changes(request) = &call.request else { return None };

@@ -14,6 +14,7 @@ use crate::peers::packet::Notes;
 use crate::peers::rpc::{Body, ForwardOutcome};
 use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
+use crate::rare::Choice;
 use crate::state::background::Outcome;
 use crate::time::Instant;
 
@@ -26,7 +27,7 @@ impl Agent {
         let Caller::Peer { knows, .. } = to else { return 0 };
         let (reply, size) = resend::fit(reply, knows);
         let takes_chunks = knows.min(self.cx.config.protocol) >= Protocol::V11;
-        let is_rare = takes_chunks && size > 0 && self.cx.chooses_rarely(&mut self.rng, 64);
+        let is_rare = takes_chunks && size > 0 && self.cx.chooses_rarely(&mut self.rng, Choice::ChunkReply);
         let is_long = reply.as_ref().is_ok_and(Response::is_long);
         if !takes_chunks || size <= CHUNK_BYTES && !is_long && !is_rare {
             self.transmit_reply(to, reply, notes, None);

@@ -42,6 +42,7 @@ impl Agent {
             let call = open.call.clone();
             return self.calls.conclude(ticket, Verdict::Final, Err(self.lost_contact(&call)));
         }
+        lictor_base::reached!("an agent asks for the outcome of a forwarded write");
         write.is_settling = true;
         write.datacenter.clone_from(&open.call.datacenter);
         open.leader_deadline = give_up;

@@ -13,6 +13,7 @@ use crate::agent::file_tasks::{Purpose, WhenDurable};
 use crate::api::{Error, Reply, Request, Response, agent, operator};
 use crate::disk::file::FileOp;
 use crate::id::Ticket;
+use crate::rare::Choice;
 use crate::state::store::{StoreChange, StoreQuery};
 
 /// The maximum number of woken calls that one batch evaluates.
@@ -31,7 +32,7 @@ impl Agent {
 
     /// Advances the blocked queries whose result may have changed, up to the per-batch limit.
     pub(in crate::agent) fn advance_woken(&mut self) {
-        if self.cx.chooses_rarely(&mut self.rng, 8)
+        if self.cx.chooses_rarely(&mut self.rng, Choice::SpuriousWake)
             && let Some(ticket) = self.calls.any_blocked(&mut self.rng)
         {
             self.advance(ticket);
