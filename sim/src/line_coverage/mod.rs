@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Number of seeds to run for each scenario
     #[arg(long, default_value_t = 40)]
     seeds: u64,
-    /// Run only these scenarios. The other scenarios reuse their last profiles
+    /// Run only these scenarios. The other scenarios reuse their last profiles, if they have any
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
     /// Measure only runs of whole clusters, without the scenarios that run component tests
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     let profiler = profile::Profiler::build(&root, folder(&root), args.llvm.clone())?;
     profiler.run_all(selected.collect(), args.seeds)?;
     let mut all = Lines::default();
-    for scenario in measured() {
+    for scenario in measured().filter(|name| profile_path(&root, name).exists()) {
         all.add(&read_profile(&root, scenario)?);
     }
     let read = |name: &str| {
@@ -70,8 +70,12 @@ pub(crate) fn by_scenario(root: &Path) -> Result<Vec<(&'static str, Lines)>, Str
     scenarios().map(|name| Ok((name, read_profile(root, name)?))).collect()
 }
 
+fn profile_path(root: &Path, scenario: &str) -> PathBuf {
+    folder(root).join(format!("{scenario}.lcov"))
+}
+
 fn read_profile(root: &Path, scenario: &str) -> Result<Lines, String> {
-    let path = folder(root).join(format!("{scenario}.lcov"));
+    let path = profile_path(root, scenario);
     let text = std::fs::read_to_string(&path)
         .map_err(|why| format!("cannot read {}: {why}; run `lictor-sim coverage` first", path.display()))?;
     Ok(Lines::parse(&text, root))
