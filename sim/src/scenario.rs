@@ -7,6 +7,7 @@ use std::str::FromStr;
 mod defaults;
 mod for_guests;
 mod mixed;
+mod pairs;
 mod preset;
 mod table;
 
@@ -58,6 +59,10 @@ impl Scenario {
 /// control is enabled for every seed.
 const ACCESS_CONTROL_IN: u64 = 4;
 
+fn draws_access_control(seed: u64) -> bool {
+    stream(seed, Stream::Workload(WITH_ACCESS_CONTROL, 0)).one_in(ACCESS_CONTROL_IN)
+}
+
 /// The name of the default scenario.
 pub const DEFAULT: &str = "kv";
 
@@ -89,8 +94,7 @@ impl ScenarioName {
     /// Returns the variant of the scenario to run for `seed`. One seed in four enables access control.
     #[must_use]
     pub fn for_seed(self, seed: u64) -> Self {
-        let is_drawn = stream(seed, Stream::Workload(WITH_ACCESS_CONTROL, 0)).one_in(ACCESS_CONTROL_IN);
-        self.with_access_control().ok().filter(|_| is_drawn).unwrap_or(self)
+        self.with_access_control().ok().filter(|_| draws_access_control(seed)).unwrap_or(self)
     }
 
     pub(crate) const fn forces_access_control(self) -> bool {
@@ -154,9 +158,8 @@ impl Plan {
 
     /// Generates the plan of the first datacenter. That plan contains the plans of any other datacenters.
     fn draw_datacenters(seed: u64, name: ScenarioName, size: Size) -> Self {
-        let features =
-            mixed::Features::draw(&mut stream(seed, Stream::Workload(mixed::NAME, 0)), name.forces_access_control);
-        let preset = &if name.name == mixed::NAME { features.preset() } else { name.scenario().preset };
+        let features = (name.name == mixed::NAME).then(|| mixed::Features::draw(seed, name.forces_access_control));
+        let preset = &features.as_ref().map_or(name.scenario().preset, mixed::Features::preset);
         let mut plan = Self::draw_one(seed, name, preset, size);
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
         let datacenters = *rng.pick(preset.datacenters) as usize;
@@ -231,14 +234,14 @@ impl Plan {
             keys: rng.between(1, KEYS.len() as u64) as usize,
             fault_ms,
             // The cluster needs part of the liveness phase to recover before progress can be required.
-            liveness_ms: 2_000 + 15 * election_ms + rng.between(2_000, 6_000),
+            liveness_ms: 2_000 + 15 * election_ms + if preset.is_storm { 0 } else { rng.between(2_000, 6_000) },
             snapshots: is_small.then(|| draw_snapshots(rng, preset.piece_bytes)),
             // With an operator, the agents do not discover each other, so there is no gossip pool.
             pool: (!is_operated).then(|| draw_pool(rng, preset, size.services)),
             limits: is_small.then(|| draw_limits(rng, seed, preset.piece_bytes)),
             workloads: kinds.map(|kind| (kind.key.to_owned(), (kind.draw)(rng, cluster))).collect(),
             rare_choices: false,
-            faults: fault::draw(rng, frame),
+            faults: if preset.is_storm { fault::storm::draw(rng, frame, None) } else { fault::draw(rng, frame) },
             datacenter: None,
             wan: None,
         };
@@ -257,10 +260,15 @@ impl Plan {
         if is_pooled && client_agents > 0 {
             fault::add_replacement(&mut rng, frame, &mut plan.faults);
         }
-        if preset.has_mistakes {
-            fault::mistakes::add(&mut rng, frame, &mut plan);
-        } else if name.name == mixed::NAME {
-            fault::connections::add(&mut rng, frame, &mut plan);
+        match (preset.has_mistakes, preset.is_storm) {
+            (true, true) => fault::storm::begin_with_mistake(&mut rng, frame, &mut plan),
+            (true, false) => fault::mistakes::add(&mut rng, frame, &mut plan),
+            (false, true) if preset.datacenters == [1] => fault::storm::add_renumbering(&mut rng, frame, &mut plan),
+            (false, false) if name.name == mixed::NAME => fault::connections::add(&mut rng, frame, &mut plan),
+            (false, _) => {}
+        }
+        if name.name == mixed::NAME {
+            fault::rare_choices::add(&mut rng, &mut plan.faults);
         }
         if plan.has(bootstrap::KIND.key) {
             fault::add_founding_crashes(&mut rng, &mut plan.faults);

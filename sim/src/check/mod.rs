@@ -33,6 +33,8 @@ pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
 pub(crate) mod paging;
+pub(crate) mod power_cuts;
+pub(crate) mod promises;
 pub(crate) mod propagation;
 pub(crate) mod relay;
 pub(crate) mod replies;
@@ -55,6 +57,8 @@ use crate::plan::Plan;
 pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
+        Box::new(power_cuts::PowerCuts::new(plan)),
+        Box::new(promises::Promises::default()),
         Box::new(session_log::SessionLog),
         Box::new(locks::Locks::default()),
         Box::new(elections::Elections),

@@ -1,7 +1,6 @@
 //! Checks the servers' stores and logs:
 //!
 //! - Each store matches the reference model, also after a restart, a snapshot or a restore.
-//! - A power loss at any time would preserve all data that the server relies on.
 //! - At the end of a run, all servers have the same log and store.
 
 use std::collections::BTreeMap;
@@ -11,34 +10,26 @@ use lictor_core::agent::Agent;
 use lictor_core::api::kv::Request;
 use lictor_core::api::{Call, Consistency, ReadOptions};
 use lictor_core::id::Index;
-use lictor_core::raft::{Message, MessageKind};
-use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, snapshot};
 use crate::event_log::name;
 use crate::kernel::World;
 use crate::kernel::history::{Outcome, describe_outcome, entries_of};
-use crate::kernel::host::{persisted, recover};
 use crate::{require, violation};
 
 /// The smallest number of entries between two routine comparisons of a store with the model.
 const SAMPLED_EVERY: u64 = 50;
 
-/// Number of compactions between two disk checks. Reading a whole disk is too slow to do every time.
-const DISK_CHECKED_EVERY: u64 = 4;
-
 /// How often the stores are compared while no new log entries arrive. A store can still change during that time,
 /// because it finishes applying large changes in the background.
 const COMPARED_EVERY: Duration = Duration::from_secs(2);
 
-/// A checker that compares stores with the model and verifies the durability of the data on disk.
+/// A checker that compares stores with the model.
 #[derive(Debug, Default)]
 pub(crate) struct Stores {
-    /// The total number of installed snapshots, as of the previous step. `compactions` counts log compactions in the
-    /// same way.
+    /// The total number of installed snapshots, as of the previous step.
     installs: u64,
-    compactions: u64,
     /// The index of the last restore that each host had applied at its previous step.
     restored_at: BTreeMap<usize, Index>,
     /// The index at which the next store is compared with the model.
@@ -53,9 +44,8 @@ impl Checker for Stores {
     }
 
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        let (installs, compactions) = (world.record.raft.installs, world.record.raft.compactions);
+        let installs = world.record.raft.installs;
         let has_installed = std::mem::replace(&mut self.installs, installs) != installs;
-        let has_compacted = std::mem::replace(&mut self.compactions, compactions) != compactions;
         if let Some(store) = world.agent(host).map(Agent::store) {
             let restored_at = store.restored_at();
             let has_restored =
@@ -67,21 +57,7 @@ impl Checker for Stores {
                 check_store(world, host)?;
             }
         }
-        if has_installed || has_compacted && compactions.is_multiple_of(DISK_CHECKED_EVERY) {
-            check_disk(world, host)?;
-        }
         Ok(())
-    }
-
-    /// Checks that a server persists its vote before sending it. Random crashes alone would rarely expose this bug,
-    /// because the server's next write persists the vote anyway.
-    fn handle_message(&mut self, world: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
-        match envelope.body {
-            Body::Raft(Message { kind: MessageKind::VoteReply { granted: true }, .. }) => {
-                check_disk(world, world.host_of[server])
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Checks that all servers have the same log and the same store, and that the store equals the model.
@@ -158,22 +134,4 @@ pub(crate) fn check_store(world: &World, host: usize) -> CheckOutcome {
             agent.store().index()
         )
     })
-}
-
-/// Checks that a power loss at this moment would not lose data that the server relies on.
-fn check_disk(world: &World, host: usize) -> CheckOutcome {
-    let target = &world.hosts[host];
-    if target.disk.is_lying() {
-        return Ok(());
-    }
-    let left = recover(&mut target.disk.durable());
-    let left = left.map_err(|why| {
-        violation!(
-            "store/recoverable",
-            [Server(target.server), Disk],
-            "if {} lost power now, it would refuse to start: {why}",
-            name(target.server)
-        )
-    })?;
-    world.record.raft.check_power_loss(target.server, &persisted(&left))
 }

@@ -17,7 +17,7 @@ use super::Cluster;
 use crate::check::keys::Keys;
 use crate::check::linear::{self, Finding};
 use crate::check::{
-    history, invariants, leases, needless_failures, replies, session_log, session_queries, stores, wakes,
+    history, invariants, leases, needless_failures, power_cuts, replies, session_log, session_queries, stores, wakes,
 };
 use crate::kernel::history::{Op, OpId, Outcome, read_options, value_of};
 use crate::kernel::plan::Plan;
@@ -32,6 +32,7 @@ const SEARCH_LIMIT: usize = 500;
 pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
+        Box::new(power_cuts::PowerCuts::new(plan)),
         Box::new(session_log::SessionLog),
         Box::new(leases::Leases::default()),
         Box::new(Keys::new(plan)),

@@ -1,23 +1,19 @@
 //! Faults that are triggered by an agent's actions. A fault often does the most harm within a window of a few
 //! microseconds. Randomly timed faults rarely hit that window, so these faults wait for it.
 
-use std::sync::Arc;
-
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use super::machines::{Crash, Pause, PowerCut};
-use super::network::{Cut, Partition};
-use super::{Common, Fault, Frame, ScheduledFault, Target, fault, of_kind};
+use super::ambushes::Ambush;
+use super::{Common, Fault, Frame, ScheduledFault, fault, of_kind};
 use crate::kernel::CheckOutcome;
 use crate::kernel::World;
-use crate::kernel::aims::Aim;
 pub use crate::kernel::aims::Moment;
+use crate::kernel::aims::Trigger;
 use crate::kernel::rng::RngExt as _;
 
 /// All available triggers.
-const MOMENTS: [Moment; 7] = [
+pub(super) const MOMENTS: [Moment; 7] = [
     Moment::Campaigns,
     Moment::Leads,
     Moment::Writes,
@@ -68,17 +64,6 @@ impl Aimed {
             ms: down_ms,
         }
     }
-
-    /// Returns the fault to inject when `host` fires the trigger.
-    fn blow_on(&self, host: usize) -> Arc<dyn Fault> {
-        let (target, ms) = (if self.hits_leader { Target::Leader } else { Target::Host(host) }, self.ms);
-        match self.blow {
-            Blow::Crash => Arc::new(Crash { target, down_ms: ms }),
-            Blow::PowerCut => Arc::new(PowerCut { target, down_ms: ms }),
-            Blow::Pause => Arc::new(Pause { target, ms }),
-            Blow::Isolation => Arc::new(Partition { cut: Cut::Alone(target), ms }),
-        }
-    }
 }
 
 /// Adds crashes that wait for the steps in which servers found a cluster from a snapshot.
@@ -99,8 +84,9 @@ impl Fault for Aimed {
     of_kind!();
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let (aimed, after) = (self.clone(), Duration::from_micros(self.after_us));
-        world.aims.push(Aim { moment: self.moment, after, blow_on: Box::new(move |host| aimed.blow_on(host)) });
+        let Self { moment, blow, hits_leader, after_us, ms } = *self;
+        Ambush { moment: Trigger::Action(moment), blow: blow.into(), hits_leader, after_us, times: 1, ms }
+            .arm(world, None);
         Ok(())
     }
 }

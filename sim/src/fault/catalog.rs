@@ -5,9 +5,10 @@ use std::fmt::Write as _;
 
 use super::{Field, Kind, Needs, kinds};
 use crate::event_log::text::wrap;
+use crate::kernel::aims::Trigger;
 
 /// The possible values of each enum-typed field, with their meanings. A test checks this table against the types.
-const CHOICES: [(&str, &[(&str, &str)]); 8] = [
+const CHOICES: [(&str, &[(&str, &str)]); 12] = [
     (
         "Target",
         &[
@@ -78,7 +79,90 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
             (r#""isolation""#, "the host is isolated from all other hosts"),
         ],
     ),
+    (
+        "Strike",
+        &[
+            (r#""crash""#, "the agent process crashes"),
+            (r#""power_cut""#, "the host loses power"),
+            (r#""power_loss""#, "all hosts lose power"),
+            (r#""pause""#, "the host is paused"),
+            (r#""stall""#, "the agent's state machine stalls"),
+            (r#""isolation""#, "the host is isolated from all other hosts"),
+            (r#""mute""#, "all messages from the host are blocked"),
+            (r#""deaf""#, "all messages to the host are blocked"),
+            (r#""backlog""#, "the host's messages arrive when the fault ends"),
+            (r#""slow_disk""#, "the host's syncs take 1,000 times as long"),
+            (r#""slow_jobs""#, "the host's file tasks take 1,000 times as long"),
+            (r#""full_disk""#, "the host's disk is full"),
+            (r#""handover""#, "the operator makes the host the leader"),
+        ],
+    ),
+    (
+        "MessageType",
+        &[
+            (r#""pre_vote""#, "the question whether a server would vote for a candidate"),
+            (r#""pre_vote_reply""#, "the answer to a pre-vote"),
+            (r#""vote""#, "a request for a vote"),
+            (r#""vote_reply""#, "a granted or denied vote"),
+            (r#""append""#, "log entries from the leader"),
+            (r#""appended""#, "the acknowledgement of log entries or of a snapshot"),
+            (r#""rejected""#, "the rejection of entries that do not follow the receiver's log"),
+            (r#""heartbeat""#, "the leader's heartbeat"),
+            (r#""heartbeat_reply""#, "the answer to a heartbeat"),
+            (r#""snapshot_chunk""#, "a part of the leader's snapshot"),
+            (r#""snapshot_chunk_reply""#, "the acknowledgement of snapshot chunks"),
+            (r#""timeout_now""#, "the leader's request to take over"),
+            (r#""forward""#, "a forwarded call"),
+            (r#""forward_reply""#, "the reply to a forwarded call, or a chunk of it"),
+            (r#""cancel_forward""#, "the cancellation of a forwarded call"),
+            (r#""leader_query""#, "a query for the leader, a probe, or a request for the chunks of a reply"),
+            (r#""leader_reply""#, "the answer to a query or a probe"),
+            (r#""bootstrap""#, "a message between the founders of a cluster"),
+            (r#""address""#, "a report of a server's address"),
+            (r#""no_space""#, "a follower's report of its full disk"),
+            (r#""exec""#, "the output of a remote command"),
+            (r#""gossip""#, "a packet or stream of the LAN pool"),
+        ],
+    ),
+    (
+        "Treatment",
+        &[
+            (r#""drop""#, "the message is lost"),
+            (r#""hold""#, "the message arrives late"),
+            (r#""repeat""#, "the message arrives on time, and again later"),
+        ],
+    ),
+    (
+        "Choice",
+        &[
+            (r#""deny_pre_vote""#, "a voter denies a pre-vote that it could grant"),
+            (r#""single_entry""#, "a leader sends one entry per message"),
+            (r#""early_heartbeat""#, "a leader sends its heartbeats early"),
+            (r#""early_snapshot""#, "a server takes a snapshot early"),
+            (r#""trim_log""#, "a server evicts all applied entries from memory"),
+            (r#""hide_lease""#, "a read skips the leader's fast path"),
+            (r#""spurious_wake""#, "a server evaluates a blocked query although nothing has changed"),
+            (r#""small_batch""#, "a change stream gets small batches"),
+            (r#""chunk_reply""#, "a small reply travels in chunks"),
+        ],
+    ),
 ];
+
+/// Returns the possible values of each enum-typed field, including the types that extend one of [`CHOICES`].
+fn choices() -> Vec<(&'static str, Vec<(String, &'static str)>)> {
+    let owned = |values: &[(&str, &'static str)]| -> Vec<_> {
+        values.iter().map(|(value, meaning)| ((*value).to_owned(), *meaning)).collect()
+    };
+    let listed = |name| CHOICES.iter().filter(move |(other, _)| *other == name).flat_map(|(_, values)| owned(values));
+    let start = (r#""starts""#.to_owned(), "an agent has started");
+    let branches = Trigger::branches().iter().map(|name| (format!("\"{name}\""), "an agent takes this branch"));
+    let all_hosts = ("null".to_owned(), "all hosts");
+
+    let mut choices: Vec<_> = CHOICES.iter().map(|(name, values)| (*name, owned(values))).collect();
+    choices.push(("Scope", listed("Target").chain([all_hosts]).collect()));
+    choices.push(("Trigger", listed("Moment").chain([start]).chain(branches).collect()));
+    choices
+}
 
 const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run. The plan lists its faults under
 `troubles`. Each entry gives a fault's start time in milliseconds, its type and its fields:
@@ -122,7 +206,7 @@ pub fn text() -> String {
             let _ = writeln!(text, "    {setting:<26} {}{choice}", sentences(field.about));
         }
     }
-    for (name, choices) in CHOICES {
+    for (name, choices) in choices() {
         let _ = writeln!(text, "\n{name} is one of:");
         for (value, meaning) in choices {
             let _ = writeln!(text, "    {value:<26} {meaning}");
@@ -148,7 +232,7 @@ pub fn markdown() -> String {
         let fields: Vec<String> = kind.fields.iter().map(field).collect();
         let _ = writeln!(page, "| `{}` | {} | {} |", kind.key, about(kind), fields.join("<br>"));
     }
-    for (name, choices) in CHOICES {
+    for (name, choices) in choices() {
         let _ = writeln!(page, "\n## {name}\n\n| value | meaning |\n|---|---|");
         for (value, meaning) in choices {
             let _ = writeln!(page, "| `{value}` | {meaning} |");
@@ -158,7 +242,7 @@ pub fn markdown() -> String {
 }
 
 fn has_choices(field: &Field) -> bool {
-    CHOICES.iter().any(|(name, _)| *name == field.of_type)
+    choices().iter().any(|(name, _)| *name == field.of_type)
 }
 
 fn about(kind: &Kind) -> String {
@@ -203,9 +287,9 @@ mod tests {
         for (kind, field) in kinds().flat_map(|kind| kind.fields.iter().map(move |field| (kind, field))) {
             let why = read(kind.key, &json!({ field.key: "?" })).unwrap_err();
             let variants = why.split_once("unknown variant `?`").map_or(0, |(_, all)| all.matches('`').count() / 2);
-            let choices = CHOICES.iter().find(|(name, _)| *name == field.of_type).map_or(&[][..], |(_, all)| all);
-            assert_eq!(choices.len(), variants, "{why}");
-            for (value, _) in choices {
+            let choices = choices().into_iter().find(|(name, _)| *name == field.of_type).unwrap_or_default().1;
+            assert_eq!(choices.iter().filter(|(value, _)| value != "null").count(), variants, "{why}");
+            for (value, _) in &choices {
                 let value: Value = serde_json::from_str(value).unwrap();
                 assert_eq!(read(kind.key, &json!({ field.key: value })).unwrap()[field.key], value);
             }

@@ -177,7 +177,7 @@ pub(super) fn draw_common(rng: &mut Rng, frame: Frame) -> Common {
     Common { target, ms, down_ms }
 }
 
-fn draw_weighted(rng: &mut Rng, weights: &[u64]) -> usize {
+pub(super) fn draw_weighted(rng: &mut Rng, weights: &[u64]) -> usize {
     let mut left = rng.below(weights.iter().sum());
     let mut kind = 0;
     while left >= weights[kind] {

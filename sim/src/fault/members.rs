@@ -75,7 +75,7 @@ fault! {
     /// All hosts get new addresses at once. The servers can no longer find each other, so the operator lists the new
     /// addresses in each server's recovery file, `raft/peers.json`. Skipped unless all servers agree on the raft
     /// configuration.
-    Renumber("renumber", "renumbering", Recovery) {
+    Renumber("renumber", "renumbering", Members) {
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,
     }

@@ -5,6 +5,7 @@
 //! plan's JSON. You can also schedule custom faults.
 
 pub mod aimed;
+mod ambushes;
 pub mod catalog;
 pub(crate) mod connections;
 pub mod disks;
@@ -12,11 +13,14 @@ mod draw;
 pub mod impostors;
 pub mod machines;
 pub mod members;
+mod messages;
 pub(crate) mod mistakes;
 pub mod network;
 pub mod newcomers;
+pub(crate) mod rare_choices;
 pub mod replacement;
 pub mod routine;
+pub(crate) mod storm;
 pub mod strangers;
 
 use std::fmt;
@@ -197,7 +201,14 @@ pub(crate) use of_kind;
 
 /// Returns all fault types that can be generated from a seed and read from a plan.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS)
+    let aimed = [
+        &ambushes::Ambush::KIND,
+        &ambushes::Relapse::KIND,
+        &ambushes::Handover::KIND,
+        &messages::Intercept::KIND,
+        &rare_choices::RareChoice::KIND,
+    ];
+    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed)
 }
 
 /// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.
@@ -297,7 +308,7 @@ impl Kind {
     /// Returns whether faults of this type are generated separately from the main schedule.
     fn is_generated_separately(&self) -> bool {
         matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
-            || self.key == replacement::Replacement::KIND.key
+            || [replacement::Replacement::KIND.key, members::Renumber::KIND.key].contains(&self.key)
             || self.is_routine()
             || mistakes::KINDS.iter().any(|kind| kind.key == self.key)
     }

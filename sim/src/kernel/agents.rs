@@ -12,9 +12,10 @@ use lictor_core::rpc::{Body, SentCall};
 use lictor_core::time::Instant;
 use lictor_core::wire::{self, Content, HEADER_BYTES, Malformed};
 
-use super::aims::Moment;
+use super::aims::{Moment, Trigger};
 use super::fault::IMPOSTOR;
 use super::host::{Host, host_at, host_named};
+use super::messages::MessageType;
 use super::remote::datacenter_at;
 use super::trace::Mark;
 use super::workload::CheckRunEvent;
@@ -139,9 +140,9 @@ impl World {
                 _ => {}
             }
         }
+        self.each_checker(|checker, world| checker.handle_inputs(world, host, &inputs))?;
         let target = &mut self.hosts[host];
         let local = target.clock.local(self.now);
-        let agent = target.agent.as_mut().expect("a host that processes an event should have a running agent");
         if inputs.is_empty() {
             let (at, count) = target.idle_steps;
             target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
@@ -152,16 +153,20 @@ impl World {
                 "{} is in a busy loop: it keeps requesting an immediate timeout",
                 name(host)
             );
-            agent.handle_input(local, Input::Timeout);
+            inputs.push(Input::Timeout.into());
         }
-        // Any input also makes the agent handle its due timeouts.
-        inputs.drain(..).for_each(|input| agent.handle(local, input));
+        let mut output = self.watch_marks(host, |target| {
+            let agent = target.agent.as_mut().expect("a host that processes an event should have a running agent");
+            // Any input also makes the agent handle its due timeouts.
+            inputs.drain(..).for_each(|input| agent.handle(local, input));
+            // The first output closes the batch.
+            agent.poll()
+        });
         if !rest {
             // Reuse the allocation for the next step.
-            target.inbox = inputs;
+            self.hosts[host].inbox = inputs;
         }
-        // The first output closes the batch. The checkers run before any output takes effect.
-        let mut output = agent.poll();
+        // The checkers run before any output takes effect.
         self.observe(host)?;
         while let Some(next) = output {
             match next {
@@ -171,11 +176,6 @@ impl World {
                     if self.directed.is_some() {
                         self.intercept(host, Output::Message { to, envelope: packet.envelope().clone() })?;
                     }
-                    if !self.aims.is_empty()
-                        && let Some(moment) = Moment::of(&Output::Message { to, envelope: packet.envelope().clone() })
-                    {
-                        self.strike_at(host, moment);
-                    }
                     if datacenter_at(to).is_some() {
                         self.send_remote_message(host, to, &packet);
                     } else {
@@ -184,7 +184,7 @@ impl World {
                 }
                 _ => {}
             }
-            output = self.hosts[host].agent.as_mut().and_then(lictor_core::agent::Agent::poll);
+            output = self.watch_marks(host, |target| target.agent.as_mut().and_then(Agent::poll));
             // Performing the outputs of one batch may have started another batch.
             if output.is_some() {
                 self.observe(host)?;
@@ -235,7 +235,7 @@ impl World {
         if !self.aims.is_empty()
             && let Some(moment) = Moment::of(&output)
         {
-            self.strike_at(host, moment);
+            self.strike_at(host, Trigger::Action(moment));
         }
         match output {
             Output::Reply { id, reply } => {
@@ -303,7 +303,7 @@ impl World {
         let server = self.hosts[from].server;
         assert_eq!(envelope.from, self.hosts[from].config.id, "an agent should send messages under its own ID");
         let there = self.host_with(to, |host| Some(host.address()));
-        self.outgoing_frame = wire::encode_packet(packet);
+        self.outgoing_frame = self.watch_marks(from, |_| wire::encode_packet(packet));
         self.note_held_query(envelope);
         let checked = self.record.raft.sent(server, envelope);
         checked
@@ -354,6 +354,7 @@ impl World {
             return Ok(());
         }
         let fate = self.net.send_frame(self.now, from, to, frame.len());
+        let fate = self.net.filter(MessageType::from_body(&envelope.body), from, to, fate);
         if let Body::Raft(message) = &envelope.body {
             self.stats.count_message(&message.kind);
         }

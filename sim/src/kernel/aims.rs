@@ -1,15 +1,18 @@
 //! Faults that wait until an agent performs a particular action, such as winning an election.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use lictor_core::io::{Notice, Output, SnapshotEvent};
 use lictor_core::raft::Event;
+use lictor_core::reach;
 use lictor_core::time::Duration;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::de::value::StrDeserializer;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::World;
-use super::fault::Fault;
+use super::host::Host;
+use super::{CheckOutcome, Phase, World};
 use crate::event_log::name;
 
 /// An agent action that can trigger a fault.
@@ -61,33 +64,104 @@ impl Moment {
     }
 }
 
+/// An event that a fault can wait for. A plan names it with a string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// An agent starts.
+    Start,
+    Action(Moment),
+    /// An agent takes the branch that has this [coverage mark](reach).
+    Mark(&'static str),
+}
+
+impl Trigger {
+    const START: &str = "starts";
+
+    /// Returns the names of the marked branches, without the marks of encodings and of component tests.
+    pub(crate) fn branches() -> &'static [&'static str] {
+        static BRANCHES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+            reach::marks().into_keys().filter(|name| !name.contains("::") && !name.starts_with("component")).collect()
+        });
+        &BRANCHES
+    }
+}
+
+impl Serialize for Trigger {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Start => Self::START.serialize(serializer),
+            Self::Action(moment) => moment.serialize(serializer),
+            Self::Mark(name) => name.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Trigger {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        if text == Self::START {
+            return Ok(Self::Start);
+        }
+        if let Some(name) = reach::marks().into_keys().find(|name| *name == text) {
+            return Ok(Self::Mark(name));
+        }
+        Moment::deserialize(StrDeserializer::<D::Error>::new(&text)).map(Self::Action).map_err(|why| {
+            // Extend serde's list of the expected values.
+            let others = [Self::START].iter().chain(Self::branches()).map(|name| format!(", `{name}`"));
+            D::Error::custom(format!("{why}{}", others.collect::<String>()))
+        })
+    }
+}
+
+/// Injects a fault. The second argument is the host whose agent fired the trigger.
+type Strike = Box<dyn FnOnce(&mut World, usize) -> CheckOutcome + Send>;
+
 /// A fault that is waiting for its trigger.
 pub(crate) struct Aim {
-    pub(crate) moment: Moment,
+    pub(crate) trigger: Trigger,
+    /// The only host that can fire the trigger, or `None` for all hosts.
+    pub(crate) host: Option<usize>,
     /// Delay between the trigger and the fault.
     pub(crate) after: Duration,
-    /// Builds the fault. The argument is the host whose agent fired the trigger.
-    pub(crate) blow_on: Box<dyn FnOnce(usize) -> Arc<dyn Fault> + Send>,
+    pub(crate) strike: Strike,
 }
 
 impl fmt::Debug for Aim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Aim").field("moment", &self.moment).field("after", &self.after).finish_non_exhaustive()
+        f.debug_struct("Aim").field("trigger", &self.trigger).field("after", &self.after).finish_non_exhaustive()
     }
 }
 
 impl World {
-    /// Schedules the faults that `moment` triggers.
-    pub(super) fn strike_at(&mut self, host: usize, moment: Moment) {
-        while let Some(place) = self.aims.iter().position(|aimed| aimed.moment == moment) {
-            let aimed = self.aims.swap_remove(place);
+    /// Runs the code of a host's agent, and schedules the faults that wait for a branch that the code takes.
+    pub(super) fn watch_marks<T>(&mut self, host: usize, work: impl FnOnce(&mut Host) -> T) -> T {
+        if !self.aims.iter().any(|aim| matches!(aim.trigger, Trigger::Mark(_))) {
+            return work(&mut self.hosts[host]);
+        }
+        let (result, marks) = reach::observe(|| work(&mut self.hosts[host]));
+        marks.into_iter().for_each(|mark| self.strike_at(host, Trigger::Mark(mark)));
+        result
+    }
+
+    /// Schedules the faults that wait for `trigger`.
+    pub(super) fn strike_at(&mut self, host: usize, trigger: Trigger) {
+        let waits = |aim: &Aim| aim.trigger == trigger && aim.host.is_none_or(|only| only == host);
+        while let Some(place) = self.aims.iter().position(waits) {
+            let Aim { after, strike, .. } = self.aims.swap_remove(place);
             *self.stats.faults.entry("aimed strike triggered").or_default() += 1;
-            let blow = (aimed.blow_on)(host);
-            self.schedule(
-                aimed.after,
-                format!("the `aimed` fault is triggered because {} {}", name(host), moment.describe()),
-                move |world| blow.begin(world),
-            );
+
+            let cause = match trigger {
+                Trigger::Start => format!("{} has started", name(host)),
+                Trigger::Action(moment) => format!("{} {}", name(host), moment.describe()),
+                Trigger::Mark(mark) => format!("{} has reached the branch \"{mark}\"", name(host)),
+            };
+            self.schedule(after, format!("an aimed fault is triggered because {cause}"), move |world| {
+                if world.phase != Phase::Faults {
+                    return Ok(());
+                }
+                world.disturb_by_fault(None);
+                strike(world, host)
+            });
         }
     }
 }

@@ -40,7 +40,7 @@ impl World {
         }
     }
 
-    /// Records that the fault `name` has started. Pass `None` to record that all faults have ended.
+    /// Records that the fault `name` has started. Pass `None` for an aimed fault, and when all faults end.
     pub(super) fn disturb_by_fault(&mut self, name: Option<&'static str>) {
         let is_sole = self.is_calm_since(self.now);
         self.disturbances.sole_fault = name.filter(|_| is_sole).map(|name| (name, self.now));

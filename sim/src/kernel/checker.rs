@@ -3,7 +3,7 @@
 use std::fmt;
 
 use lictor_core::id::CallId;
-use lictor_core::io::Notice;
+use lictor_core::io::{Incoming, Notice};
 use lictor_core::rpc::Envelope;
 use lictor_core::time::Duration;
 
@@ -26,6 +26,11 @@ pub trait Checker: fmt::Debug + Send {
     /// # Errors
     /// Like all checker methods, returns a description of the violation if it finds one.
     fn handle_start(&mut self, _world: &mut World, _host: usize) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Inspects the inputs that an agent is about to handle in one step.
+    fn handle_inputs(&mut self, _world: &mut World, _host: usize, _inputs: &[Incoming]) -> CheckOutcome {
         Ok(())
     }
 

@@ -32,8 +32,8 @@ use lictor_core::io::{FileName, FileOp, Job, Write};
 use lictor_core::rng::Rng;
 
 pub(crate) use damage::{BitFlip, Damage, LostFile, ZeroedEnd};
-pub(crate) use file::Survival;
 use file::{Change, File};
+pub(crate) use file::{SECTOR, Survival};
 
 /// A host's simulated disk.
 #[derive(Clone, Debug, Default)]
@@ -259,7 +259,13 @@ impl Disk {
         self.files.get_mut(name).filter(|file| !file.is_removed()).map(File::read)
     }
 
-    fn used(&self) -> u64 {
+    /// Returns whether a log write or a file task is in progress.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.active.is_empty() || self.is_at_job
+    }
+
+    /// Returns the total length of the files.
+    pub(crate) fn used(&self) -> u64 {
         self.files.values().filter(|file| !file.is_removed()).map(File::length).sum()
     }
 

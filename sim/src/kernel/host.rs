@@ -19,7 +19,7 @@ use lictor_core::time::{Duration, Instant};
 use lictor_core::wal;
 
 use super::clock::Clock;
-use super::disk::Disk;
+use super::disk::{Disk, SECTOR};
 use super::fault::Return;
 use super::log_marks::LogMarks;
 use super::oracle::raft::mirror::Persisted;
@@ -288,6 +288,18 @@ impl Host {
     /// Returns whether the byte at offset `at` of `file` belongs to a log write.
     pub(crate) fn has_written(&self, file: &str, at: u64) -> bool {
         self.writes.iter().any(|write| write.covers(file, at))
+    }
+
+    /// Picks a random byte of the log write `seq`, and returns its file and offset. Returns `None` if the write has a
+    /// sector of zeros, because recovery cannot tell damage to such a write from a power loss.
+    pub(crate) fn pick_byte_of_write(&self, seq: WriteSeq, rng: &mut Rng) -> Option<(&str, u64)> {
+        let mut parts =
+            self.writes.iter().rev().skip_while(|write| write.seq != seq).take_while(|write| write.seq == seq);
+        let (write, length) =
+            parts.find_map(|write| Some((write, write.bytes.iter().rposition(|byte| *byte != 0)? + 1)))?;
+        let has_zero_sector =
+            write.bytes[..length].split(|byte| *byte != 0).any(|zeros| zeros.len() >= SECTOR as usize);
+        (!has_zero_sector).then(|| (write.file.as_str(), write.offset + rng.below(length as u64)))
     }
 
     /// Returns whether the server has evidence that the byte at offset `at` of `file` was once durable. Either of these

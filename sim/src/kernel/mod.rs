@@ -24,6 +24,7 @@ mod holders;
 pub(crate) mod host;
 mod log_marks;
 mod lost_ends;
+pub(crate) mod messages;
 mod mistakes;
 mod neighbor;
 pub(crate) mod net;
@@ -32,6 +33,7 @@ mod packets;
 mod phases;
 pub mod plan;
 mod power;
+mod rare_choices;
 pub(crate) mod record;
 mod recorder;
 pub(crate) mod remote;
@@ -51,6 +53,7 @@ use lictor_core::config::Config;
 use lictor_core::id::CallId;
 use lictor_core::io::FileName;
 use lictor_core::protocol::Protocol;
+use lictor_core::rare::Choice;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::SentCall;
 use lictor_core::time::{Duration, Instant};
@@ -189,6 +192,8 @@ pub struct World {
     reached_after: BTreeMap<usize, Duration>,
     /// Faults that are waiting for their trigger.
     pub(crate) aims: Vec<Aim>,
+    /// The rare choices that faults have enabled, with their odds.
+    choices: Vec<(Choice, u16)>,
     /// Whether an operator manages the membership instead of the agents.
     pub(crate) is_operated: bool,
     /// Whether the cluster started with agents of an earlier release.
@@ -247,6 +252,7 @@ impl World {
             checkers: checkers.into_iter().map(Some).collect(),
             reached_after: BTreeMap::new(),
             aims: Vec::new(),
+            choices: Vec::new(),
             is_operated: false,
             had_old_build: false,
             removing: BTreeMap::new(),

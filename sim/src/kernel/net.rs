@@ -6,6 +6,7 @@ use bytes::Bytes;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
+use super::messages::{Filter, MessageType, Treatment};
 use super::plan::NetworkPlan;
 use super::rng::RngExt as _;
 
@@ -29,6 +30,9 @@ pub(crate) struct Net {
     /// The hosts with limited inbound bandwidth. Each entry holds the rate in bytes per second, and the time at which
     /// the last queued frame finishes transmitting.
     throttled: BTreeMap<usize, (u64, Instant)>,
+    filters: Vec<Filter>,
+    /// The time until which messages of former filters may still arrive.
+    filtered_until: Instant,
 }
 
 /// A network fault that drops or delays the large messages that one host sends.
@@ -94,6 +98,8 @@ impl Net {
             narrow: Vec::new(),
             duplications: Vec::new(),
             throttled: BTreeMap::new(),
+            filters: Vec::new(),
+            filtered_until: Instant::ZERO,
         }
     }
 
@@ -146,6 +152,8 @@ impl Net {
             && self.lossy_phases.is_empty()
             && self.narrow.is_empty()
             && self.throttled.is_empty()
+            && self.filters.is_empty()
+            && is_old(self.filtered_until)
             && self.links.iter().all(is_clear)
     }
 
@@ -173,6 +181,33 @@ impl Net {
             second = first.map(|first| first + *after);
         }
         Fate { arrivals: [first, second], damaged: self.rng.chance_ppm(self.plan.damage_ppm) }
+    }
+
+    /// Applies the filters for a type of message to the fate of one such message.
+    pub(crate) fn filter(&mut self, message: MessageType, from: usize, to: usize, mut fate: Fate) -> Fate {
+        for filter in &self.filters {
+            if !filter.matches(message, from, to) || !self.rng.chance_ppm(filter.share_ppm) {
+                continue;
+            }
+            let late = fate.arrivals.map(|arrival| arrival.map(|at| at + filter.delay));
+            fate.arrivals = match filter.treatment {
+                Treatment::Drop => [None; 2],
+                Treatment::Hold => late,
+                Treatment::Repeat => [fate.arrivals[0], late[0]],
+            };
+        }
+        fate
+    }
+
+    pub(crate) fn add_filter(&mut self, filter: Filter) {
+        self.filters.push(filter);
+    }
+
+    pub(crate) fn remove_filter(&mut self, filter: &Filter, now: Instant) {
+        if let Some(at) = self.filters.iter().position(|active| active == filter) {
+            self.filters.remove(at);
+        }
+        self.filtered_until = self.filtered_until.max(now + filter.delay);
     }
 
     fn arrival(&mut self, now: Instant, from: usize, to: usize) -> Instant {
@@ -279,6 +314,7 @@ impl Net {
         self.narrow.clear();
         self.duplications.clear();
         self.throttled.clear();
+        self.filters.clear();
         self.plan.loss_ppm = 0;
         self.plan.damage_ppm = 0;
     }
@@ -359,6 +395,32 @@ mod tests {
             last = at;
         }
         assert!(net.send(Instant::ZERO, 1, 0, 10).arrivals[0].unwrap() < until, "the way back is open");
+    }
+
+    #[test]
+    fn filter_affects_only_its_type_and_host() {
+        let (sent, delay) = (Instant::from_millis(1), Duration::from_secs(1));
+        for (treatment, expected) in [
+            (Treatment::Drop, [None, None]),
+            (Treatment::Hold, [Some(sent + delay), None]),
+            (Treatment::Repeat, [Some(sent), Some(sent + delay)]),
+        ] {
+            let mut net = Net::new(&plan(), 3, Rng::seeded(3));
+            net.add_filter(Filter {
+                message: MessageType::Vote,
+                host: Some(1),
+                treatment,
+                share_ppm: 1_000_000,
+                delay,
+            });
+            let mut arrivals = |message, to| {
+                net.filter(message, 0, to, Fate { arrivals: [Some(sent), None], damaged: false }).arrivals
+            };
+
+            assert_eq!(arrivals(MessageType::Vote, 1), expected);
+            assert_eq!(arrivals(MessageType::Vote, 2), [Some(sent), None]);
+            assert_eq!(arrivals(MessageType::Append, 1), [Some(sent), None]);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 
+use super::messages::MessageType;
 use super::neighbor::Crossing;
 use super::trace::Mark;
 use super::{Event, World};
@@ -47,6 +48,7 @@ impl World {
             return;
         };
         let fate = self.net.send(self.now, from, target, bytes.len());
+        let fate = self.net.filter(MessageType::Gossip, from, target, fate);
         let bytes = if fate.damaged && !is_stream { self.net.damage(&bytes) } else { bytes };
         if fate.arrivals[0].is_none() {
             self.stats.packets_lost += 1;

@@ -36,6 +36,7 @@ impl World {
         self.phase = Phase::Liveness { since: self.now };
         self.record.liveness_since = Some(self.now);
         for host in 0..self.hosts.len() {
+            self.apply_choices(host);
             let target = &mut self.hosts[host];
             target.disk.heal();
             target.disk_factor = 1;

@@ -3,6 +3,7 @@
 use lictor_core::recovery;
 use lictor_core::time::{Duration, Instant};
 
+use super::aims::Trigger;
 use super::fault::Target;
 use super::host::Host;
 use super::trace::Mark;
@@ -27,7 +28,11 @@ impl World {
         self.disturb();
         let now = self.now;
         let server = self.hosts[host].server;
-        match (self.hosts[host].start(now), self.hosts[host].refuses) {
+        if !self.aims.is_empty() {
+            // Repeat the recovery, so that its branches can trigger faults.
+            self.hosts[host].discard_persisted();
+        }
+        match (self.watch_marks(host, |target| target.start(now)), self.hosts[host].refuses) {
             (Ok(()), false) => {}
             (Err(why), true) => {
                 log_event!(self, Kind::Action, "{} refuses to start: {why}", name(host));
@@ -52,6 +57,8 @@ impl World {
             }
         }
         self.log_start(host);
+        self.apply_choices(host);
+        self.strike_at(host, Trigger::Start);
         self.hosts[host].started_empty = self.hosts[host].started_empty.map(|at| at.min(now));
         let Host { has_harmless_damage, warnings, .. } = &self.hosts[host];
         // Warnings about files that an operator created are expected. Unlike the runtime, the simulated disk also

@@ -19,10 +19,10 @@ const NEED_SPARE_SERVER: [&str; 8] =
     ["wipe", "rot", "lost_files", "zeroed_log", "lying_syncs", "move", "leave", "impostor"];
 
 /// The faults that affect the raft log or the raft configuration, and so apply only to servers.
-const ONLY_SERVERS: [&str; 4] = ["rot", "lost_files", "zeroed_log", "dismissal"];
+const ONLY_SERVERS: [&str; 5] = ["rot", "lost_files", "zeroed_log", "dismissal", "handover"];
 
 /// The faults that affect the links between the hosts of a datacenter.
-const NETWORK_FAULTS: [&str; 6] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo"];
+const NETWORK_FAULTS: [&str; 7] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo", "intercept"];
 
 /// Checks that the cluster can recover from this kind of fault. If the plan lacks a feature needed for the recovery,
 /// the error says how to enable it.
@@ -59,7 +59,15 @@ pub(super) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
             format!("`{key}` is skipped if the cluster could lose its quorum, so it needs at least 3 servers")
         }
         "lost_ends" if servers == 1 => "`lost_ends` needs at least 2 servers".to_owned(),
-        "aimed" if servers == 1 && (is("moment", "sends_snapshot") || is("moment", "installed_snapshot")) => {
+        "handover" if servers == 1 => "`handover` needs at least 2 servers".to_owned(),
+        "handover" if target == Some(Target::Leader) => "its target already leads".to_owned(),
+        "ambush" if all_zero(&["times"]) => "`times` is zero".to_owned(),
+        "rare_choice" if all_zero(&["one_in"]) => "`one_in` is zero".to_owned(),
+        "intercept" if all_zero(&["share_ppm"]) => "it affects 0% of the messages".to_owned(),
+        "intercept" if is("action", "hold") && all_zero(&["delay_ms"]) => "`delay` is zero".to_owned(),
+        "aimed" | "ambush"
+            if servers == 1 && (is("moment", "sends_snapshot") || is("moment", "installed_snapshot")) =>
+        {
             "a single server sends no snapshots".to_owned()
         }
         "weather" if all_zero(&["loss_ppm", "duplicate_ppm", "held_ppm"]) => "it affects 0% of the messages".to_owned(),

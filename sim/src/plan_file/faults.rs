@@ -14,6 +14,9 @@ use crate::plan::{Cut, Plan};
 /// then.
 const DEFAULT_AT_MS: u64 = 2_000;
 
+/// The longest time that repeated blows add to the default duration of a plan.
+const MAX_SERIES_MS: u64 = 600_000;
+
 /// The name of a shorthand for `partition`. The shorthand cuts off some hosts or a datacenter from all others.
 const ISOLATE: &str = "isolate";
 
@@ -25,7 +28,7 @@ const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 
 /// The fields that can be set with the shorthand `"fault": value`. The value goes to the first of these fields that the
 /// fault has. For example, `"crash": "n1"` sets `target` to `n1`.
-const SUBJECTS: [&str; 4] = ["target", "cut", "moment", "datacenter"];
+const SUBJECTS: [&str; 6] = ["message", "target", "cut", "moment", "datacenter", "choice"];
 
 const ROLES: [&str; 2] = ["leader", "follower"];
 
@@ -100,7 +103,10 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
 pub(super) fn end_ms(fault: &ScheduledFault) -> u64 {
     let settings = settings_of(fault);
     let get = |key: &str| settings.get(key).and_then(Value::as_u64).unwrap_or(0);
-    fault.at_ms + get("after_us").div_ceil(1_000) + get("ms").max(get("down_ms")) + get("wipe_ms")
+    let blow = get("after_us").div_ceil(1_000) + get("ms").max(get("down_ms")) + get("wipe_ms");
+    // A relapse strikes once more than its `times`.
+    let blows = get("times").saturating_add(settings.contains_key("target").into()).max(1);
+    fault.at_ms + blow.saturating_mul(blows).min(MAX_SERIES_MS.max(blow))
 }
 
 fn build(kind: &Kind, at_ms: u64, settings: &Map<String, Value>) -> Result<ScheduledFault, String> {
@@ -203,6 +209,7 @@ impl Reader {
             return Err(node.error(format!("the entry sets `{key}` twice: remove one of the two")));
         }
         let value = match key {
+            "target" if node.value.is_null() && self.settings[key].is_null() => Value::Null,
             "target" => self.target(node, &ROLES)?,
             "cut" => self.cut(node)?,
             "datacenter" => json!(self.datacenter_of(node)?),

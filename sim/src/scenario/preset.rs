@@ -33,6 +33,8 @@ pub(super) struct Preset<'a> {
     pub(super) sync_ms: &'a [u64],
     /// Whether the operator makes [mistakes](crate::fault::mistakes).
     pub(super) has_mistakes: bool,
+    /// Whether the faults form a [storm](crate::fault::storm).
+    pub(super) is_storm: bool,
 }
 
 /// The number of client agents in a scenario.
@@ -62,4 +64,5 @@ pub(super) const BASE: Preset<'static> = Preset {
     is_pooled: false,
     sync_ms: &[3_000, 10_000, 30_000],
     has_mistakes: false,
+    is_storm: false,
 };

@@ -1,6 +1,7 @@
 //! Tests the simulator's tools for investigating a failure: plan shrinking, the story (a text summary), the picture,
 //! the HTML page and the log.
 
+mod aimed;
 mod commands;
 mod page;
 mod plans;

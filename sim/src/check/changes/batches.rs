@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use lictor_core::api::changes::{Batch, Event, EventKind, Position};
 use lictor_core::api::{Consistency, Read, Request, Response};
 use lictor_core::id::Index;
+use lictor_core::rare::Choice;
 use lictor_core::store::{Command, history, kv};
 use lictor_core::time::{Duration, Instant};
 use lictor_model::{State, Step};
@@ -195,7 +196,8 @@ impl Batches {
             // A rare choice makes a batch so small that three keys or one service can fill it.
             let bytes: usize = event.entries.iter().map(|it| it.key.len() + it.value.len()).sum();
             let may_be_full = bytes >= 512 << 10
-                || world.plan.rare_choices && (event.rows() >= 3 || bytes >= 100 || !event.services.is_empty());
+                || world.may_have_chosen(Choice::SmallBatch)
+                    && (event.rows() >= 3 || bytes >= 100 || !event.services.is_empty());
             require!(
                 !event.has_more || may_be_full,
                 "changes/no-needless-split",

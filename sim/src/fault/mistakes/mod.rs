@@ -82,7 +82,7 @@ fn later(
 }
 
 /// Resolves a target to the host of a server.
-fn resolve_server(world: &mut World, target: Target) -> usize {
+pub(super) fn resolve_server(world: &mut World, target: Target) -> usize {
     let servers = world.plan.servers();
     let host = world.resolve(target) % servers;
     if target == Target::Follower && world.leader() == Some(host) { (host + 1) % servers } else { host }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use lictor_core::io::FileName;
+use lictor_core::io::{FileName, FileOp};
 use lictor_core::rng::Rng;
 use lictor_core::wal;
 
@@ -122,6 +122,16 @@ impl Disk {
         } else {
             self.files.remove(name);
         }
+    }
+
+    /// Flips a bit of the byte at `at`, unless that would turn the byte into zero. Returns whether it did.
+    pub(crate) fn flip_to_nonzero(&mut self, name: &str, at: u64, rng: &mut Rng) -> bool {
+        let byte = self.contents(name).and_then(|bytes| bytes.get(at as usize).copied());
+        let Some(flipped) = byte.map(|byte| byte ^ 1 << rng.below(8)).filter(|flipped| *flipped != 0) else {
+            return false;
+        };
+        self.apply(&FileOp::Write { file: name.to_owned(), offset: at, bytes: vec![flipped].into() });
+        true
     }
 
     /// Removes a file.

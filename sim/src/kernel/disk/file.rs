@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lictor_core::rng::Rng;
 
 /// The size of a sector, the unit that a disk writes atomically.
-pub(super) const SECTOR: u64 = 512;
+pub(crate) const SECTOR: u64 = 512;
 
 /// A file modification that has not been synced, so a power loss may undo it.
 #[derive(Clone, Debug)]

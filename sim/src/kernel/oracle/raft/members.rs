@@ -110,6 +110,15 @@ impl Watcher {
         let Some((at, members)) = log.members().filter(|(_, members)| self.forced.as_ref() != Some(*members)) else {
             return Ok(());
         };
+        let is_listed =
+            self.forced.as_ref().is_some_and(|forced| forced.servers.keys().any(|id| server_of(*id) == number));
+        require!(
+            !is_listed || at != self.forced_after,
+            "raft/forced-members-hold",
+            [Server(number), Entry(at)],
+            "{} uses the configuration from entry {at} ({members}), which the operator has overridden with peers.json",
+            name(number)
+        );
         let (expected_at, expected) = match self.servers[number].in_force() {
             Some((at, configuration)) => (*at, Some(&**configuration)),
             None => (Index(0), None),
@@ -122,6 +131,21 @@ impl Watcher {
              snapshot is from entry {expected_at} ({})",
             name(number),
             expected.map_or_else(|| "none".to_owned(), ToString::to_string)
+        );
+        Ok(())
+    }
+
+    /// Checks that a server counts only entries as durable that a completed write or a snapshot covers.
+    pub(super) fn check_durable(&self, number: usize, status: &Status) -> CheckOutcome {
+        let server = &self.servers[number];
+        let on_disk = server.durable.max(server.base);
+        require!(
+            status.durable <= on_disk,
+            "raft/durable-is-on-disk",
+            [Server(number), Entry(status.durable), Disk],
+            "{} considers its log durable up to index {}, but its disk has these entries only up to index {on_disk}",
+            name(number),
+            status.durable
         );
         Ok(())
     }
@@ -225,6 +249,11 @@ impl Watcher {
         let recent = mine.filter(|(at, _)| *at >= self.members_index()).map(|(_, members)| &**members);
         let named = self.forced.iter().filter(|_| self.members_index() <= self.forced_after);
         self.members().into_iter().chain(recent).chain(named)
+    }
+
+    /// Returns the number of committed entries that a server had before its disk was emptied.
+    pub(crate) fn owed_entries(&self, number: usize) -> u64 {
+        self.servers[number].owed as u64
     }
 
     /// Returns whether a server has lost its disk.

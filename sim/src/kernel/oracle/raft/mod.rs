@@ -294,6 +294,7 @@ impl Watcher {
             status.applied,
             status.last.index
         );
+        self.check_durable(number, status)?;
         if commit == old_commit {
             return Ok(0..0);
         }

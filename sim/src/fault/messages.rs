@@ -1,0 +1,113 @@
+//! A fault that singles out one type of message.
+#![expect(unreachable_pub, reason = "`fault!` defines public types")]
+
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use super::{Common, Fault, Frame, Target, fault, of_kind};
+use crate::event_log::text::percent;
+use crate::kernel::messages::{Filter, MessageType, Treatment};
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{CheckOutcome, World, log_fault};
+
+/// A host, or `None` for all hosts.
+type Scope = Option<Target>;
+
+/// The types that seeds draw. The types on which most recoveries depend appear more often.
+const DRAWN: [MessageType; 30] = {
+    use MessageType::*;
+    [
+        PreVote,
+        PreVoteReply,
+        Vote,
+        VoteReply,
+        VoteReply,
+        Append,
+        Append,
+        Append,
+        Appended,
+        Appended,
+        Appended,
+        Rejected,
+        Heartbeat,
+        HeartbeatReply,
+        HeartbeatReply,
+        SnapshotChunk,
+        SnapshotChunk,
+        SnapshotChunkReply,
+        TimeoutNow,
+        Forward,
+        Forward,
+        ForwardReply,
+        ForwardReply,
+        CancelForward,
+        LeaderQuery,
+        LeaderReply,
+        Address,
+        NoSpace,
+        Exec,
+        Gossip,
+    ]
+};
+
+fault! {
+    /// The network drops, holds or repeats one type of message. Other messages overtake a held one.
+    Intercept("intercept", "intercepted messages", Nothing) {
+        /// Type of message.
+        message: MessageType = MessageType::Appended,
+        /// What happens to the messages.
+        action: Treatment = Treatment::Drop,
+        /// Host that sends or receives the messages.
+        target: Scope = None,
+        /// Affected messages per million.
+        share_ppm: u32 = 1_000_000,
+        /// Delay of a held or repeated message.
+        delay_ms: u64 = 500,
+        /// Duration of the fault.
+        ms: u64 = 1_000,
+    }
+}
+
+impl Intercept {
+    pub(super) fn draw(rng: &mut Rng, frame: Frame, Common { target, ms, .. }: Common) -> Self {
+        let longest = *rng.pick(&[frame.election_ms / 4, frame.election_ms * 2, frame.election_ms * 5]);
+        Self {
+            message: *rng.pick(&DRAWN),
+            action: *rng.pick(&[Treatment::Drop, Treatment::Hold, Treatment::Hold, Treatment::Repeat]),
+            target: rng.one_in(2).then_some(target),
+            share_ppm: *rng.pick(&[300_000, 700_000, 1_000_000, 1_000_000]),
+            delay_ms: rng.between(1, longest),
+            // Many types occur only around an election, so the fault must outlast other faults.
+            ms: ms * 2,
+        }
+    }
+}
+
+impl Fault for Intercept {
+    of_kind!();
+
+    fn hosts(&self) -> Vec<usize> {
+        self.target.and_then(Target::host).into_iter().collect()
+    }
+
+    fn begin(&self, world: &mut World) -> CheckOutcome {
+        let host = self.target.map(|target| world.resolve(target));
+        let delay = Duration::from_millis(if self.action == Treatment::Drop { 0 } else { self.delay_ms });
+        let messages = format!("{} messages", serde_json::json!(self.message)).replace('"', "`");
+        let fate = match self.action {
+            Treatment::Drop => "are dropped".to_owned(),
+            Treatment::Hold => format!("arrive {} ms late", self.delay_ms),
+            Treatment::Repeat => format!("arrive again after {} ms", self.delay_ms),
+        };
+        let scope = host.map(|host| format!(" from and to {}", world.title(host))).unwrap_or_default();
+        log_fault!(world, Vec::from_iter(host), self.ms, "{} of the {messages}{scope} {fate}", percent(self.share_ppm));
+
+        let filter = Filter { message: self.message, host, treatment: self.action, share_ppm: self.share_ppm, delay };
+        world.net.add_filter(filter.clone());
+        world.schedule(Duration::from_millis(self.ms), format!("{messages} pass again"), move |world| {
+            world.net.remove_filter(&filter, world.now());
+            Ok(())
+        });
+        Ok(())
+    }
+}
