@@ -1,8 +1,8 @@
 //! Simulates a rolling upgrade. An operator upgrades the agents one at a time and occasionally rolls one back, while
 //! users send requests that only the new build supports. The previous release is simulated by limiting an agent's
-//! protocol version.
+//! protocol version. If that release has the newest protocol version, the upgrade is only a rolling restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Meta;
@@ -34,17 +34,17 @@ pub(crate) const KIND: Kind = Kind {
     key: "upgrade",
     draw: |rng, cluster| json(&Settings { from: Protocol::V7, plan: UpgradePlan::draw(rng, cluster.election_ms) }),
     build: |_, settings| match read::<Settings>(settings)? {
-        settings if (Protocol::V7..Protocol::NEWEST).contains(&settings.from) => {
+        settings if (Protocol::V7..=Protocol::NEWEST).contains(&settings.from) => {
             let pause_ms = settings.plan.ask_ms;
             Ok(Clients::boxed(Upgrade::new(settings), 2, pause_ms))
         }
-        _ => Err(format!("`from` must be a protocol version from {} to {}", Protocol::V7, Protocol::NEWEST.0 - 1)),
+        _ => Err(format!("`from` must be a protocol version from {} to {}", Protocol::V7, Protocol::NEWEST)),
     },
 };
 
 /// Draws the released protocol version that a seed upgrades from. Favors the oldest and the latest release.
 pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
-    let releases = [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V10];
+    let releases = [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::V11];
     settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&releases));
 }
 
@@ -105,6 +105,13 @@ counts! {
     }
 }
 
+/// The build that an agent runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Build {
+    Previous,
+    New,
+}
+
 /// The upgrade workload, which simulates the operator and the users.
 #[derive(Debug)]
 struct Upgrade {
@@ -115,13 +122,33 @@ struct Upgrade {
     /// The outdated servers, keyed by host. A server is *outdated* if it was set up with the previous build although
     /// the cluster had already activated the new protocol version.
     outdated: BTreeMap<usize, usize>,
+    /// The hosts that the operator has last switched to the new build.
+    switched: BTreeSet<usize>,
     asked: u64,
     steps: Steps,
 }
 
 impl Upgrade {
     fn new(Settings { from, plan }: Settings) -> Self {
-        Self { from, plan, rng: Rng::seeded(0), outdated: BTreeMap::new(), asked: 0, steps: Steps::default() }
+        Self {
+            from,
+            plan,
+            rng: Rng::seeded(0),
+            outdated: BTreeMap::new(),
+            switched: BTreeSet::new(),
+            asked: 0,
+            steps: Steps::default(),
+        }
+    }
+
+    /// Returns the build of a host. The host's protocol version shows the build, unless both builds have the same one.
+    fn build_of(&self, world: &World, host: usize) -> Build {
+        let is_new = if self.from == Protocol::NEWEST {
+            self.switched.contains(&host)
+        } else {
+            world.hosts[host].config.protocol > self.from
+        };
+        if is_new { Build::New } else { Build::Previous }
     }
 
     fn is_late(world: &World) -> bool {
@@ -134,10 +161,20 @@ impl Upgrade {
         world.set_timer(if Self::is_late(world) { HURRIED_PAUSE } else { pause }, 0);
     }
 
-    /// Restarts an agent with a build that supports the given protocol version.
-    fn replace(&mut self, world: &mut World, host: usize, knows: Protocol) {
-        let count = if knows > self.from { &mut self.steps.upgraded } else { &mut self.steps.put_back };
-        *count += 1;
+    /// Restarts an agent with the given build.
+    fn replace(&mut self, world: &mut World, host: usize, build: Build) {
+        let knows = match build {
+            Build::Previous => {
+                self.steps.put_back += 1;
+                self.switched.remove(&host);
+                self.from
+            }
+            Build::New => {
+                self.steps.upgraded += 1;
+                self.switched.insert(host);
+                Protocol::NEWEST
+            }
+        };
         let (low, high) = self.plan.down_ms;
         let down = Duration::from_millis(self.rng.between(low, high));
         let what = format!("{} switches to a build that supports protocol version {knows}", name(host));
@@ -164,12 +201,10 @@ impl Upgrade {
         {
             return;
         }
-        let is_new = target.config.protocol > self.from;
         let may_go_back = world.agents().all(|(_, agent)| !is_upgraded(agent, self.from));
-        match (is_new, goes_back && may_go_back) {
-            (false, false) => self.replace(world, host, Protocol::NEWEST),
-            (true, true) => self.replace(world, host, self.from),
-            _ => {}
+        let wanted = if goes_back && may_go_back { Build::Previous } else { Build::New };
+        if self.build_of(world, host) != wanted {
+            self.replace(world, host, wanted);
         }
     }
 
@@ -193,7 +228,7 @@ impl Upgrade {
 impl Traffic for Upgrade {
     /// Sends an upgraded agent a request that an earlier protocol cannot express.
     fn next(&mut self, world: &mut World, Turn { rng, host, .. }: Turn<'_>) -> Option<Step> {
-        if world.hosts[host].config.protocol == self.from || world.phase() != Phase::Faults && self.steps.done > 0 {
+        if self.build_of(world, host) == Build::Previous || world.phase() != Phase::Faults && self.steps.done > 0 {
             return None;
         }
         self.asked += 1;
@@ -274,7 +309,7 @@ impl Workload for Upgrade {
             if world.agent(host).is_none() {
                 world.hosts[host].config.protocol = Protocol::NEWEST;
             } else if world.hosts[host].config.protocol == self.from {
-                self.replace(world, host, Protocol::NEWEST);
+                self.replace(world, host, Build::New);
             }
         }
         Ok(())
@@ -286,7 +321,7 @@ impl Workload for Upgrade {
         self.steps.too_old += 1;
         let host = (0..world.host_count()).find(|host| world.hosts[*host].config.name == *name);
         if let Some(host) = host {
-            self.replace(world, host, Protocol::NEWEST);
+            self.replace(world, host, Build::New);
         }
         Ok(())
     }

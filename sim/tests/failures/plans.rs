@@ -95,11 +95,20 @@ fn no_call_is_logged_as_a_debug_dump() {
 #[test]
 fn seeds_upgrade_from_each_released_protocol() {
     let from = |seed| Plan::draw(seed, "upgrade").workloads["upgrade"]["from"].as_u64().unwrap();
-    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10].into());
-    for from in [6, Protocol::NEWEST.0] {
+    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10, 11].into());
+    for from in [6, Protocol::NEWEST.0 + 1] {
         let why = format!(r#"{{ "upgrade": {{ "from": {from} }} }}"#).parse::<Plan>().unwrap_err();
         assert!(why.contains("`from` must be a protocol version from 7 to"), "{why}");
     }
+}
+
+#[test]
+fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
+    let plan = format!(r#"{{ "upgrade": {{ "from": {}, "back_percent": 0 }}, "clients": 0 }}"#, Protocol::NEWEST);
+    let report = Simulation::new(plan.parse().unwrap()).run();
+    assert_eq!(report.failure, None);
+    let steps = report.stats.group("upgrade");
+    assert!(steps.contains(&("upgraded", 3)) && steps.contains(&("rolled back", 0)), "{steps:?}");
 }
 
 #[test]

@@ -53,6 +53,7 @@ mod paging;
 mod ready;
 mod recovery;
 mod refusals;
+mod releases;
 mod reload;
 mod replace;
 mod resolvers;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 use super::expiry::dev;
 use super::operator::run;
-use super::upgrade::{SECOND, unpack};
+use super::releases::{SECOND, unpack};
 
 /// Follows the continuation markers, and returns the names on each page.
 fn pages(agent: &Agent, listing: &str) -> Value {

@@ -1,13 +1,10 @@
 //! Tests of rolling upgrades from a released build, and of rolling back a partial upgrade, while clients keep working.
-//! The released binaries are in `../shared`, next to the checkout. If a binary is missing or cannot run, the tests
-//! report that and are skipped.
+//! If a released binary is missing or cannot run, the tests report that and are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -22,17 +19,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::acl::{ROOT, ask, configured, wait_for_tokens};
-
-/// A released commit and its protocol version.
-#[derive(Clone, Copy)]
-pub(super) struct Release {
-    commit: &'static str,
-    protocol: &'static str,
-}
-
-const FIRST: Release = Release { commit: "89cece7", protocol: "7" };
-pub(super) const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
-const THIRD: Release = Release { commit: "2ccb76f", protocol: "10" };
+use super::releases::{FIRST, FOURTH, Release, SECOND, THIRD, unpack};
 
 /// The protocol version that is active once all servers have been upgraded.
 const PROTOCOL: &str = "11";
@@ -62,42 +49,6 @@ const WRITE_ERRORS: [&str; 1] =
 /// The errors that are allowed for a blocking query while a server restarts, for clients that are connected to a
 /// different agent. A query gets such an error if it is already older than the agent's timeout for finding a leader.
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
-
-/// Unpacks the released binary into `folder` and returns its path. The error explains why the binary is unavailable.
-pub(super) fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String> {
-    let relative = format!("../shared/released/{}/lictor.xz", release.commit);
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&relative);
-    if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
-        return Err("the released binary is for Linux on x86-64".to_owned());
-    }
-    if !packed.exists() {
-        return Err(format!("there is no {relative} beside the checkout"));
-    }
-    let binary = folder.join("lictor");
-    let python = "import lzma, shutil, sys; shutil.copyfileobj(lzma.open(sys.argv[1]), sys.stdout.buffer)";
-    let programs: [&[&str]; 2] = [&["xz", "--decompress", "--stdout"], &["python3", "-c", python]];
-    let unpacked = programs.iter().any(|program| {
-        let output = File::create(&binary).expect("a file can be made");
-        let mut command = Command::new(program[0]);
-        command.args(&program[1..]).arg(&packed).stdout(output).stderr(Stdio::null());
-        command.status().is_ok_and(|status| status.success())
-    });
-    if !unpacked {
-        return Err("neither xz nor python3 has unpacked the released binary".to_owned());
-    }
-    fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).expect("it is ours");
-    // A process that another test is spawning right now may have inherited the file's write descriptor.
-    let started = until("the released binary is no longer written", || {
-        match Command::new(&binary).arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status() {
-            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => None,
-            other => Some(other),
-        }
-    });
-    match started {
-        Ok(status) if status.success() => Ok(binary),
-        other => Err(format!("the released binary cannot run here: {other:?}")),
-    }
-}
 
 /// The agents of the cluster under test, and a record of their restarts.
 struct Cluster {
@@ -235,6 +186,26 @@ impl Cluster {
             (name.to_owned(), protocol.to_owned())
         });
         (rows.collect(), below.trim_end().to_owned())
+    }
+
+    /// Asserts that `lictor members -versions` names the servers that still run `release`. Only `s0` and `stays` must
+    /// have been upgraded.
+    fn assert_activation_is_blocked(&self, release: Release) {
+        // The version of the restarted client agent arrives by gossip.
+        let (protocols, below) = until("a server shows the new version of a client agent", || {
+            Some(self.versions(0)).filter(|(protocols, _)| protocols.get(NAMES[STAYS]).is_some_and(|it| it == PROTOCOL))
+        });
+        let upgraded: Vec<_> =
+            protocols.iter().filter(|(_, protocol)| *protocol == PROTOCOL).map(|(name, _)| name.as_str()).collect();
+        assert_eq!((upgraded, protocols.len()), (vec!["s0", "stays"], NAMES.len()));
+        let old = release.protocol;
+        assert_eq!(
+            below,
+            format!(
+                "The active protocol version is {old}. Version {PROTOCOL} becomes active once all servers support it. \
+                 Currently, server s1 supports only versions up to {old}, server s2 supports only versions up to {old}."
+            )
+        );
     }
 
     /// Asserts that the released binary cannot be used after a complete upgrade. The binary must reject a server's data
@@ -626,6 +597,11 @@ fn third_release_is_upgraded_under_load() {
 }
 
 #[test]
+fn fourth_release_is_upgraded_under_load() {
+    upgrade(FOURTH, 61);
+}
+
+#[test]
 fn partial_upgrade_of_first_release_is_rolled_back_under_load() {
     upgrade_partially_and_roll_back(FIRST, 11);
 }
@@ -640,6 +616,11 @@ fn partial_upgrade_of_third_release_is_rolled_back_under_load() {
     upgrade_partially_and_roll_back(THIRD, 51);
 }
 
+#[test]
+fn partial_upgrade_of_fourth_release_is_rolled_back_under_load() {
+    upgrade_partially_and_roll_back(FOURTH, 71);
+}
+
 fn upgrade(release: Release, first_address: u8) {
     let Some(mut cluster) = Cluster::start(release, first_address) else { return };
     let mut work = Work::start(&cluster);
@@ -647,21 +628,11 @@ fn upgrade(release: Release, first_address: u8) {
         cluster.restart(at, binary::lictor(), &[]);
     }
     work.compare(&cluster);
-    // The version of the restarted client agent arrives by gossip.
-    let (protocols, below) = until("a server shows the new version of a client agent", || {
-        Some(cluster.versions(0)).filter(|(protocols, _)| protocols.get(NAMES[STAYS]).is_some_and(|it| it == PROTOCOL))
-    });
-    let upgraded: Vec<_> =
-        protocols.iter().filter(|(_, protocol)| *protocol == PROTOCOL).map(|(name, _)| name.as_str()).collect();
-    assert_eq!((upgraded, protocols.len()), (vec!["s0", "stays"], NAMES.len()));
-    let old = release.protocol;
-    assert_eq!(
-        below,
-        format!(
-            "The active protocol version is {old}. Version {PROTOCOL} becomes active once all servers support it. \
-             Currently, server s1 supports only versions up to {old}, server s2 supports only versions up to {old}."
-        )
-    );
+    // A release with the current protocol version neither delays an activation nor prevents a downgrade.
+    let has_older_protocol = release.protocol != PROTOCOL;
+    if has_older_protocol {
+        cluster.assert_activation_is_blocked(release);
+    }
     for at in [1, LEAVES, 2] {
         cluster.restart(at, binary::lictor(), &[]);
     }
@@ -676,7 +647,9 @@ fn upgrade(release: Release, first_address: u8) {
     let all_upgraded = (NAMES.map(|name| (name.to_owned(), PROTOCOL.to_owned())).into(), String::new());
     until("a client agent shows the new versions", || (cluster.versions(LEAVES) == all_upgraded).then_some(()));
     work.finish(&cluster);
-    cluster.assert_downgrade_is_refused();
+    if has_older_protocol {
+        cluster.assert_downgrade_is_refused();
+    }
 }
 
 fn upgrade_partially_and_roll_back(release: Release, first_address: u8) {
