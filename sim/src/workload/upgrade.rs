@@ -303,12 +303,15 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    /// Upgrades the remaining servers that were provisioned with the previous build.
+    /// Upgrades the agents that the operator has skipped because they were down, and the remaining servers that were
+    /// provisioned with the previous build.
     fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
-        for host in std::mem::take(&mut self.outdated).into_keys() {
+        let outdated = std::mem::take(&mut self.outdated);
+        for host in 0..world.host_count() {
             if world.agent(host).is_none() {
+                self.switched.insert(host);
                 world.hosts[host].config.protocol = Protocol::NEWEST;
-            } else if world.hosts[host].config.protocol == self.from {
+            } else if outdated.contains_key(&host) && world.hosts[host].config.protocol == self.from {
                 self.replace(world, host, Build::New);
             }
         }

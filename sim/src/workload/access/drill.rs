@@ -369,8 +369,9 @@ impl Workload for Drill {
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         let is_granted = match &answer {
             Answer::Reply(Ok(Response::TokenReplication(status))) => {
-                let is_awaited =
-                    self.reports.is_awaited(status, world.hosts[call.host].config.protocol >= Protocol::V10);
+                let mut path = world.leader().into_iter().chain([call.host]);
+                let knows_cause = path.all(|host| world.hosts[host].config.protocol >= Protocol::V10);
+                let is_awaited = self.reports.is_awaited(status, knows_cause);
                 if is_awaited {
                     self.reports.check_resumed(world, call.invoked)?;
                 }

@@ -20,7 +20,9 @@ use super::timers::Timers;
 use super::{Kind, Workload, json, read};
 use crate::check::access::AccessPlan;
 use crate::check::login::{self, Attempt, Flaw};
+use crate::check::window::Window;
 use crate::check::{CheckOutcome, Checker};
+use crate::kernel::remote::datacenter_name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
@@ -172,6 +174,15 @@ fn draw_attempt(rng: &mut Rng, world: &World, method: &str) -> Attempt {
     }
 }
 
+/// Returns whether logins are available on every agent of this datacenter. They need protocol 10 on these agents, and
+/// also in the primary datacenter, because a secondary issues tokens only with incremental replication.
+fn supports_logins(world: &World) -> bool {
+    let name = datacenter_name(0);
+    let primary = Window { datacenter: &name, ..Window::local(world, world.now()) };
+    world.agents().all(|(host, _)| world.hosts[host].config.protocol >= Protocol::V10)
+        && (world.is_primary() || primary.states().iter().any(|state| state.protocol >= Protocol::V10))
+}
+
 impl Workload for Logins {
     fn name(&self) -> &'static str {
         KEY
@@ -232,10 +243,7 @@ impl Workload for Logins {
             return Ok(());
         };
         if self.drill.is_none() {
-            if exempts(
-                "login/works-when-calm",
-                world.agents().any(|(host, _)| world.hosts[host].config.protocol < Protocol::V10),
-            ) {
+            if exempts("login/works-when-calm", !supports_logins(world)) {
                 return Ok(());
             }
             self.drill = Some(Drill::new(access.clone(), world.now()));

@@ -78,8 +78,8 @@ pub(super) fn compare(request: &Request, first: Reply, second: Reply) -> Result<
     Ok(true)
 }
 
-/// Formats a reply for comparison: clears its metadata, and replaces the names `TENANT` and `ABSENT` with `?`. Returns
-/// `None` for errors that depend on timing.
+/// Formats a reply for comparison: clears its metadata and the description of the caller's token, and replaces the
+/// names `TENANT` and `ABSENT` with `?`. Returns `None` for errors that depend on timing.
 fn without_names(mut reply: Reply) -> Option<String> {
     match &mut reply {
         Ok(Response::Txn(outcome)) => outcome.read = None,
@@ -100,7 +100,22 @@ fn without_names(mut reply: Reply) -> Option<String> {
             | Error::NotYet { .. }
             | Error::UnknownToken,
         ) => return None,
+        // A token's accessor and name can change between the two requests, for example after a restore.
+        Err(Error::Lacks { token, .. }) => token.clear(),
         Err(_) => {}
     }
     Some(format!("{reply:?}").replace(TENANT, "?").replace(ABSENT, "?"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denials_may_differ_in_the_token_but_not_in_the_rule() {
+        let [request, _] = draw(&mut Rng::seeded(1));
+        let denial = |token: &str, rule: &str| Err(Error::Lacks { token: token.to_owned(), rule: rule.to_owned() });
+        assert_eq!(compare(&request, denial("old", "node:read"), denial("new", "node:read")), Ok(true));
+        assert!(compare(&request, denial("old", "node:read"), denial("old", "service:read")).is_err());
+    }
 }
