@@ -11,7 +11,8 @@ const GROUPS: [(&str, &[&str]); 4] = [
 ];
 
 const EXAMPLES: &str = "  lictor-sim swarm --scenario locks --for 30s
-  lictor-sim explain --seed 7
+  lictor-sim swarm --plan faults.json --fresh
+  lictor-sim explain --scenario mixed --seed 7
   lictor-sim help test";
 
 /// Replaces the flat list of subcommands in the help of `cli` with groups and examples.

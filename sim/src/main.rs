@@ -9,6 +9,7 @@ mod mutants;
 mod plan_commands;
 mod programs;
 mod rust_source;
+mod summary;
 mod swarm_command;
 mod workspace;
 
@@ -52,7 +53,7 @@ enum Command {
     Serve(programs::ServeArgs),
     /// Run one seed, or a plan from a file
     Run(plan_commands::RunArgs),
-    /// Run many seeds in parallel and report whether they pass
+    /// Run many seeds of a scenario or a plan file in parallel, and report whether they pass
     Swarm(swarm_command::SwarmArgs),
     /// Reduce a failing plan to a smaller plan that fails in the same way, and save it
     Shrink(plan_commands::ShrinkArgs),

@@ -13,8 +13,10 @@ use lictor_sim::explain::Explanation;
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::shrink::{self, Shrunk};
-use lictor_sim::{Plan, Simulation, swarm};
+use lictor_sim::swarm::{self, Template};
+use lictor_sim::{Plan, Simulation};
 
+use crate::summary;
 use crate::workspace::processors;
 
 /// Maximum number of characters printed per event, except at the most verbose level.
@@ -58,15 +60,15 @@ impl AccessArgs {
 /// Options that select a plan.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// Seed from which to generate the plan. Required unless you pass `--plan`
-    #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
+    /// Seed from which to generate the plan. With `--plan`, it is optional and replaces the file's seed
+    #[arg(long, required_unless_present = "plan")]
     seed: Option<u64>,
     /// Plan file in JSON, written by hand (see docs/reference/plans.md) or by `lictor-sim plan`
     #[arg(long)]
     plan: Option<PathBuf>,
-    /// Scenario to use (see `lictor-sim scenarios`)
-    #[arg(long, default_value = scenario::DEFAULT)]
-    scenario: ScenarioName,
+    /// Scenario to use (see `lictor-sim scenarios`). `mixed` combines all features [default: kv]
+    #[arg(long)]
+    scenario: Option<ScenarioName>,
     #[command(flatten)]
     size: SizeArgs,
     #[command(flatten)]
@@ -77,8 +79,8 @@ pub(crate) struct PlanArgs {
 pub(crate) struct RunArgs {
     #[command(flatten)]
     source: PlanArgs,
-    /// Print the event log: -v shows leader and membership changes, faults and client calls; -vv adds messages; -vvv
-    /// shows everything
+    /// Print all counters and the event log: -v shows leader and membership changes, faults and client calls; -vv adds
+    /// messages; -vvv shows everything
     #[arg(long, short, action = ArgAction::Count)]
     verbose: u8,
     /// Print only events on these hosts, such as n4 or n1,n2.dc2
@@ -127,7 +129,7 @@ pub(crate) struct ExplainArgs {
     picture: Option<PathBuf>,
 }
 
-/// A plan together with its origin, which is a seed or a file.
+/// A plan together with its origin, which is a seed, a file, or a file with another seed.
 #[derive(Debug)]
 pub(crate) struct Case {
     plan: Plan,
@@ -138,40 +140,95 @@ pub(crate) struct Case {
 }
 
 impl PlanArgs {
+    /// Returns the selected plan, and prints the note about an implied scenario on standard error.
     fn case(&self) -> Result<Case, String> {
+        let case = self.select()?;
+        if let Some(note) = self.note() {
+            complain!("{note}");
+        }
+        Ok(case)
+    }
+
+    /// Returns a note if the options select the default scenario without naming it.
+    fn note(&self) -> Option<String> {
+        (self.plan.is_none() && self.scenario.is_none()).then(|| implied_scenario("--seed"))
+    }
+
+    fn select(&self) -> Result<Case, String> {
         match (&self.plan, self.seed) {
             (Some(_), _) if self.access.acl => {
                 Err("--acl cannot be used with --plan, because a plan file contains its own ACL settings".to_owned())
             }
-            (Some(path), _) => Ok(Case::saved(read_plan(path)?, path)),
-            (None, Some(seed)) => Ok(Case::drawn(seed, self.access.apply(self.scenario)?, self.size.get())),
+            (Some(path), seed) => {
+                // Earlier releases accept these options, so they are not an error.
+                if self.scenario.is_some() || self.size.agents.is_some() || self.size.services > 0 {
+                    complain!("warning: --scenario, --agents and --services have no effect with --plan");
+                }
+                let template = read_plan(path)?;
+                match seed {
+                    Some(seed) => Case::reseeded(&template, seed),
+                    None => Ok(Case::saved(template.plan().clone(), path)),
+                }
+            }
+            (None, Some(seed)) => {
+                let scenario = self.scenario.map_or_else(|| scenario::DEFAULT.parse(), Ok)?;
+                Ok(Case::drawn(seed, self.access.apply(scenario)?, self.size.get()))
+            }
             (None, None) => Err("either --seed or --plan is required".to_owned()),
         }
     }
 }
 
+/// Returns the note that `option` selects the default scenario, which tests only a few features.
+pub(crate) fn implied_scenario(option: &str) -> String {
+    format!(
+        "note: {option} without --scenario selects the scenario {}; use --scenario mixed for all features",
+        scenario::DEFAULT
+    )
+}
+
+/// Returns the command-line options that select a scenario and a size.
+pub(crate) fn scenario_options(scenario: ScenarioName, size: Size) -> String {
+    let mut options = format!("--scenario {scenario}");
+    if let Some(agents) = size.agents {
+        options += &format!(" --agents {agents}");
+    }
+    if size.services > 0 {
+        options += &format!(" --services {}", size.services);
+    }
+    options
+}
+
+/// Returns the command-line option that selects a plan file.
+pub(crate) fn plan_option(path: &Path) -> String {
+    format!("--plan {}", quoted(path))
+}
+
 impl Case {
     pub(crate) fn drawn(seed: u64, scenario: ScenarioName, size: Size) -> Self {
-        let mut options = format!("--seed {seed}");
-        if scenario.to_string() != scenario::DEFAULT {
-            options += &format!(" --scenario {scenario}");
-        }
-        if let Some(agents) = size.agents {
-            options += &format!(" --agents {agents}");
-        }
-        if size.services > 0 {
-            options += &format!(" --services {}", size.services);
-        }
         Self {
             plan: Plan::draw_sized(seed, scenario.for_seed(seed), size),
-            options,
+            options: format!("--seed {seed} {}", scenario_options(scenario, size)),
             stem: format!("{scenario}-{seed}"),
         }
     }
 
     fn saved(plan: Plan, path: &Path) -> Self {
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Self { plan, options: format!("--plan {}", quoted(path)), stem }
+        Self { plan, options: plan_option(path), stem }
+    }
+
+    pub(crate) fn reseeded(template: &Template, seed: u64) -> Result<Self, String> {
+        let Self { plan, options, stem } = Self::saved(template.with_seed(seed)?, template.path());
+        Ok(Self {
+            plan,
+            options: format!("{options} --seed {seed}"),
+            stem: format!("{}-{seed}", stem.trim_end_matches(".min")),
+        })
+    }
+
+    pub(crate) fn into_plan(self) -> Plan {
+        self.plan
     }
 
     fn explain(&self) -> Explanation {
@@ -243,9 +300,13 @@ pub(crate) fn print_plan(args: &PlanArgs) -> Result<(), String> {
 }
 
 pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
-    let case = args.source.case()?;
+    let case = args.source.select()?;
     let filter = args.filter(&case.plan)?;
     say!("{}", case.plan.summary());
+    // The note is part of the report, so a passing run leaves standard error empty.
+    if let Some(note) = args.source.note() {
+        say!("{note}");
+    }
     let mut simulation = Simulation::new(case.plan.clone());
     if let Some(filter) = &filter {
         simulation = simulation.recording(filter.level);
@@ -264,13 +325,12 @@ pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
             .drain(..)
             .filter(|event| filter.selects(event))
             .for_each(|event| say!("{event:.width$}"));
-    }
-    if filter.is_some() {
         say!("{:#}", report.stats);
+        let speed = report.stats.simulated.as_secs_f64() / wall.as_secs_f64();
+        say!("speed       {speed:.0} simulated seconds per second");
     } else {
-        say!("{}", report.stats);
+        say!("{}", summary::of_run(&report.stats));
     }
-    say!("speed       {:.0} simulated seconds per second", report.stats.simulated.as_secs_f64() / wall.as_secs_f64());
     say!("trace       {}", report.trace);
     if let Some(failure) = &report.failure {
         case.report(failure, args.picture.as_deref())?;
@@ -341,12 +401,13 @@ fn parse_time(text: &str) -> Result<time::Instant, String> {
         .ok_or_else(|| format!("`{text}` is not a valid time: expected a number of seconds, such as 7.25"))
 }
 
-fn read_plan(path: &Path) -> Result<Plan, String> {
-    let plan = Plan::load(path)?;
-    for warning in plan.warnings() {
+/// Reads a plan file, and prints its warnings.
+pub(crate) fn read_plan(path: &Path) -> Result<Template, String> {
+    let template = Template::load(path)?;
+    for warning in template.plan().warnings() {
         complain!("warning: {}: {warning}", path.display());
     }
-    Ok(plan)
+    Ok(template)
 }
 
 fn plan_text(plan: &Plan) -> String {

@@ -307,7 +307,7 @@ pub fn run(plan: &Plan, kernel: Kernel, with_event_log: bool) -> Report {
     Simulation::new(plan.clone()).kernel(kernel).with_event_log(with_event_log).run()
 }
 
-fn failed(seed: u64, rule: &str, why: &str) -> Report {
+pub(crate) fn failed(seed: u64, rule: &str, why: &str) -> Report {
     Report {
         seed,
         trace: Trace::default(),

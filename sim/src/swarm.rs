@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use crate::plan::Plan;
-use crate::run::{Failure, Kernel, Report, run};
+// The `lictor-sim` binary needs this type, which is not part of the library's API.
+#[doc(hidden)]
+pub use crate::plan_file::template::Template;
+use crate::run::{Failure, Kernel, Report, failed, run};
 use crate::scenario::{ScenarioName, Size};
 use crate::stats::Stats;
 use crate::violation::Violation;
@@ -66,10 +69,32 @@ pub fn swarm_step_by(
     is_done: impl Fn(&Stats) -> bool + Sync,
     on_done: impl Fn(&Report) + Sync,
 ) -> Summary {
+    let draw = |seed| Ok(Plan::draw_sized(seed, options.scenario.for_seed(seed), options.size));
+    swarm_plans(options, step, draw, is_done, on_done)
+}
+
+/// Like [`swarm_step_by`], but gets each seed's plan from `plan`, and ignores the scenario and the size in `options`.
+/// A seed without a valid plan fails. This function is for the `lictor-sim` binary only.
+#[doc(hidden)]
+#[must_use]
+pub fn swarm_plans(
+    options: &Options,
+    step: NonZeroU64,
+    plan: impl Fn(u64) -> Result<Plan, String> + Sync,
+    is_done: impl Fn(&Stats) -> bool + Sync,
+    on_done: impl Fn(&Report) + Sync,
+) -> Summary {
     let Range { start, end } = options.seeds;
     let count = end.saturating_sub(start).div_ceil(step.get());
     let stop = |summary: &Summary| summary.failures.len() >= options.most_failures.max(1) || is_done(&summary.stats);
-    run_seeds(0..count, options.jobs, stop, |number| one(start + number * step.get(), options), on_done)
+    let run_nth = |number: u64| {
+        let seed = start + number * step.get();
+        match plan(seed) {
+            Ok(plan) => one(&plan, options),
+            Err(why) => failed(seed, "run/valid-plan", &why),
+        }
+    };
+    run_seeds(0..count, options.jobs, stop, run_nth, on_done)
 }
 
 /// Calls `run` for each seed in ascending order, on `jobs` threads. Starts no new run once `stop` returns true.
@@ -108,10 +133,9 @@ pub(crate) fn run_seeds(
     summary
 }
 
-fn one(seed: u64, options: &Options) -> Report {
-    let plan = Plan::draw_sized(seed, options.scenario.for_seed(seed), options.size);
-    let report = run(&plan, Kernel::default(), false);
-    if options.check_determinism { with_determinism(&plan, report) } else { report }
+fn one(plan: &Plan, options: &Options) -> Report {
+    let report = run(plan, Kernel::default(), false);
+    if options.check_determinism { with_determinism(plan, report) } else { report }
 }
 
 /// Checks determinism by running `plan` two more times. If either trace differs from the original, the returned report

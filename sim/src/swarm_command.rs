@@ -1,21 +1,24 @@
 //! The `swarm` subcommand, which runs many seeds and prints the verdict, followed by the details of any failures.
 
+use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
-use indicatif::{HumanCount, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use lictor_sim::coverage::{missing, unreached};
 use lictor_sim::run::Failure;
-use lictor_sim::scenario::{self, ScenarioName};
+use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::stats::Stats;
-use lictor_sim::swarm::{Options, Summary, swarm_step_by};
+use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
+use crate::summary;
 use crate::workspace::processors;
 
 /// The end of a range of seeds that was written as `A..`.
@@ -24,11 +27,17 @@ const OPEN_END: u64 = u64::MAX;
 /// The duration of a swarm without `--seeds` and `--for`.
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
 
+/// The seeds at which `--fresh` may start. Lower seeds are likely to have run before.
+const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
+
 #[derive(Debug, Args)]
 pub(crate) struct SwarmArgs {
     /// Range of seeds to run, from A up to but not including B. `A..` has no end [default: 0..]
     #[arg(long, value_name = "A..B", value_parser = parse_open_seeds)]
     seeds: Option<Range<u64>>,
+    /// Start at a random seed instead of 0, and print the command that repeats the same seeds
+    #[arg(long, conflicts_with_all = ["seeds", "shard"])]
+    fresh: bool,
     /// Start no new seed after this much real time, such as 30s or 10m. The scenarios of `--scenario all` share the
     /// time, and each runs at least one seed [default without `--seeds`: 30s]
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_time_limit)]
@@ -43,6 +52,15 @@ pub(crate) struct SwarmArgs {
     /// `--seeds`]
     #[arg(long)]
     scenario: Option<Scenarios>,
+    /// Run this plan file with each seed, instead of generating plans (see docs/reference/plans.md). The hosts and the
+    /// fault schedule stay the same
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["scenario", "agents", "services", "acl"],
+        conflicts_with_all = ["all_exercised", "until_exercised", "all_reached"]
+    )]
+    plan: Option<PathBuf>,
     #[command(flatten)]
     size: SizeArgs,
     #[command(flatten)]
@@ -67,7 +85,8 @@ pub(crate) struct SwarmArgs {
     /// Report the first failure without shrinking its plan (reducing it to a smaller plan that still fails)
     #[arg(long)]
     no_shrink: bool,
-    /// Write the shrunk plan of the first failure to this file [default: ./SCENARIO-SEED.min.json]
+    /// Write the shrunk plan of the first failure to this file [default: ./NAME-SEED.min.json, named after the
+    /// scenario or the plan file]
     #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
     output: Option<PathBuf>,
     /// Write a timeline of the first failure to this SVG file
@@ -93,6 +112,46 @@ impl FromStr for Scenarios {
         match text {
             "all" => scenario::all().map(|scenario| scenario.name.parse()).collect::<Result<_, _>>().map(Self),
             one => one.parse().map(|one| Self(vec![one])),
+        }
+    }
+}
+
+/// The origin of a swarm's plans.
+#[derive(Debug)]
+enum Source {
+    Scenario(ScenarioName, Size),
+    File(Box<Template>),
+}
+
+impl Source {
+    fn scenario(&self) -> ScenarioName {
+        match self {
+            Self::Scenario(scenario, _) => *scenario,
+            Self::File(template) => template.plan().scenario,
+        }
+    }
+
+    fn case(&self, seed: u64) -> Result<Case, String> {
+        match self {
+            Self::Scenario(scenario, size) => Ok(Case::drawn(seed, *scenario, *size)),
+            Self::File(template) => Case::reseeded(template, seed),
+        }
+    }
+
+    /// Returns the command-line options that select this source.
+    fn options(&self) -> String {
+        match self {
+            Self::Scenario(scenario, size) => plan_commands::scenario_options(*scenario, *size),
+            Self::File(template) => plan_commands::plan_option(template.path()),
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Scenario(scenario, _) => scenario.fmt(f),
+            Self::File(template) => template.path().display().fmt(f),
         }
     }
 }
@@ -151,32 +210,72 @@ fn parse_open_seeds(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
+impl SwarmArgs {
+    /// Returns the seeds to run, before sharding. With `--fresh`, draws the first seed and prints it.
+    fn seeds(&self) -> Range<u64> {
+        if !self.fresh {
+            return self.seeds.clone().unwrap_or(0..OPEN_END);
+        }
+        let random = RandomState::new().hash_one(SystemTime::now());
+        let first = FRESH_SEEDS.start + random % (FRESH_SEEDS.end - FRESH_SEEDS.start);
+        complain!("starting at seed {first}");
+        first..OPEN_END
+    }
+
+    /// Returns the sources to run in turn. Prints a note if `--seeds` implies the default scenario.
+    fn sources(&self) -> Result<Vec<Source>, String> {
+        if let Some(path) = &self.plan {
+            if self.output.as_deref().is_some_and(|output| is_same_file(output, path)) {
+                return Err(format!("--output would overwrite the plan {}: choose another file", path.display()));
+            }
+            return Ok(vec![Source::File(Box::new(plan_commands::read_plan(path)?))]);
+        }
+        let Scenarios(scenarios) = match &self.scenario {
+            Some(scenarios) => scenarios.clone(),
+            None if self.seeds.is_some() => {
+                complain!("{}", plan_commands::implied_scenario("--seeds"));
+                scenario::DEFAULT.parse()?
+            }
+            None => "mixed".parse()?,
+        };
+        let is_all = scenarios.len() > 1;
+        let sources = scenarios.iter().map(|name| Ok(Source::Scenario(self.access.apply(*name)?, self.size.get())));
+        // `--scenario all --acl` skips the scenarios that cannot have access control.
+        sources.filter(|source: &Result<_, String>| source.is_ok() || !is_all).collect()
+    }
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
+}
+
 pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
-    let (mut has_passed, mut has_reported) = (true, false);
-    let seeds = args.shard.range(&args.seeds.clone().unwrap_or(0..OPEN_END))?;
-    let default = if args.seeds.is_some() { scenario::DEFAULT } else { "mixed" };
-    let Scenarios(scenarios) = args.scenario.clone().map_or_else(|| default.parse(), Ok)?;
-    let is_all = scenarios.len() > 1;
-    let scenarios = scenarios.iter().map(|scenario| args.access.apply(*scenario));
-    // `--scenario all --acl` skips the scenarios that cannot have access control.
-    let scenarios: Vec<_> = scenarios.filter(|scenario| scenario.is_ok() || !is_all).collect::<Result<_, _>>()?;
+    let mut has_passed = true;
+    let mut has_reported = false;
+    let sources = args.sources()?;
+    let is_all = sources.len() > 1;
+    let seeds = args.shard.range(&args.seeds())?;
     let mut time_left = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
-    for (done, &scenario) in scenarios.iter().enumerate() {
+    for (done, source) in sources.iter().enumerate() {
         if is_all {
-            say!("scenario {scenario}");
+            say!("scenario {source}");
         }
         let jobs = args.jobs.unwrap_or_else(processors);
-        let time_limit = time_left.map(|left| left / (scenarios.len() - done) as u32);
-        let (summary, elapsed) = run_seeds(args, scenario, &seeds, jobs, time_limit);
+        let time_limit = time_left.map(|left| left / (sources.len() - done) as u32);
+        let (summary, elapsed) = run_seeds(args, source, &seeds, jobs, time_limit);
         time_left = time_left.map(|left| left.saturating_sub(elapsed));
-        let mut problems = problems(args, scenario, &summary);
+        let mut problems = problems(args, source.scenario(), &summary);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
         has_passed &= problems.is_empty();
         say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
         // Seeds start in ascending order, and every seed that starts also finishes.
         let seeds = seeds.start..seeds.start + (summary.stats.runs - 1) * args.shard.count.get() + 1;
         // Scripts compare the standard output with "passed".
-        complain!("{scenario}: {}", totals(&seeds, args.shard, &summary.stats));
+        complain!("{source}: {}", totals(&seeds, args.shard, &summary.stats));
+        if args.fresh {
+            let check = if args.check_determinism { " --check-determinism" } else { "" };
+            complain!("repeat:  lictor-sim swarm {} --seeds {seeds:?}{check}", source.options());
+        }
         if args.verbose {
             let seconds = elapsed.as_secs_f64();
             say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
@@ -186,7 +285,7 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         }
         for report in &summary.failures {
             let Some(failure) = &report.failure else { continue };
-            let case = Case::drawn(report.seed, scenario, args.size.get());
+            let case = source.case(report.seed)?;
             match std::mem::replace(&mut has_reported, true) {
                 false => report_first(args, &case, failure)?,
                 true => case.report(failure, None)?,
@@ -202,26 +301,19 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
 
 /// Describes in one line how much a swarm has simulated.
 fn totals(seeds: &Range<u64>, shard: Shard, stats: &Stats) -> String {
-    let count =
-        |number: u64, noun: &str| format!("{} {noun}{}", HumanCount(number), if number == 1 { "" } else { "s" });
     let step = if shard.count.get() > 1 { format!(" in steps of {}", shard.count) } else { String::new() };
-    format!(
-        "{} ({seeds:?}{step}), {} of simulated time, {}, {}",
-        count(stats.runs, "seed"),
-        humantime::format_duration(Duration::from_secs(stats.simulated.as_secs())),
-        count(stats.faults.values().sum::<u64>().saturating_sub(stats.damage.skipped), "fault"),
-        count(stats.calls, "API operation"),
-    )
+    format!("{} ({seeds:?}{step}), {}", summary::count(stats.runs, "seed"), summary::totals(stats))
 }
 
-/// Runs the seeds of one scenario with a progress bar. Returns their summary and the elapsed time.
+/// Runs the seeds of one source with a progress bar. Returns their summary and the elapsed time.
 fn run_seeds(
     args: &SwarmArgs,
-    scenario: ScenarioName,
+    source: &Source,
     seeds: &Range<u64>,
     jobs: usize,
     time_limit: Option<Duration>,
 ) -> (Summary, Duration) {
+    let scenario = source.scenario();
     let options = Options {
         seeds: seeds.clone(),
         jobs,
@@ -242,7 +334,8 @@ fn run_seeds(
         time_limit.is_some_and(|limit| begin.elapsed() >= limit)
             || args.until_exercised && missing(scenario, stats).is_empty()
     };
-    let summary = swarm_step_by(&options, args.shard.count, is_done, |report| {
+    let plan = |seed| source.case(seed).map(Case::into_plan);
+    let summary = swarm_plans(&options, args.shard.count, plan, is_done, |report| {
         bar.inc(1);
         if let Some(failure) = &report.failure {
             // The `mutants` command and .github/workflows/swarm.yml parse this line.

@@ -10,11 +10,13 @@
 //! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
 //! | `effect.rs` | whether a fault can fire |
+//! | `template.rs` | one file with different seeds |
 
 mod effect;
 mod faults;
 mod node;
 mod overlay;
+pub(crate) mod template;
 #[cfg(test)]
 mod tests;
 
@@ -130,16 +132,8 @@ impl Plan {
     /// Fails if the file cannot be read or the plan is invalid. The error names the file and the location of the
     /// problem.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, String> {
-        let (path, mut bytes) = (path.as_ref(), Vec::new());
-        let text = match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
-            Ok(size) if size as u64 > MAX_BYTES => {
-                Err(format!("the file is larger than {} MiB, the limit for a plan", MAX_BYTES >> 20))
-            }
-            Ok(_) => text_file::decode(&bytes),
-            Err(why) => Err(why.to_string()),
-        };
-        let text = text.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-        text.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
+        let path = path.as_ref();
+        read_file(path)?.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
     }
 
     /// Returns a warning for each fault that will be skipped because it starts after the fault phase.
@@ -157,6 +151,18 @@ impl Plan {
         }
         warnings
     }
+}
+
+fn read_file(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let text = match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
+        Ok(size) if size as u64 > MAX_BYTES => {
+            Err(format!("the file is larger than {} MiB, the limit for a plan", MAX_BYTES >> 20))
+        }
+        Ok(_) => text_file::decode(&bytes),
+        Err(why) => Err(why.to_string()),
+    };
+    text.map_err(|why| format!("cannot read {}: {why}", path.display()))
 }
 
 /// Returns the plans of all datacenters.

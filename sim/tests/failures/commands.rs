@@ -94,6 +94,14 @@ fn invalid_arguments_are_reported() {
         ("swarm --seeds 0..9 --shard 3/2", "with I from 1 to N"),
         ("swarm --seeds 0..2 --shard 3/3", "shard 3/3 of the seeds 0..2 is empty"),
         ("swarm --for 10", "expected a duration with a unit"),
+        ("swarm --fresh --seeds 0..9", "cannot be used with"),
+        ("swarm --fresh --shard 1/2", "cannot be used with"),
+        ("swarm --plan none.json --scenario kv", "cannot be used with"),
+        ("swarm --plan none.json --acl", "cannot be used with"),
+        ("swarm --plan none.json --services 2", "cannot be used with"),
+        ("swarm --plan none.json --all-exercised", "cannot be used with"),
+        ("swarm --plan none.json", "cannot read none.json"),
+        ("swarm --plan docs/plans/slow-clock.json -o ./docs/plans/slow-clock.json", "would overwrite the plan"),
         ("shrink --plan none.json", "cannot read none.json"),
         ("explain --plan docs/plans/slow-clock.json -o no/such.html", "cannot write no/such.html"),
     ] {
@@ -105,11 +113,11 @@ fn invalid_arguments_are_reported() {
 #[test]
 fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
     let folder = checkout();
-    let (status, printed) = lictor_sim(folder.path(), "swarm --seeds 7..8");
+    let (status, printed) = lictor_sim(folder.path(), "swarm --scenario kv --seeds 7..8");
     let expected = r"^passed\nkv: 1 seed \(7\.\.8\), .+ of simulated time, \d+ faults?, [\d,]+ API operations\n$";
     assert!(status == 0 && regex::Regex::new(expected).unwrap().is_match(&printed), "{printed}");
     for option in ["--all-exercised", "--until-exercised"] {
-        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --seeds 7..8 {option} -v"));
+        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --scenario kv --seeds 7..8 {option} -v"));
         assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
     }
 }

@@ -4,6 +4,7 @@
 mod commands;
 mod page;
 mod plans;
+mod seeds;
 mod shrink;
 
 use std::path::{Path, PathBuf};

@@ -36,7 +36,7 @@ fn short_plan_with_bom_and_crlf_runs_like_its_complete_form() {
 fn every_command_reports_the_location_of_a_plan_error() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("typo.json"), LOCKS.replace("leader", "laeder")).unwrap();
-    for command in ["run", "explain", "shrink", "plan"] {
+    for command in ["run", "explain", "shrink", "plan", "swarm"] {
         let (status, printed) = lictor_sim(folder.path(), &format!("{command} --plan typo.json"));
         let expected = "typo.json is not a valid plan: faults[0].crash: unknown host `laeder`: did you mean `leader`?";
         assert!(status == 2 && printed.contains(expected), "{command}: {printed}");

@@ -1,0 +1,50 @@
+//! The short summaries that `run` and `swarm` print instead of all counters.
+
+use std::time::Duration;
+
+use indicatif::HumanCount;
+use lictor_sim::stats::{Counts, Stats};
+
+/// The number of workloads up to which each gets a line of its own.
+const MAX_WORKLOAD_LINES: usize = 4;
+
+/// The maximum number of counters on a workload's line.
+const MAX_COUNTERS: usize = 3;
+
+/// Formats a number with its noun, such as `1,200 faults`.
+pub(crate) fn count(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", HumanCount(number), if number == 1 { "" } else { "s" })
+}
+
+/// Describes in one line how much was simulated.
+pub(crate) fn totals(stats: &Stats) -> String {
+    format!(
+        "{} of simulated time, {}, {}",
+        humantime::format_duration(Duration::from_secs(stats.simulated.as_secs())),
+        count(stats.faults.values().sum::<u64>().saturating_sub(stats.damage.skipped), "fault"),
+        count(stats.calls, "API operation"),
+    )
+}
+
+/// Describes a run in a few lines, which show whether its faults and workloads took effect.
+pub(crate) fn of_run(stats: &Stats) -> String {
+    let mut lines = vec![format!("totals      {}, {}", totals(stats), count(stats.elections, "election"))];
+    if stats.damage.skipped > 0 {
+        lines.push(format!("skipped     {} (-v gives the reasons)", count(stats.damage.skipped, "fault")));
+    }
+    let is_active = |counts: &Counts| counts.iter().any(|(_, count)| *count > 0);
+    let active: Vec<_> = stats.workloads.iter().filter(|(_, counts)| is_active(counts)).collect();
+    if active.len() > MAX_WORKLOAD_LINES {
+        let titles: Vec<&str> = active.iter().map(|(title, _)| **title).collect();
+        lines.push(format!("workloads   {}", titles.join(", ")));
+    } else {
+        lines.extend(active.iter().map(|(title, counts)| format!("{title:<11} {}", first_counters(counts))));
+    }
+    lines.join("\n")
+}
+
+/// Lists the first counters that are above zero.
+fn first_counters(counts: &Counts) -> String {
+    let first = counts.iter().filter(|(_, count)| *count > 0).take(MAX_COUNTERS);
+    first.map(|(name, count)| format!("{} {name}", HumanCount(*count))).collect::<Vec<_>>().join(", ")
+}
