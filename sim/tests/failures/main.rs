@@ -5,6 +5,7 @@ mod aimed;
 mod commands;
 mod page;
 mod plans;
+mod seeds;
 mod shrink;
 
 use std::path::{Path, PathBuf};

@@ -36,7 +36,7 @@ fn short_plan_with_bom_and_crlf_runs_like_its_complete_form() {
 fn every_command_reports_the_location_of_a_plan_error() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("typo.json"), LOCKS.replace("leader", "laeder")).unwrap();
-    for command in ["run", "explain", "shrink", "plan"] {
+    for command in ["run", "explain", "shrink", "plan", "swarm"] {
         let (status, printed) = lictor_sim(folder.path(), &format!("{command} --plan typo.json"));
         let expected = "typo.json is not a valid plan: faults[0].crash: unknown host `laeder`: did you mean `leader`?";
         assert!(status == 2 && printed.contains(expected), "{command}: {printed}");
@@ -95,11 +95,20 @@ fn no_call_is_logged_as_a_debug_dump() {
 #[test]
 fn seeds_upgrade_from_each_released_protocol() {
     let from = |seed| Plan::draw(seed, "upgrade").workloads["upgrade"]["from"].as_u64().unwrap();
-    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10].into());
-    for from in [6, Protocol::NEWEST.0] {
+    assert_eq!((0..30).map(from).collect::<BTreeSet<_>>(), [7, 9, 10, 11].into());
+    for from in [6, Protocol::NEWEST.0 + 1] {
         let why = format!(r#"{{ "upgrade": {{ "from": {from} }} }}"#).parse::<Plan>().unwrap_err();
         assert!(why.contains("`from` must be a protocol version from 7 to"), "{why}");
     }
+}
+
+#[test]
+fn upgrade_from_the_newest_protocol_restarts_each_agent_once() {
+    let plan = format!(r#"{{ "upgrade": {{ "from": {}, "back_percent": 0 }}, "clients": 0 }}"#, Protocol::NEWEST);
+    let report = Simulation::new(plan.parse().unwrap()).run();
+    assert_eq!(report.failure, None);
+    let steps = report.stats.group("upgrade");
+    assert!(steps.contains(&("upgraded", 3)) && steps.contains(&("rolled back", 0)), "{steps:?}");
 }
 
 #[test]
@@ -118,4 +127,22 @@ fn plan_that_names_no_protocol_upgrades_from_7() {
 fn nodes_of_lock_clients_are_not_reported_as_stale() {
     let explanation = explain(r#"{ "scenario": "cluster", "lockers": {} }"#);
     assert!(explanation.report().failure.is_none(), "{}", explanation.story());
+}
+
+#[test]
+fn agent_that_is_down_until_the_faults_end_is_upgraded() {
+    let plan = r#"{ "upgrade": {}, "clients": 0, "duration": "10s",
+      "faults": [{ "at": "1ms", "crash": "n3", "for": "1m" }] }"#;
+    let explanation = explain(plan);
+    assert!(explanation.report().failure.is_none(), "{}", explanation.story());
+    let steps = explanation.report().stats.group("upgrade");
+    assert!(steps.iter().any(|(name, count)| *name == "new requests succeeded" && *count > 0), "{steps:?}");
+}
+
+#[test]
+fn logins_need_not_work_while_the_primary_datacenter_is_old() {
+    let plan = r#"{ "datacenters": 2, "servers": 1, "client_agents": 0, "clients": 0, "duration": "1s", "login": {} }"#;
+    let mut plan: Plan = plan.parse().unwrap();
+    plan.workloads.insert("old_protocol".to_owned(), serde_json::json!({ "version": 9 }));
+    assert_eq!(Simulation::new(plan).run().failure, None);
 }
