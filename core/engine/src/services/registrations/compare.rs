@@ -409,6 +409,7 @@ fn is_same_check(a: &Check, b: &Check, ignore_output: bool) -> bool {
     let text_fields = |check: &Check| [&check.name, &check.status, &check.notes, &check.service_id].map(Clone::clone);
     text_fields(a) == text_fields(b)
         && a.kind == b.kind
+        && a.definition == b.definition
         && a.service_name == b.service_name
         && (ignore_output || a.output == b.output)
 }

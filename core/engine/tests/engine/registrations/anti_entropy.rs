@@ -92,6 +92,19 @@ fn foreign_changes_are_reverted_except_overridable_tags() {
 }
 
 #[test]
+fn foreign_probe_definition_is_removed() {
+    let mut bench = Bench::new();
+    bench.register_check(&ttl("load", 1_000)).unwrap();
+    let probe = catalog::HealthCheckDefinition { tcp: "probed.test:1".into(), ..Default::default() };
+    let stored = bench.catalog_check("load").unwrap();
+    bench.register_foreign(None, vec![Check { definition: Some(Box::new(probe)), ..Check::clone(&stored) }]);
+    assert!(bench.catalog_check("load").unwrap().definition.is_some());
+
+    bench.wait(ROUND);
+    assert_eq!(bench.catalog_check("load").unwrap().definition, None);
+}
+
+#[test]
 fn unreachable_servers_are_retried() {
     let mut bench = Bench::stopped(config());
     bench.outage = Some(Error::NoLeader);
