@@ -7,6 +7,7 @@ use lictor_core::api::session::{self, NewSession, Session};
 use lictor_core::api::txn::{CatalogOp, Record};
 use lictor_core::api::{Request, history, snapshot};
 use lictor_core::id::{Index, SessionId, parse_uuid};
+use lictor_core::protocol::Protocol;
 use lictor_core::store::kv::{Command as Write, Mode};
 use lictor_core::store::txn::Op;
 use lictor_core::store::{self, Command, expiry};
@@ -18,11 +19,13 @@ pub(super) struct Expected<'a> {
     request: &'a Request,
     /// The node of the agent that received the request.
     node: &'a str,
+    /// Whether an old agent may have dropped the fields that protocol 9 added: check types and check lists.
+    may_drop_fields: bool,
 }
 
 impl<'a> Expected<'a> {
     /// Returns `None` for the kinds of write that other checkers judge.
-    pub(super) fn of(request: &'a Request, node: &'a str) -> Option<Self> {
+    pub(super) fn of(request: &'a Request, node: &'a str, oldest: Protocol) -> Option<Self> {
         use catalog::Request::{Deregister, Register, RegisterKeepingNode};
         use prepared::Request::{Create, Delete, Update};
         let is_known = matches!(
@@ -35,7 +38,7 @@ impl<'a> Expected<'a> {
                 | Request::Prepared(Create(_) | Update { .. } | Delete { .. })
                 | Request::Snapshot(snapshot::Request::Restore { .. })
         );
-        is_known.then_some(Self { request, node })
+        is_known.then_some(Self { request, node, may_drop_fields: oldest < Protocol::V9 })
     }
 
     pub(super) fn matches(&self, step: &Step) -> bool {
@@ -57,11 +60,12 @@ impl<'a> Expected<'a> {
                 *write == Write::DeleteTree { prefix: prefix.clone() }
             }
             (Request::Txn(request), Command::Txn(logged)) if request.ops.len() == logged.len() => {
-                lictor_model::txn::translate(&request.ops).is_ok_and(|ops| ops.iter().zip(logged).all(is_same_op))
+                lictor_model::txn::translate(&request.ops)
+                    .is_ok_and(|ops| ops.iter().zip(logged).all(|ops| self.is_same_op(ops)))
             }
             (Request::Catalog(catalog::Request::Register(wanted)), Command::Register(logged))
             | (Request::Catalog(catalog::Request::RegisterKeepingNode(wanted)), Command::RegisterKeepingNode(logged)) => {
-                is_registration(wanted, logged)
+                self.is_registration(wanted, logged)
             }
             (Request::Catalog(catalog::Request::Deregister(wanted)), Command::Deregister(logged)) => wanted == logged,
             (Request::Session(session::Request::Create(wanted)), Command::CreateSession(logged)) => {
@@ -86,6 +90,40 @@ impl<'a> Expected<'a> {
             && logged.lock_delay == wanted.lock_delay.min(Duration::from_secs(60))
             && logged.behavior.to_string() == or(&wanted.behavior, "release")
             && logged.ttl == wanted.ttl
+            && (logged.check_lists == wanted.check_lists || self.may_drop_fields && logged.check_lists.is_none())
+    }
+
+    fn is_check(&self, wanted: &Check, logged: &Check) -> bool {
+        let mut wanted = Check { id: or(&wanted.id, &wanted.name), service_tags: Vec::new(), ..wanted.clone() };
+        if self.may_drop_fields && logged.kind.is_empty() {
+            wanted.kind.clear();
+        }
+        wanted == *logged
+    }
+
+    fn is_same_op(&self, ops: (&Op, &Op)) -> bool {
+        match ops {
+            (Op::Write(wanted), Op::Write(logged)) => *wanted == unjudged(logged),
+            (Op::Refused(part), Op::Refused(text)) => text.contains(part),
+            // The leader refuses the ID of another live agent, which only gossip knows.
+            (Op::Catalog(CatalogOp { record: Record::Node(node), .. }), Op::Refused(_)) => !node.id.is_empty(),
+            (
+                Op::Catalog(CatalogOp { verb, record: Record::Check(wanted) }),
+                Op::Catalog(CatalogOp { verb: logged_verb, record: Record::Check(logged) }),
+            ) => verb == logged_verb && self.is_check(wanted, logged),
+            (wanted, logged) => wanted == logged,
+        }
+    }
+
+    fn is_registration(&self, wanted: &Registration, logged: &Registration) -> bool {
+        let service = |it: &Service| Service { id: or(&it.id, &it.name), node: String::new(), ..it.clone() };
+        // The leader adds the gossip health check when it registers the node of an agent.
+        let has_own = wanted.checks.iter().any(|check| or(&check.id, &check.name) == "serfHealth");
+        let checks: Vec<_> = logged.checks.iter().filter(|check| check.id != "serfHealth" || has_own).collect();
+        wanted.node == logged.node
+            && wanted.service.as_ref().map(service) == logged.service.as_ref().map(service)
+            && wanted.checks.len() == checks.len()
+            && wanted.checks.iter().zip(checks).all(|(wanted, logged)| self.is_check(wanted, logged))
     }
 }
 
@@ -110,36 +148,6 @@ fn is_put(write: &Write, key: &kv::Key, value: &bytes::Bytes, flags: u64, mode: 
         PutMode::Release(id) => SessionId::parse(id).map(Mode::Unlock),
     };
     mode.is_some_and(|mode| unjudged(write) == Write::Put { key: key.clone(), value: value.clone(), flags, mode })
-}
-
-fn is_same_op(ops: (&Op, &Op)) -> bool {
-    match ops {
-        (Op::Write(wanted), Op::Write(logged)) => *wanted == unjudged(logged),
-        (Op::Refused(part), Op::Refused(text)) => text.contains(part),
-        // The leader refuses the ID of another live agent, which only gossip knows.
-        (Op::Catalog(CatalogOp { record: Record::Node(node), .. }), Op::Refused(_)) => !node.id.is_empty(),
-        (wanted, logged) => wanted == logged,
-    }
-}
-
-fn is_registration(wanted: &Registration, logged: &Registration) -> bool {
-    let service = |it: &Service| Service { id: or(&it.id, &it.name), node: String::new(), ..it.clone() };
-    // Older protocols cannot store a check's type, or all of its definition.
-    let check = |it: &Check| Check {
-        id: or(&it.id, &it.name),
-        service_tags: Vec::new(),
-        kind: String::new(),
-        definition: None,
-        ..it.clone()
-    };
-    // The leader adds the gossip health check when it registers the node of an agent.
-    let checks = logged
-        .checks
-        .iter()
-        .filter(|it| it.id != "serfHealth" || wanted.checks.iter().any(|own| check(own).id == it.id));
-    wanted.node == logged.node
-        && wanted.service.as_ref().map(service) == logged.service.as_ref().map(service)
-        && wanted.checks.iter().map(check).eq(checks.map(check))
 }
 
 fn is_query_change(request: &prepared::Request, logged: &store::prepared::Command) -> bool {

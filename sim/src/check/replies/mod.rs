@@ -4,10 +4,12 @@
 //!   not precede any reply that a client had received before the read began.
 //! - A write must be in the log, and its reply must be the model's reply to that entry.
 //! - A refused write must never take effect.
+//! - A write must fail validation if and only if it is malformed.
 //!
 //! Other checkers cover filtered and cached reads, ACL records, key history, and the timing of blocking queries.
 
 mod commands;
+pub(crate) mod validity;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -116,9 +118,14 @@ fn without_newer_fields(reply: &Reply) -> Reply {
     Ok(response)
 }
 
+/// Returns the oldest protocol that an agent on the call's path may use.
+fn oldest_protocol(world: &World, call: &OpenCall) -> Protocol {
+    world.record.model.at(call.floor).protocol.min(world.hosts[call.host].config.protocol)
+}
+
 /// Returns whether a reply matches the model's in all fields that the agents on the call's path know.
 fn is_expected(world: &World, call: &OpenCall, reply: &Reply, expected: &Reply) -> bool {
-    let oldest = world.record.model.at(call.floor).protocol.min(world.hosts[call.host].config.protocol);
+    let oldest = oldest_protocol(world, call);
     agrees(reply, expected)
         || oldest < Protocol::V10 && agrees(&without_newer_fields(reply), &without_newer_fields(expected))
 }
@@ -250,7 +257,8 @@ fn is_filtered(reply: &Reply, expected: &Reply) -> bool {
 
 fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
     let request = &call.call.request;
-    let Some(expected) = commands::Expected::of(request, &world.hosts[call.host].config.name) else { return Ok(()) };
+    let node = &world.hosts[call.host].config.name;
+    let Some(expected) = commands::Expected::of(request, node, oldest_protocol(world, call)) else { return Ok(()) };
     let model = &world.record.model;
     let steps = model.steps(call.floor, model.applied());
     let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];
@@ -311,6 +319,7 @@ impl Checker for Replies {
         if !is_modeled(world, call) {
             return Ok(());
         }
+        validity::check(request, &world.hosts[call.host].config.limits, reply)?;
         let is_refused = match reply {
             Ok(Response::Done(is_done)) => !is_done,
             Ok(Response::Txn(outcome)) => !outcome.faults.is_empty(),
