@@ -198,6 +198,7 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)], is_external: impl Fn(&str
         let name = config.name.as_str();
         is_known(store, config)?;
         is_server_service_right(store, config)?;
+        node_agrees(store, agent.view().config())?;
         services_agree(store, name, agent.local())?;
         checks_agree(store, name, agent.local())?;
         require!(
@@ -244,6 +245,21 @@ fn is_known(store: &Store, config: &Config) -> CheckOutcome {
     Ok(())
 }
 
+/// Checks the fields of a node that only its agent writes. `config` includes the reloaded settings.
+fn node_agrees(store: &Store, config: &Config) -> CheckOutcome {
+    let name = config.name.as_str();
+    let Some(node) = store.node(name) else { return Ok(()) };
+    let lan = node.tagged_addresses.as_ref().and_then(|addresses| addresses.get("lan"));
+    require!(
+        node.meta == config.local.node_meta && lan == Some(&node.address),
+        "catalog/node-agrees",
+        [Subject::name(name)],
+        "the catalog lists {node:?}, but the agent has the metadata {:?} and tags its address with `lan`",
+        config.local.node_meta
+    );
+    Ok(())
+}
+
 fn is_server_service_right(store: &Store, config: &Config) -> CheckOutcome {
     let name = config.name.as_str();
     let is_server = store.services_of(name).any(|service| service.id == SERVER_SERVICE);
@@ -258,11 +274,16 @@ fn is_server_service_right(store: &Store, config: &Config) -> CheckOutcome {
     Ok(())
 }
 
+/// Returns the fields of a service that must be equal on its agent and in the catalog.
+pub(super) fn synced(service: &Service) -> Service {
+    let tags = service.tags.clone().filter(|tags| !tags.is_empty());
+    Service { node: String::new(), tags, create_index: Index(0), modify_index: Index(0), ..service.clone() }
+}
+
 fn services_agree(store: &Store, name: &str, local: &Registrations) -> CheckOutcome {
-    let shape = |service: &Service| (service.name.clone(), service.port, service.tags.clone().unwrap_or_default());
-    let mine: BTreeMap<String, _> = local.services().map(|service| (service.id.clone(), shape(service))).collect();
+    let mine: BTreeMap<String, _> = local.services().map(|service| (service.id.clone(), synced(service))).collect();
     let mut theirs: BTreeMap<String, _> =
-        store.services_of(name).map(|service| (service.id.clone(), shape(service))).collect();
+        store.services_of(name).map(|service| (service.id.clone(), synced(service))).collect();
     theirs.remove(SERVER_SERVICE);
     require!(
         mine == theirs,
@@ -274,7 +295,11 @@ fn services_agree(store: &Store, name: &str, local: &Registrations) -> CheckOutc
 }
 
 pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> CheckOutcome {
-    let shape = |check: &Check| (check.status.clone(), check.service_id.clone(), check.service_name.clone());
+    // A change of only the output waits for minutes, and older protocols cannot store the type.
+    let shape = |check: &Check| {
+        let texts = [&check.status, &check.service_id, &check.service_name, &check.name, &check.notes];
+        (texts.map(String::clone), check.definition.clone())
+    };
     let mine: BTreeMap<String, _> = local.checks().map(|check| (check.id.clone(), shape(check))).collect();
     let theirs = store.checks_of(name).filter(|check| check.id != SERF_CHECK_ID);
     let theirs: BTreeMap<String, _> = theirs.map(|check| (check.id.clone(), shape(check))).collect();

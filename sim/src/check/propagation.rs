@@ -15,7 +15,7 @@ use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
-use super::catalog::{checks_agree, written_nodes};
+use super::catalog::{checks_agree, synced, written_nodes};
 use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::fault::Severity;
@@ -239,12 +239,15 @@ fn has_twins(agent: &Agent) -> bool {
     !services.chain(checks).all(|id| seen.insert(id))
 }
 
-/// Returns the name, port and tags of each service. Tags are omitted if the catalog is allowed to override them,
-/// because the agent learns of such overrides only later.
-fn services<'a>(all: impl Iterator<Item = &'a Service>) -> BTreeMap<&'a str, (&'a str, i64, Option<&'a Vec<String>>)> {
-    let tags =
-        |service: &'a Service| service.tags.as_ref().filter(|tags| !service.enable_tag_override && !tags.is_empty());
-    all.map(|service| (service.id.as_str(), (service.name.as_str(), service.port, tags(service)))).collect()
+/// Returns the services by ID. Tags are omitted if the catalog is allowed to override them, because the agent learns of
+/// such overrides only later.
+fn services<'a>(all: impl Iterator<Item = &'a Service>) -> BTreeMap<&'a str, Service> {
+    let comparable = |service: &Service| {
+        let mut service = synced(service);
+        service.tags.take_if(|_| service.enable_tag_override);
+        service
+    };
+    all.map(|service| (service.id.as_str(), comparable(service))).collect()
 }
 
 fn in_catalog(store: &Store, node: &str, agent: &Agent) -> CheckOutcome {
