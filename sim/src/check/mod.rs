@@ -34,6 +34,7 @@ pub(crate) mod names;
 pub(crate) mod needless_failures;
 pub(crate) mod paging;
 pub(crate) mod propagation;
+pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod session_log;

@@ -87,10 +87,14 @@ impl Expiring {
         let key = Bytes::from(*rng.pick(&OWN_KEYS.split(' ').chain(KEYS[3..].iter().copied()).collect::<Vec<_>>()));
         let modified = world.record.model.row(&key).map_or(Index(0), |(index, _)| index);
         let sessions: Vec<_> = world.record.model.latest().sessions.keys().collect();
-        let mode = match rng.below(6) {
-            0 => PutMode::Cas(modified),
-            1 => PutMode::Cas(Index(0)),
-            2 if !sessions.is_empty() => PutMode::Acquire(rng.pick(&sessions).to_string()),
+        let holder = world.record.model.latest().keys.get(&key).and_then(|entry| entry.session);
+        let flags = rng.below(3);
+        let mode = match (rng.below(6), holder) {
+            (3, Some(holder)) => PutMode::Acquire(holder.to_string()),
+            (4, Some(holder)) => PutMode::Release(holder.to_string()),
+            (0, _) => PutMode::Cas(modified),
+            (1, _) => PutMode::Cas(Index(0)),
+            (2, _) if !sessions.is_empty() => PutMode::Acquire(rng.pick(&sessions).to_string()),
             _ => PutMode::Set,
         };
         let value = Bytes::from(format!("value of call {}", world.call_count()));
@@ -98,15 +102,23 @@ impl Expiring {
             0..7 => {
                 let longest = if rng.one_in(5) { LONGEST_TTL } else { Duration::from_secs(4) };
                 let ttl = Duration::from_millis(rng.between(1_000, longest.as_secs() * 1_000));
-                let put = ExpiringPut::new(key, value, rng.below(3), mode, ttl);
+                let put = ExpiringPut::new(key, value, flags, mode, ttl);
                 Ask::new(kv::Request::PutWithTtl(Box::new(put)))
             }
-            7 | 8 => Ask::new(kv::Request::Put { key, value, flags: 0, mode }),
+            7 | 8 => Ask::new(kv::Request::Put { key, value, flags, mode }),
             9 => {
-                let op = KvOp { verb: Verb::Set, key, value, flags: 0, index: Index(0), session: String::new() };
+                let (verb, index, session) = match mode {
+                    PutMode::Set => (Verb::Set, Index(0), String::new()),
+                    PutMode::Cas(index) => (Verb::Cas, index, String::new()),
+                    PutMode::Acquire(session) => (Verb::Lock, Index(0), session),
+                    PutMode::Release(session) => (Verb::Unlock, Index(0), session),
+                };
+                let op = KvOp { verb, key, value, flags, index, session };
                 Ask::new(txn::Request { ops: vec![op.into()], read: ReadOptions::default() })
             }
-            10 if rng.one_in(2) => Ask::new(kv::Request::Delete { key, cas: None }),
+            10 if rng.one_in(2) => {
+                Ask::new(kv::Request::Delete { key, cas: *rng.pick(&[None, Some(modified), Some(Index(1))]) })
+            }
             10 => Ask::new(kv::Request::DeleteTree { prefix: "x/d/".into() }),
             11 | 12 => self.draw_read(rng, key, world.record.model.latest().index()),
             _ => self.draw_read(rng, key, Index(0)),

@@ -36,6 +36,7 @@ pub mod operator;
 mod peers_file;
 pub(crate) mod pools;
 pub(crate) mod recipes;
+mod records;
 pub mod registrations;
 pub mod resolvers;
 mod rollouts;

@@ -1,15 +1,15 @@
-//! Simulates clients that register services with checks, update the checks, set maintenance mode, fire user events, and
-//! list the received events. After a restart and at the end of a run, each agent must have every registration that it
-//! acknowledged. No agent may receive an event twice.
+//! Simulates clients that register services and checks, update the checks, set maintenance mode, fire user events, and
+//! list the received events. [`Registry`] checks the services and checks. No agent may receive an event twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod requests;
 
 use bytes::Bytes;
-use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
+use lictor_core::agent::Agent;
+use lictor_core::api::agent;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::event::{self, Event as UserEvent, EventList};
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
-use lictor_core::api::{ReadOptions, Request, Response, health};
+use lictor_core::api::{ReadOptions, Request, Response};
 use lictor_core::id::CallId;
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
@@ -21,11 +21,14 @@ use super::{HostChange, Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
+use crate::check::registry::Registry;
+pub(super) use crate::check::registry::SERVICE_NAMES;
 use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
+use requests::Draw;
 
 /// The name of the final events, which must reach all agents at the end of a run.
 const LAST: &str = "last";
@@ -34,15 +37,6 @@ const LAST_EVENTS: usize = 3;
 /// The time limit for an event to reach nearly all agents if there are no faults. Gossip occasionally misses an agent,
 /// which then receives the event through push/pull.
 const LONGEST_EVENT: Duration = Duration::from_secs(3);
-
-/// The maximum number of services per agent.
-const SERVICES: u64 = 4;
-
-/// The ID of the check that an agent has while its node is in maintenance mode.
-const NODE_MAINTENANCE: &str = "_node_maintenance";
-
-/// The names of all services.
-pub(super) const SERVICE_NAMES: [&str; 2] = ["service-0", "service-1"];
 
 /// A service tag. At the end of a run, the workload sets this tag directly in the catalog, bypassing the agent.
 const OUTSIDE: &str = "outside";
@@ -94,13 +88,10 @@ counts! {
 pub struct RegistrationClients {
     /// The last call that listed each agent's events.
     listings: Vec<Option<CallId>>,
-    /// For each agent, the ports that each of its services could currently have. If a set contains `None`, the service
-    /// could also be unregistered.
-    known: Vec<BTreeMap<String, BTreeSet<Option<i64>>>>,
-    /// For each agent, the possible values of its maintenance mode.
-    maintained: Vec<BTreeSet<bool>>,
-    /// The agents whose registrations have not been checked since they started.
-    restarted: BTreeSet<usize>,
+    /// The model of each agent's services and checks.
+    registries: Vec<Registry>,
+    /// For each agent, whether its last request got no reply and may therefore still take effect.
+    is_unanswered: Vec<bool>,
     /// The events that each agent has received.
     received: Vec<ReceivedEvents>,
     /// The time at which the final events were fired.
@@ -127,11 +118,10 @@ impl RegistrationClients {
     fn new(hosts: usize) -> Self {
         Self {
             listings: vec![None; hosts],
-            known: vec![BTreeMap::new(); hosts],
-            maintained: vec![BTreeSet::from([false]); hosts],
+            registries: (0..hosts).map(|_| Registry::default()).collect(),
+            is_unanswered: vec![false; hosts],
             received: vec![ReceivedEvents::default(); hosts],
             last_fired: None,
-            restarted: BTreeSet::new(),
             late: 0,
             indexes: Indexes::default(),
             retagged: None,
@@ -142,28 +132,25 @@ impl RegistrationClients {
 
 impl Traffic for RegistrationClients {
     fn next(&mut self, world: &mut World, Turn { rng, client: host, .. }: Turn<'_>) -> Option<Step> {
-        let number = rng.below(SERVICES);
-        let id = format!("s{number}");
         self.calls.asked += 1;
-        let ask = match rng.below(16) {
-            0..5 => {
-                let service = Box::new(definition(rng, &id, number));
-                let own = world.plan.has_access_control().then(|| access::service_token(&service.name));
-                let token = own.or_else(|| world.hosts[host].config.acl.master_token.clone());
-                Ask::new(agent::Request::RegisterService(service)).with_token(token)
+        if rng.one_in(6) {
+            let event = UserEvent { name: format!("e{}", rng.below(3)), ..UserEvent::default() };
+            return Some(Step::new(event::Request::Fire(event)).at(host));
+        }
+        if self.is_unanswered[host] {
+            // The reply to this read shows that the earlier request is no longer queued.
+            return Some(Step::new(agent::Request::Services).at(host));
+        }
+        let local = world.agent(host)?.local();
+        let has_narrow_tokens = world.plan.has_access_control();
+        let request = Draw { rng, local, may_rename: !has_narrow_tokens }.request();
+        self.registries[host].send(local, &request);
+        let ask = match &request {
+            agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) if has_narrow_tokens => {
+                let token = access::service_token(&service.name);
+                Ask::new(request).with_token(Some(token))
             }
-            5..7 => Ask::new(agent::Request::DeregisterService { id }),
-            7..11 => {
-                let status =
-                    (*rng.pick(&[health::PASSING, health::PASSING, health::WARNING, health::CRITICAL])).to_owned();
-                let output = format!("told {}", self.calls.asked);
-                Ask::new(agent::Request::UpdateCheck { id: format!("service:{id}"), status, output })
-            }
-            11 => Ask::new(agent::Request::ServiceMaintenance { id, enable: rng.one_in(2), reason: String::new() }),
-            12 => Ask::new(agent::Request::NodeMaintenance { enable: rng.one_in(3), reason: "work".to_owned() }),
-            _ => {
-                Ask::new(event::Request::Fire(UserEvent { name: format!("e{}", rng.below(3)), ..UserEvent::default() }))
-            }
+            _ => Ask::new(request),
         };
         Some(Step::from(ask).at(host))
     }
@@ -176,21 +163,20 @@ impl Traffic for RegistrationClients {
         answer: Answer,
     ) -> Result<Option<Step>, String> {
         let is_done = matches!(answer, Answer::Reply(Ok(_)));
-        let known = &mut self.known[call.host];
-        let mut note_port = |id, port| note(known.entry(id).or_insert_with(|| [None].into()), port, is_done);
-        match call.call.request {
-            Request::Agent(agent::Request::RegisterService(service)) => note_port(service.id, Some(service.port)),
-            Request::Agent(agent::Request::DeregisterService { id }) => note_port(id, None),
-            Request::Agent(agent::Request::NodeMaintenance { enable, .. }) => {
-                note(&mut self.maintained[call.host], enable, is_done);
+        let host = call.host;
+        match (&call.call.request, &answer) {
+            (Request::Agent(_), Answer::Reply(_)) if self.is_unanswered[host] => self.is_unanswered[host] = false,
+            (Request::Agent(request), Answer::Reply(reply)) => {
+                let agent = world.agent(host).filter(|_| world.hosts[host].generation == call.generation);
+                let may_hide = world.may_miss_primary_since(call.invoked);
+                self.registries[host]
+                    .check_reply(agent.map(Agent::local), request, reply, may_hide)
+                    .map_err(|why| blame(host, &why))?;
             }
-            Request::Event(_) => self.calls.events_fired += u64::from(is_done),
-            _ => {}
+            (Request::Agent(_), _) => self.is_unanswered[host] = true,
+            _ => self.calls.events_fired += u64::from(is_done),
         }
         *(if is_done { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
-        if is_done && self.restarted.remove(&call.host) {
-            self.registrations_persist(world, call.host)?;
-        }
         if let Some(agent) = world.agent(call.host).filter(|_| turn.rng.one_in(4)) {
             self.indexes.never_go_back(agent.store(), &world.hosts[0].config.name, &SERVICE_NAMES)?;
         }
@@ -198,27 +184,9 @@ impl Traffic for RegistrationClients {
     }
 }
 
-/// Records the value of a write. A write that was not acknowledged may or may not have taken effect.
-fn note<T: Ord>(possible: &mut BTreeSet<T>, value: T, is_acknowledged: bool) {
-    if is_acknowledged {
-        possible.clear();
-    }
-    possible.insert(value);
-}
-
-fn definition(rng: &mut Rng, id: &str, number: u64) -> ServiceDefinition {
-    // The short TTL expires during the run, and the long one never does.
-    let ttl = *rng.pick(&[Duration::from_secs(2), Duration::from_secs(3_600), Duration::from_secs(3_600)]);
-    let check = CheckDefinition { ttl, ..CheckDefinition::default() };
-    ServiceDefinition {
-        id: id.to_owned(),
-        name: SERVICE_NAMES[number as usize / 2].to_owned(),
-        tags: rng.one_in(2).then(|| vec![format!("t{}", rng.below(3))]),
-        port: rng.between(1, 60_000) as i64,
-        enable_tag_override: rng.one_in(3),
-        checks: if rng.one_in(3) { Vec::new() } else { vec![check] },
-        ..ServiceDefinition::default()
-    }
+/// Adds the agent to a violation of its registry's rules.
+fn blame(host: usize, why: &str) -> String {
+    violation!("", [Host(host)], "{} {why}", name(host))
 }
 
 impl Workload for RegistrationClients {
@@ -252,11 +220,15 @@ impl Workload for RegistrationClients {
 
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         match change {
-            HostChange::Started => self.list_events(world, host, 0),
-            HostChange::Stopped => drop(self.restarted.insert(host)),
+            HostChange::Started => {
+                if let Some(agent) = world.agent(host) {
+                    self.registries[host].check_start(agent.local()).map_err(|why| blame(host, &why))?;
+                }
+                self.list_events(world, host, 0);
+            }
+            HostChange::Stopped => {}
             HostChange::Wiped => {
-                self.known[host].clear();
-                self.maintained[host] = BTreeSet::from([false]);
+                self.registries[host] = Registry::default();
                 self.received[host] = ReceivedEvents::default();
             }
         }
@@ -266,7 +238,10 @@ impl Workload for RegistrationClients {
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         self.last_events_reach_all(world)?;
         self.changed_tags_persist(world)?;
-        (0..world.host_count()).try_for_each(|host| self.registrations_persist(world, host))
+        for (host, agent) in world.agents() {
+            self.registries[host].check_definitions(agent.local()).map_err(|why| blame(host, &why))?;
+        }
+        Ok(())
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {
@@ -296,7 +271,7 @@ impl RegistrationClients {
             );
             return Ok(());
         };
-        let Some(local) = world.agent(*host).map(lictor_core::agent::Agent::local) else { return Ok(()) };
+        let Some(local) = world.agent(*host).map(Agent::local) else { return Ok(()) };
         // The agent picks up the change in its next catalog sync.
         let has_synced = done.is_some_and(|done| world.now().since(done) >= Duration::from_millis(sync_ms * 3));
         let known = local.services().find(|service| service.id == *id).and_then(|service| service.tags.clone());
@@ -355,23 +330,6 @@ impl RegistrationClients {
         Ok(())
     }
 
-    /// Checks that an agent has lost no acknowledged change to its services or its maintenance mode.
-    fn registrations_persist(&self, world: &World, host: usize) -> CheckOutcome {
-        if let Some(agent) = world.agent(host) {
-            check_acknowledged(agent.local(), &self.known[host])
-                .map_err(|why| violation!("registration/persists", [Host(host)], "{} {why}", name(host)))?;
-            let is_maintained = agent.local().checks().any(|check| check.id == NODE_MAINTENANCE);
-            require!(
-                self.maintained[host].contains(&is_maintained),
-                "registration/maintenance-persists",
-                [Host(host)],
-                "the maintenance mode flag of {} is {is_maintained}, which contradicts the last acknowledged request",
-                name(host)
-            );
-        }
-        Ok(())
-    }
-
     /// Fires several events with the same name simultaneously after the last fault, and checks that they reach all
     /// agents.
     fn last_events_reach_all(&mut self, world: &mut World) -> CheckOutcome {
@@ -401,30 +359,4 @@ impl RegistrationClients {
         }
         Ok(())
     }
-}
-
-/// Checks that an agent's services are consistent with its acknowledged registrations.
-fn check_acknowledged(local: &Registrations, known: &BTreeMap<String, BTreeSet<Option<i64>>>) -> CheckOutcome {
-    let actual_ports: BTreeMap<&str, i64> = local
-        .services()
-        .filter(|service| SERVICE_NAMES.contains(&service.name.as_str()))
-        .map(|service| (service.id.as_str(), service.port))
-        .collect();
-    for (id, possible_ports) in known {
-        let is = actual_ports.get(id.as_str()).copied();
-        require!(
-            possible_ports.contains(&is),
-            "registration/confirmed-port",
-            [Subject::name(id)],
-            "has the port {is:?} for its service {id}, but its acknowledged registrations allow only {possible_ports:?}"
-        );
-    }
-    let unexpected = actual_ports.keys().find(|id| !known.contains_key(**id));
-    require!(
-        unexpected.is_none(),
-        "registration/no-unknown-service",
-        [],
-        "has a service {unexpected:?} that was never registered"
-    );
-    Ok(())
 }

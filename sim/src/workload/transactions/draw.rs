@@ -1,16 +1,13 @@
 //! Generates the random transactions of the `transactions` workload.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use lictor_core::api::catalog::{Check, Node, Service};
-use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, Record, Verb};
+use lictor_core::api::txn::{KvOp, Op, Verb};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_model::State;
-use lictor_model::catalog::modify_index;
 
 use crate::kernel::rng::RngExt as _;
+use crate::workload::records::NODE_IDS;
 
 /// The workload's own keys. Some need escaping in error texts.
 const KEYS: [&[u8]; 7] = [
@@ -23,14 +20,7 @@ const KEYS: [&[u8]; 7] = [
     b"txn/",
 ];
 /// The prefixes of the other workloads' keys that transactions also write.
-const SHARED: [&str; 6] = ["a/", "c/", "x/", "hist/", "archived-", "money/"];
-
-/// The names of the nodes, each with its ID.
-const NODES: [(&str, &str); 3] = [
-    ("ext-txn-a", "00000000-0000-4000-8000-00000000000a"),
-    ("EXT-TXN-A", "00000000-0000-4000-8000-00000000000a"),
-    ("ext-txn-b", "00000000-0000-4000-8000-00000000000b"),
-];
+const SHARED: [&str; 9] = ["a/", "c/", "x/", "u/", "fed/", "hist/", "lock/", "archived-", "money/"];
 
 const READING_VERBS: [&str; 6] =
     ["get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"];
@@ -42,14 +32,26 @@ pub(super) fn kv_op(verb: Verb, key: impl Into<Bytes>) -> KvOp {
     KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
 }
 
+/// The objects that the workload may change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Its own keys and nodes.
+    Own,
+    /// Also the keys and nodes of other workloads.
+    Workloads,
+    /// Also the nodes of agents, which the agents and the leader must repair.
+    Agents,
+}
+
 /// A generator of random transaction operations. It bases them on the newest committed state, so that conditional
 /// operations often succeed.
 #[derive(Debug)]
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) state: &'a State,
-    /// Whether the keys of other workloads may be changed.
-    pub(super) may_disturb: bool,
+    /// The names of the agents' nodes.
+    pub(super) agents: Vec<&'a str>,
+    pub(super) reach: Reach,
 }
 
 impl Draw<'_> {
@@ -81,13 +83,8 @@ impl Draw<'_> {
         (*self.rng.pick(of)).to_owned()
     }
 
-    /// Returns `text`, or occasionally an empty string.
-    fn mostly(&mut self, text: &str) -> String {
-        if self.rng.one_in(12) { String::new() } else { text.to_owned() }
-    }
-
     /// Returns `current`, or sometimes a wrong index.
-    fn index(&mut self, current: Index) -> Index {
+    pub(super) fn index(&mut self, current: Index) -> Index {
         *self.rng.pick(&[
             current,
             current,
@@ -100,7 +97,7 @@ impl Draw<'_> {
     }
 
     fn key(&mut self, only_reads: bool) -> Bytes {
-        if self.rng.one_in(5) && (only_reads || self.may_disturb) {
+        if self.rng.one_in(5) && (only_reads || self.reach != Reach::Own) {
             let prefix = if only_reads { "" } else { *self.rng.pick(&SHARED) };
             let shared: Vec<_> = self.state.under(prefix.as_bytes()).filter(|it| it.value.len() < 10_000).collect();
             if !shared.is_empty() {
@@ -124,54 +121,16 @@ impl Draw<'_> {
         let session = match (self.rng.below(8), holder) {
             (0..4, Some(holder)) => holder.to_string(),
             (0..7, _) if !sessions.is_empty() => self.rng.pick(&sessions).to_string(),
-            _ => self.text(&["", "malformed", NODES[0].1]),
+            _ => self.text(&["", "malformed", NODE_IDS[0]]),
         };
         KvOp {
             // Keep values short, because the kernel reads the first eight bytes of a longer value as the writer's
             // number.
             value: self.text(&["", "x", "yy"]).into(),
-            flags: self.rng.below(3),
+            flags: *self.rng.pick(&[0, 1, 2, u64::MAX]),
             index: self.index(current),
             session: if self.rng.one_in(5) { session.to_uppercase() } else { session },
             ..kv_op(verb, key)
         }
-    }
-
-    fn node(&mut self) -> Record {
-        let (name, id) = *self.rng.pick(&NODES);
-        let name = if self.rng.one_in(6) { String::new() } else { name.to_owned() };
-        let (id, address) = (self.mostly(id), self.text(&["192.0.2.1", "192.0.2.2"]));
-        Record::Node(Arc::new(Node { name, id, address, ..Node::default() }))
-    }
-
-    fn catalog_op(&mut self, verb: &str) -> CatalogOp {
-        let node = self.rng.pick(&NODES).0;
-        let node = self.mostly(node);
-        let mut record = match self.rng.below(5) {
-            0 => self.node(),
-            1 | 2 => Record::Service(Arc::new(Service {
-                node,
-                id: self.text(&["", "s1", "S1", "s2"]),
-                name: self.text(&["", "s1", "s1", "stock", "stock", "stock"]),
-                tags: self.rng.one_in(2).then(|| vec![self.text(&["a", "b"])]),
-                ..Service::default()
-            })),
-            _ => Record::Check(Arc::new(Check {
-                node,
-                id: self.text(&["", "c1", "C1", "c2"]),
-                name: self.text(&["", "c1"]),
-                status: self.text(&["", "passing", "passing", "passing", "warning", "critical", "unknown", "sideways"]),
-                service_id: self.text(&["", "s1", "S1", "s2"]),
-                service_tags: Vec::from_iter(self.rng.one_in(4).then(|| "ignored".to_owned())),
-                ..Check::default()
-            })),
-        };
-        let demanded = self.index(self.state.catalog.find(&record).as_ref().map_or(Index(0), modify_index));
-        match &mut record {
-            Record::Node(node) => Arc::make_mut(node).modify_index = demanded,
-            Record::Service(service) => Arc::make_mut(service).modify_index = demanded,
-            Record::Check(check) => Arc::make_mut(check).modify_index = demanded,
-        }
-        CatalogOp { verb: CatalogVerb::named(verb), record }
     }
 }

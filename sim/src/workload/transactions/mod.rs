@@ -1,12 +1,13 @@
-//! A workload that sends transactions with every KV and catalog verb, including invalid and oversized transactions. The
-//! transactions also use the keys and sessions of other workloads.
+//! A workload that sends transactions with every KV and catalog verb, including invalid and oversized transactions. It also
+//! sends registrations and creates sessions, and it changes the keys, nodes and sessions of other workloads and of agents.
 
+mod catalog;
 mod draw;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lictor_core::api::catalog::{self, Node, Registration};
+use lictor_core::api::catalog::{Node, Registration, Request as Catalog};
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::session::{self, NewSession};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
@@ -17,30 +18,41 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Clients, Step, TIMEOUT, Traffic, Turn};
-use super::{Kind, Workload, json, read};
+use super::existing::any;
+use super::{Kind, Workload, json, read, records};
+use crate::check::replies::validity::flaws;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::require;
 use crate::stats::{Counts, counts};
-use draw::{Draw, kv_op};
+use draw::{Draw, Reach, kv_op};
 
 pub(super) const KIND: Kind = Kind {
     key: "transactions",
     draw: |rng, _| {
-        json(&Settings { pause_ms: *rng.pick(&[40, 100]), has_large_value: rng.one_in(8), direct_commands: 0 })
+        json(&Settings {
+            pause_ms: *rng.pick(&[40, 100]),
+            has_large_value: rng.one_in(8),
+            changes_agents: rng.one_in(2),
+            direct_commands: 0,
+        })
     },
     build: |plan, settings| {
         let mut settings: Settings = read(settings)?;
         // With a large value, snapshots in small chunks would take too long.
         settings.has_large_value &= plan.snapshots.is_none();
         let pause_ms = settings.pause_ms.max(1).saturating_mul(CLIENTS as u64);
-        let transactions = Transactions { has_large_value: settings.has_large_value, ..Transactions::default() };
+        let transactions = Transactions {
+            has_large_value: settings.has_large_value,
+            changes_agents: settings.changes_agents,
+            ..Transactions::default()
+        };
         Ok(Clients::boxed(transactions, CLIENTS, (0, pause_ms)))
     },
 };
 
 const CLIENTS: usize = 5;
-/// The node that all sessions belong to. No transaction changes this node.
+/// The node of the sessions that compete for `DELAYED_KEY`.
 const OWNER: &str = "ext-owner";
 
 /// The key for testing lock delays. Sessions with a lock delay compete for this key, and the simulator's lock model
@@ -57,6 +69,9 @@ struct Settings {
     pause_ms: u64,
     /// Whether to store a large value. Reading that value can push a transaction's results over the size limit.
     has_large_value: bool,
+    /// Whether to change and delete the catalog entries of agents while faults are injected.
+    #[serde(default)]
+    changes_agents: bool,
     /// A setting of saved plans that has no effect. The component tests apply commands to a standalone store.
     #[serde(default)]
     direct_commands: u32,
@@ -77,6 +92,7 @@ counts! {
 #[derive(Debug, Default)]
 struct Transactions {
     has_large_value: bool,
+    changes_agents: bool,
     /// The error that each client expects for its oversized request.
     oversized: BTreeMap<usize, Error>,
     counts: Outcomes,
@@ -87,19 +103,24 @@ impl Transactions {
     fn draw(&mut self, world: &World, Turn { rng, client, host }: Turn<'_>) -> Vec<Request> {
         let state = world.record.model.latest();
         let limits = &world.hosts[host].config.limits;
-        let [plain, delayed] = [false, true].map(|has_delay| -> Vec<String> {
-            let own = state.sessions().filter(|session| session.node == OWNER);
-            own.filter(|session| session.lock_delay.is_zero() != has_delay).map(|it| it.id.to_string()).collect()
-        });
+        let delayed = state.sessions().filter(|session| session.node == OWNER && !session.lock_delay.is_zero());
+        let delayed: Vec<String> = delayed.map(|session| session.id.to_string()).collect();
+        let agents = world.hosts.iter().map(|host| host.config.name.as_str()).collect();
+        let reach = match world.phase() {
+            Phase::Faults if self.changes_agents => Reach::Agents,
+            Phase::Faults => Reach::Workloads,
+            _ => Reach::Own,
+        };
         let consistency = *rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
         let read = ReadOptions { consistency, ..ReadOptions::default() };
         let txn = |ops: Vec<Op>| Request::from(txn::Request { ops, read: read.clone() });
         let destroy = |id: &String| Request::from(session::Request::Destroy { id: id.clone() });
         let lock = |id: &String| txn(vec![KvOp { session: id.clone(), ..kv_op(Verb::Lock, DELAYED_KEY) }.into()]);
-        let request = match rng.below(50) {
-            0 | 1 if plain.len() < 3 => return create_session(Duration::ZERO),
-            0 => destroy(rng.pick(&plain)),
-            2 | 3 if delayed.len() < 2 => return create_session(Duration::from_millis(200)),
+        let request = match rng.below(64) {
+            0 if state.sessions.len() > 3 && reach != Reach::Own => {
+                destroy(&any(rng, state.sessions.keys()).map(ToString::to_string).unwrap_or_default())
+            }
+            2 | 3 if delayed.len() < 2 => return create_session(),
             // The leader validates the second lock before the lock delay begins, so the store itself must reject that
             // lock.
             2 => return vec![lock(&delayed[0]), destroy(&delayed[0]), lock(&delayed[1])],
@@ -121,18 +142,24 @@ impl Transactions {
                 let value = vec![0xff; LARGE_BYTES].into();
                 kv::Request::Put { key: LARGE_KEY.into(), value, flags: 0, mode: PutMode::Set }.into()
             }
-            _ => txn(Draw { rng, state, may_disturb: world.phase() == Phase::Faults }.ops()),
+            9..14 => {
+                let node = Draw { rng, state, agents, reach }.node_name();
+                session::Request::Create(records::session(rng, state, &node)).into()
+            }
+            14..24 => Draw { rng, state, agents, reach }.catalog_request().into(),
+            _ => txn(Draw { rng, state, agents, reach }.ops()),
         };
         vec![request]
     }
 }
 
-fn create_session(lock_delay: Duration) -> Vec<Request> {
+fn create_session() -> Vec<Request> {
+    let lock_delay = Duration::from_millis(200);
     let node = Node { name: OWNER.to_owned(), address: "192.0.2.3".to_owned(), ..Node::default() };
     let session =
         NewSession { node: Some(OWNER.to_owned()), checks: Some(Vec::new()), lock_delay, ..NewSession::default() };
     let registration = Box::new(Registration { node, ..Registration::default() });
-    vec![catalog::Request::Register(registration).into(), session::Request::Create(session).into()]
+    vec![Catalog::Register(registration).into(), session::Request::Create(session).into()]
 }
 
 /// Generates a transaction that is slightly over one of the `limits`. Returns its operations and the expected error.
@@ -174,7 +201,9 @@ impl Traffic for Transactions {
         let Turn { client, host, .. } = turn;
         self.oversized.remove(&client);
         let mut requests = self.draw(world, turn);
-        let last = Step::new(requests.pop()?);
+        let last = requests.pop()?;
+        let is_invalid = flaws(&last, &world.hosts[host].config.limits).is_some_and(|flaws| !flaws.is_empty());
+        let last = if is_invalid { Step::new(last).direct() } else { Step::new(last) };
         for request in requests {
             world.ask(host, Ask::new(request).by(client).within(TIMEOUT));
         }
@@ -215,6 +244,10 @@ impl Traffic for Transactions {
 impl Workload for Transactions {
     fn name(&self) -> &'static str {
         "transactions"
+    }
+
+    fn time_to_finish(&self, _: &World) -> Duration {
+        records::SESSIONS_END_WITHIN
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

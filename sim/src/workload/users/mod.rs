@@ -10,7 +10,8 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Clients, Step, Traffic, Turn};
-use super::{Kind, Workload, json, read};
+use super::{Kind, Workload, json, read, records};
+use crate::check::replies::validity::flaws;
 use crate::kernel::history::Outcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -74,12 +75,14 @@ pub struct Users {
 }
 
 impl Traffic for Users {
-    fn next(&mut self, world: &mut World, Turn { rng, client, .. }: Turn<'_>) -> Option<Step> {
+    fn next(&mut self, world: &mut World, Turn { rng, client, host }: Turn<'_>) -> Option<Step> {
         self.requests.asked += 1;
         let timeout = Duration::from_millis(rng.between(self.plan.timeout_ms.0, self.plan.timeout_ms.1));
         let mut draw = Draw::new(rng, world);
-        let request = if client < self.plan.users { draw.request() } else { draw.read() };
-        Some(Ask::new(request).within(timeout).into())
+        let request = if client < self.plan.users { draw.request() } else { draw.read(false) };
+        let is_invalid = flaws(&request, &world.hosts[host].config.limits).is_some_and(|flaws| !flaws.is_empty());
+        let step = Step::from(Ask::new(request).within(timeout));
+        Some(if is_invalid { step.direct() } else { step })
     }
 
     /// Repeats a watcher's read as a blocking query.
@@ -114,6 +117,10 @@ impl Traffic for Users {
 impl Workload for Users {
     fn name(&self) -> &'static str {
         "user"
+    }
+
+    fn time_to_finish(&self, _: &World) -> Duration {
+        records::SESSIONS_END_WITHIN
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -4,30 +4,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Node, Registration, Service};
-use lictor_core::api::health::{self, CRITICAL, PASSING, WARNING};
+use lictor_core::api::health::{self, CRITICAL, PASSING};
 use lictor_core::api::kv::{Key, PutMode, Request as Kv};
 use lictor_core::api::prepared::{self, Query, Request as Prepared, Template};
-use lictor_core::api::session::{NewSession, Request as Sessions};
+use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
 use lictor_core::api::{Consistency, ReadOptions, Request};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
 
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::workload::existing::{self, any};
+use crate::workload::records::{self, CHECK_IDS, SERVICE_IDS, TAGS};
 
 const OWN_NODE: &str = "u-0";
 /// External nodes that other workloads write too.
-const SHARED_NODES: &[&str] = &["f-0", "ext-a", "ext-fed-a1"];
-const SERVICE_IDS: &[&str] = &["s0", "s1", "s2"];
+const SHARED_NODES: &[&str] = &["f-0", "ext-a", "ext-fed-a1", "ext-txn-a", "locker-0"];
 const SERVICES: &[&str] = &["u-web", "u-db"];
 const SHARED_SERVICES: &[&str] = &["web", "f-web", "fed-web"];
-const ADDRESSES: &[&str] = &["10.100.0.1", "10.100.0.2"];
-const CHECKS: &[&str] = &["c0", "c1", "c2", "c3"];
-const STATUSES: &[&str] = &[PASSING, PASSING, PASSING, WARNING, CRITICAL, ""];
-const TAGS: &[&str] = &["blue", "green"];
 const KEYS: &[&str] = &["u/a", "u/b", "u/b/1", "u/b/2/x"];
 const PREFIXES: &[&str] = &["u/", "u/b", "u/b/"];
 /// The prefixes of other workloads whose values mean nothing to a client or an agent.
@@ -68,17 +63,19 @@ impl<'a> Draw<'a> {
                 let ops = vec![CatalogOp { verb, record: Record::Service(Arc::new(self.service())) }.into()];
                 txn::Request { ops, read: ReadOptions::default() }.into()
             }
-            _ => self.read(),
+            _ => self.read(true),
         }
     }
 
-    pub(super) fn read(&mut self) -> Request {
+    /// Generates a read. A read that will block must not be sorted, because a change of distances wakes no query.
+    pub(super) fn read(&mut self, may_sort: bool) -> Request {
         let read = self.options();
-        let filter = Filter::default();
+        let near = (may_sort && self.rng.one_in(3)).then(|| existing::node(self.rng, self.world));
+        let filter = Filter { near: near.clone(), node_meta: records::meta(self.rng, 6) };
         let name = if self.rng.one_in(4) { existing::service(self.rng, self.world) } else { self.text(SERVICES) };
         let node = if self.rng.one_in(4) { existing::node(self.rng, self.world) } else { self.node.clone() };
         let tag = self.rng.one_in(3).then(|| self.text(TAGS));
-        match self.rng.below(18) {
+        match self.rng.below(24) {
             0 => catalog::Request::Node { name: node, read }.into(),
             1 => catalog::Request::Service { name, tag, filter, read }.into(),
             2 => catalog::Request::At { address: [10, 100, 0, 1].into(), read }.into(),
@@ -89,22 +86,23 @@ impl<'a> Draw<'a> {
             9 => Sessions::Info { id: self.session(), read }.into(),
             10 => Kv::Get { key: self.key(), read }.into(),
             11 => Kv::List { prefix: self.prefix(), read }.into(),
-            12 => Kv::Keys { prefix: self.prefix(), separator: Bytes::from_static(b"/"), read }.into(),
+            12 => Kv::Keys { prefix: self.prefix(), separator: self.text(&["/", "/", "", "b"]).into(), read }.into(),
             13 => Prepared::Get { id: self.query_id(), read }.into(),
+            14 => catalog::Request::Nodes { filter, read }.into(),
+            15 => catalog::Request::Services { node_meta: filter.node_meta, read }.into(),
+            16 | 17 => health::Request::State { state: self.text(&["any", PASSING, CRITICAL]), filter, read }.into(),
+            18 => Sessions::List { read }.into(),
+            19 => Prepared::List { read }.into(),
             _ => {
+                let limit = *self.rng.pick(&[0, 0, 1, 2]);
                 let name = self.text(&["u-near", "u-web", "u-web", "u-db", "u-wood"]);
-                Prepared::Execute { name, limit: 0, near: None, agent: String::new(), client: None, read }.into()
+                Prepared::Execute { name, limit, near, agent: String::new(), client: None, read }.into()
             }
         }
     }
 
     fn text(&mut self, of: &[&str]) -> String {
         (*self.rng.pick(of)).to_owned()
-    }
-
-    /// Returns an empty string once in `n` calls, and otherwise an item of `of`.
-    fn optional(&mut self, n: u64, of: &[&str]) -> String {
-        if self.rng.one_in(n) { String::new() } else { self.text(of) }
     }
 
     fn options(&mut self) -> ReadOptions {
@@ -121,32 +119,16 @@ impl<'a> Draw<'a> {
     }
 
     fn node(&mut self) -> Node {
-        let address = self.text(&["10.99.0.1", "10.99.0.1", "10.99.0.2"]);
-        Node { name: self.node.clone(), address, ..Node::default() }
+        records::node(self.rng, &self.node)
     }
 
     fn service(&mut self) -> Service {
-        Service {
-            node: self.node.clone(),
-            id: self.text(SERVICE_IDS),
-            name: if self.rng.one_in(5) { self.text(SHARED_SERVICES) } else { self.text(SERVICES) },
-            tags: Some(TAGS.iter().filter(|_| self.rng.one_in(2)).map(|tag| (*tag).to_owned()).collect()),
-            address: self.optional(2, ADDRESSES),
-            port: *self.rng.pick(&[80, 443]),
-            ..Service::default()
-        }
+        let names = if self.rng.one_in(5) { SHARED_SERVICES } else { SERVICES };
+        records::service(self.rng, &self.node, names)
     }
 
     fn check(&mut self) -> Check {
-        let id = self.text(CHECKS);
-        Check {
-            node: self.node.clone(),
-            name: format!("check {id}"),
-            id,
-            status: self.text(STATUSES),
-            service_id: self.optional(3, SERVICE_IDS),
-            ..Check::default()
-        }
+        records::check(self.rng, self.world.record.model.latest(), &self.node)
     }
 
     fn deregistration(&mut self) -> Deregistration {
@@ -154,7 +136,7 @@ impl<'a> Draw<'a> {
         match self.rng.below(8) {
             0 => {}
             1..4 => what.service_id = self.text(SERVICE_IDS),
-            _ => what.check_id = self.text(CHECKS),
+            _ => what.check_id = self.text(CHECK_IDS),
         }
         what
     }
@@ -163,20 +145,14 @@ impl<'a> Draw<'a> {
     fn session(&mut self) -> String {
         let takes_any = self.rng.one_in(8);
         let sessions = self.world.record.model.latest().sessions.values();
-        let found = any(self.rng, sessions.filter(|session| takes_any || session.node == self.node));
+        let found =
+            any(self.rng, sessions.filter(|session| takes_any || session.node.eq_ignore_ascii_case(&self.node)));
         found.map_or_else(|| UNKNOWN_ID.to_owned(), |session| session.id.to_string())
     }
 
     fn session_write(&mut self) -> Sessions {
         match self.rng.below(6) {
-            0..3 => Sessions::Create(NewSession {
-                name: "mine".to_owned(),
-                node: Some(self.node.clone()),
-                checks: Some((0..self.rng.below(3)).map(|_| self.text(CHECKS)).collect()),
-                lock_delay: Duration::from_millis(*self.rng.pick(&[0, 0, 500])),
-                behavior: self.optional(3, &["release", "delete"]),
-                ..NewSession::default()
-            }),
+            0..3 => Sessions::Create(records::session(self.rng, self.world.record.model.latest(), &self.node)),
             3 => Sessions::Renew { id: self.session() },
             _ => Sessions::Destroy { id: self.session() },
         }
@@ -198,7 +174,9 @@ impl<'a> Draw<'a> {
                 service: self.text(if is_template { &["${name.full}", "u-${name.suffix}"] } else { SERVICES }),
                 only_passing: self.rng.one_in(2),
                 tags: self.rng.one_in(3).then(|| vec![self.text(&["blue", "!blue", "green"])]),
-                ignored_checks: (0..self.rng.below(2)).map(|_| self.text(CHECKS)).collect(),
+                ignored_checks: (0..self.rng.below(2)).map(|_| self.text(CHECK_IDS)).collect(),
+                node_meta: records::meta(self.rng, 8),
+                service_meta: records::meta(self.rng, 8),
                 ..prepared::Service::default()
             },
             ..Query::default()
@@ -233,14 +211,15 @@ impl<'a> Draw<'a> {
         let key = self.key();
         let index = self.index(&key);
         let mode = match self.rng.below(9) {
-            0 => return Kv::Delete { cas: (index > Index(0) && self.rng.one_in(2)).then_some(index), key },
+            0 => return Kv::Delete { cas: self.rng.one_in(2).then_some(index), key },
             1 if self.rng.one_in(2) => return Kv::DeleteTree { prefix: self.prefix() },
+            1 if self.rng.one_in(8) => PutMode::Acquire(String::new()),
             1..4 => PutMode::Acquire(self.session()),
             4 => PutMode::Release(self.session()),
             5 | 6 => PutMode::Cas(index),
             _ => PutMode::Set,
         };
-        Kv::Put { value: self.value(), flags: self.rng.below(3), mode, key }
+        Kv::Put { value: self.value(), flags: *self.rng.pick(&[0, 1, 2, u64::MAX]), mode, key }
     }
 
     fn operation(&mut self) -> txn::Op {
