@@ -300,8 +300,10 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
         let texts = [&check.status, &check.service_id, &check.service_name, &check.name, &check.notes];
         (texts.map(String::clone), check.definition.clone())
     };
-    let mine: BTreeMap<String, _> = local.checks().map(|check| (check.id.clone(), shape(check))).collect();
-    let theirs = store.checks_of(name).filter(|check| check.id != SERF_CHECK_ID);
+    let is_of_agent = |check: &Check| !check.id.eq_ignore_ascii_case(SERF_CHECK_ID);
+    let mine = local.checks().filter(|check| is_of_agent(check));
+    let mine: BTreeMap<String, _> = mine.map(|check| (check.id.clone(), shape(check))).collect();
+    let theirs = store.checks_of(name).filter(|check| is_of_agent(check));
     let theirs: BTreeMap<String, _> = theirs.map(|check| (check.id.clone(), shape(check))).collect();
     require!(
         mine == theirs,

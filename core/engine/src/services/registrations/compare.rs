@@ -358,7 +358,7 @@ impl Registrations {
             note_comparison(&mut self.sync, Item::Check(id.clone()), same);
         }
         for (id, in_catalog) in catalog_state {
-            if *id != SERF_CHECK_ID && self.registry.check(id).is_none() {
+            if !is_same_id(id, SERF_CHECK_ID) && self.registry.check(id).is_none() {
                 mark_unknown(&mut self.sync, Item::Check((*id).to_owned()), &in_catalog.service_id);
             }
         }

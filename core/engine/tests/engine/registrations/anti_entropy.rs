@@ -105,6 +105,14 @@ fn foreign_probe_definition_is_removed() {
 }
 
 #[test]
+fn gossip_check_is_left_to_the_servers_in_any_case() {
+    let mut bench = Bench::new();
+    bench.register_foreign(None, vec![Check { id: "SERFHEALTH".into(), status: "passing".into(), ..Check::default() }]);
+    bench.wait(ROUND);
+    assert!(bench.catalog_check("SERFHEALTH").is_some(), "deleting the check would end the node's sessions");
+}
+
+#[test]
 fn unreachable_servers_are_retried() {
     let mut bench = Bench::stopped(config());
     bench.outage = Some(Error::NoLeader);
