@@ -142,6 +142,11 @@ impl Draw<'_> {
         let named = if self.rng.one_in(20) { String::new() } else { any_case(self.rng, node) };
         let mut what = Deregistration { node: named, ..Deregistration::default() };
         match self.stored(node) {
+            // In the log, this request would look like a mistake of the agent itself, which `access/serf-health-kept`
+            // reports. Transactions delete the check instead.
+            Some(Record::Check(check)) if self.is_agent(node) && check.id.eq_ignore_ascii_case(SERF_CHECK_ID) => {
+                what.check_id = text(self.rng, CHECK_IDS);
+            }
             Some(Record::Service(service)) => {
                 what.service_id = any_case(self.rng, &service.id);
                 // The service takes precedence over this check.
