@@ -36,6 +36,7 @@ pub(crate) mod paging;
 pub(crate) mod power_cuts;
 pub(crate) mod promises;
 pub(crate) mod propagation;
+pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod session_log;

@@ -358,7 +358,7 @@ impl Registrations {
             note_comparison(&mut self.sync, Item::Check(id.clone()), same);
         }
         for (id, in_catalog) in catalog_state {
-            if *id != SERF_CHECK_ID && self.registry.check(id).is_none() {
+            if !is_same_id(id, SERF_CHECK_ID) && self.registry.check(id).is_none() {
                 mark_unknown(&mut self.sync, Item::Check((*id).to_owned()), &in_catalog.service_id);
             }
         }
@@ -409,6 +409,7 @@ fn is_same_check(a: &Check, b: &Check, ignore_output: bool) -> bool {
     let text_fields = |check: &Check| [&check.name, &check.status, &check.notes, &check.service_id].map(Clone::clone);
     text_fields(a) == text_fields(b)
         && a.kind == b.kind
+        && a.definition == b.definition
         && a.service_name == b.service_name
         && (ignore_output || a.output == b.output)
 }
