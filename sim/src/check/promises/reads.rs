@@ -6,7 +6,7 @@
 //! - A server has answered a request that the agent sent after the read arrived, in a consistency mode that is at least as
 //!   strict. The request is the forwarded read, or the refresh of a copy with the read's token.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{Discriminant, discriminant};
 
 use lictor_core::api::{Call, Consistency, Request, session};
@@ -62,9 +62,13 @@ fn consistency_of(request: &Request) -> Option<Consistency> {
     }
 }
 
-/// The open reads of one running agent that have no proof yet.
+/// The open reads of one running agent.
 #[derive(Debug, Default)]
-pub(super) struct Reads(BTreeMap<Caller, Unproven>);
+pub(super) struct Reads {
+    /// All open reads. A duplicate of a forwarded read needs no proof of its own.
+    open: BTreeSet<Caller>,
+    unproven: BTreeMap<Caller, Unproven>,
+}
 
 impl Reads {
     /// Records the arrival of a client's call.
@@ -84,13 +88,12 @@ impl Reads {
             return;
         }
         let Some(consistency) = consistency_of(request).filter(|mode| *mode != Consistency::Stale) else { return };
-        self.0.entry(caller).or_insert_with(|| Unproven {
-            arrived: world.now(),
-            consistency,
-            family: discriminant(request),
-            token: call.token.clone(),
-            forwards: Vec::new(),
-        });
+        if self.open.insert(caller) {
+            let family = discriminant(request);
+            let token = call.token.clone();
+            self.unproven
+                .insert(caller, Unproven { arrived: world.now(), consistency, family, token, forwards: Vec::new() });
+        }
     }
 
     pub(super) fn receive(&mut self, world: &World, host: usize, envelope: &Envelope) {
@@ -98,8 +101,8 @@ impl Reads {
             // Checkers do not see the replies to other datacenters.
             Body::Forward(_) if datacenter_at(envelope.address).is_some() => {}
             Body::Forward(forward) => self.admit(world, host, Caller::Peer(forward.origin, forward.id), &forward.call),
-            Body::ForwardReply { id, .. } => self.0.retain(|_, read| !read.forwards.contains(id)),
-            Body::CancelForward { id, origin } => drop(self.0.remove(&Caller::Peer(*origin, *id))),
+            Body::ForwardReply { id, .. } => self.unproven.retain(|_, read| !read.forwards.contains(id)),
+            Body::CancelForward { id, origin } => drop(self.remove(Caller::Peer(*origin, *id))),
             _ => {}
         }
     }
@@ -107,7 +110,7 @@ impl Reads {
     pub(super) fn send(&mut self, host: usize, envelope: &Envelope) -> CheckOutcome {
         match &envelope.body {
             Body::Forward(forward) => {
-                let served = self.0.values_mut().filter(|read| read.is_served_by(&forward.call));
+                let served = self.unproven.values_mut().filter(|read| read.is_served_by(&forward.call));
                 served.for_each(|read| read.forwards.push(forward.id));
                 Ok(())
             }
@@ -120,7 +123,7 @@ impl Reads {
 
     /// Removes the reads that the agent's own leadership proves.
     pub(super) fn back_by(&mut self, world: &World, host: usize, leadership: &Leadership) {
-        self.0.retain(|_, read| {
+        self.unproven.retain(|_, read| {
             !leadership.may_read(world, host, read.arrived, read.consistency == Consistency::Default)
         });
     }
@@ -130,8 +133,13 @@ impl Reads {
         self.answer(host, Caller::Client(id), has_result)
     }
 
+    fn remove(&mut self, caller: Caller) -> Option<Unproven> {
+        self.open.remove(&caller);
+        self.unproven.remove(&caller)
+    }
+
     fn answer(&mut self, host: usize, caller: Caller, has_result: bool) -> CheckOutcome {
-        let unproven = self.0.remove(&caller).filter(|_| has_result);
+        let unproven = self.remove(caller).filter(|_| has_result);
         require!(
             unproven.is_none(),
             "promise/read",
