@@ -1,5 +1,6 @@
-//! A workload that sends transactions with every KV and catalog verb, including invalid and oversized transactions. It also
-//! sends registrations and creates sessions, and it changes the keys, nodes and sessions of other workloads and of agents.
+//! A workload that sends transactions with every KV and catalog verb, including invalid and oversized transactions. It
+//! also sends registrations and creates sessions, and it changes the keys, nodes and sessions of other workloads and of
+//! agents.
 
 mod catalog;
 mod draw;
