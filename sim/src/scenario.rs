@@ -263,7 +263,7 @@ impl Plan {
         match (preset.has_mistakes, preset.is_storm) {
             (true, true) => fault::storm::begin_with_mistake(&mut rng, frame, &mut plan),
             (true, false) => fault::mistakes::add(&mut rng, frame, &mut plan),
-            (false, true) if preset.datacenters == [1] => fault::storm::add_renumbering(&mut rng, frame, &mut plan),
+            (false, true) if preset.datacenters == [1] => fault::storm::add_outage(&mut rng, frame, &mut plan),
             (false, false) if name.name == mixed::NAME => fault::connections::add(&mut rng, frame, &mut plan),
             (false, _) => {}
         }

@@ -7,6 +7,7 @@
 //! | `raft/survives-power-loss` | The server would keep its votes, and the entries that it considers durable. |
 //! | `store/restart-matches-log` | The restarted server's store would match the committed log. |
 //! | `identity/probation-survives` | An emptied server would restart on probation, until it has its former entries. |
+//! | `disk/lost-writes-erased` | Recovery would erase the remains of the writes that it drops, so they cannot reappear. |
 //! | `disk/rot-is-not-torn` | Recovery would not take a flipped bit in the last synced write for a torn write. |
 //!
 //! The check runs whenever a server votes, truncates its log or installs a snapshot. Other moments are sampled, because
@@ -21,7 +22,7 @@ use lictor_core::rpc::{Body, Envelope};
 use super::{CheckOutcome, Checker, snapshot};
 use crate::event_log::name;
 use crate::kernel::World;
-use crate::kernel::disk::Disk;
+use crate::kernel::disk::{Disk, SECTOR};
 use crate::kernel::host::persisted;
 use crate::kernel::rng::{Stream, stream};
 use crate::plan::Plan;
@@ -66,6 +67,7 @@ impl PowerCuts {
             let mut torn = target.disk.clone();
             torn.lose_power(&mut self.rng);
             recovered = check_recovery(world, host, &mut torn)?;
+            check_repairs(world, host, torn, &recovered)?;
         }
         if self.rng.one_in(4) || world.mistakes.empty.contains(&host) {
             check_restart(world, host, recovered)?;
@@ -108,6 +110,25 @@ fn check_recovery(world: &World, host: usize, disk: &mut Disk) -> Result<Recover
     })?;
     world.record.raft.check_power_loss(target.server, &persisted(&recovered))?;
     Ok(recovered)
+}
+
+/// Checks that the repairs leave nothing of the log writes that the recovered log lacks.
+fn check_repairs(world: &World, host: usize, mut disk: Disk, recovered: &Recovered) -> CheckOutcome {
+    let target = &world.hosts[host];
+    disk.repair(&recovered.repairs);
+    let seq = recovered.log.end.extent().seq;
+    for (file, range) in target.bytes_written_after(seq) {
+        let contents = disk.contents(file).unwrap_or_default();
+        require!(
+            contents.iter().take(range.end).skip(range.start).all(|byte| *byte == 0),
+            "disk/lost-writes-erased",
+            [Server(target.server), Disk],
+            "if {} lost power now, its log would end with write {seq}, but bytes {range:?} of {file} would keep the \
+             remains of a later write",
+            name(target.server)
+        );
+    }
+    Ok(())
 }
 
 /// Starts a second agent from the recovered state, and checks the state that raft's rules do not cover.
@@ -154,7 +175,9 @@ impl Checker for PowerCuts {
         }
 
         self.credit += BYTES_PER_STEP;
-        if !target.disk.is_busy() || !self.rng.one_in(16) {
+        // Only a write of several sectors can be torn.
+        let odds = if target.disk.bytes_in_flight() > SECTOR { 2 } else { 64 };
+        if !target.disk.is_busy() || !self.rng.one_in(odds) {
             return Ok(());
         }
         let Some(left) = self.credit.checked_sub(target.disk.used()) else { return Ok(()) };

@@ -10,6 +10,7 @@ pub mod catalog;
 pub(crate) mod connections;
 pub mod disks;
 mod draw;
+mod episodes;
 pub mod impostors;
 pub mod machines;
 pub mod members;

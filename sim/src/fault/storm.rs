@@ -12,7 +12,7 @@ use super::members::Renumber;
 use super::messages::Intercept;
 use super::mistakes::{Emptied, Exchange, RollingReplacement};
 use super::network::{Backlog, Partition};
-use super::{Common, Frame, KINDS, Kind, Needs, ScheduledFault, Target};
+use super::{Common, Frame, KINDS, Kind, Needs, ScheduledFault, Target, episodes};
 use crate::kernel::aims::{Moment, Trigger};
 use crate::kernel::messages::MessageType;
 use crate::kernel::rng::RngExt as _;
@@ -66,9 +66,16 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame, from_ms: Option<u64>) -> Vec<Sch
     while at_ms < frame.fault_ms {
         let kind = kinds[draw_weighted(rng, &weights)];
         let common = draw_common(rng, frame);
-        faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
+        if rng.one_in(5) {
+            faults.extend(episodes::draw(rng, frame, common, at_ms));
+            // Further faults would often prevent the procedure that the episode disturbs.
+            at_ms += frame.election_ms;
+        } else {
+            faults.push(ScheduledFault { at_ms, fault: (kind.draw)(rng, frame, common) });
+        }
         at_ms += if rng.one_in(3) { rng.between(0, 50) } else { rng.between(frame.election_ms / 2, longest_gap) };
     }
+    faults.retain(|fault| fault.at_ms < frame.fault_ms);
     faults.sort_by_key(|fault| fault.at_ms);
     faults
 }
@@ -82,9 +89,11 @@ pub(crate) fn begin_with_mistake(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     plan.faults.extend(draw(rng, frame, Some(HEALTHY_MS + 100)));
 }
 
-/// Sometimes gives all hosts new addresses during a storm, so that the servers need `peers.json`.
-pub(crate) fn add_renumbering(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
-    if frame.pooled && rng.one_in(6) {
+/// Sometimes adds an outage to a storm: a long period without a leader, or new addresses for all hosts.
+pub(crate) fn add_outage(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
+    if rng.one_in(5) {
+        episodes::append_outage(plan);
+    } else if frame.pooled && rng.one_in(4) {
         let common = draw_common(rng, frame);
         let at_ms = rng.between(FORMED_MS, frame.fault_ms);
         plan.faults.push(ScheduledFault::new(at_ms, Renumber::draw(rng, frame, common)));

@@ -77,6 +77,15 @@ pub(crate) enum Trigger {
 impl Trigger {
     const START: &str = "starts";
 
+    /// Returns the trigger for a marked branch.
+    ///
+    /// # Panics
+    /// Panics if no branch has this mark.
+    pub(crate) fn mark(name: &'static str) -> Self {
+        assert!(Self::branches().contains(&name), "the engine should have the mark `{name}`");
+        Self::Mark(name)
+    }
+
     /// Returns the names of the marked branches, without the marks of encodings and of component tests.
     pub(crate) fn branches() -> &'static [&'static str] {
         static BRANCHES: LazyLock<Vec<&str>> = LazyLock::new(|| {

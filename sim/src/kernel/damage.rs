@@ -25,7 +25,7 @@ use lictor_core::time::Duration;
 use lictor_core::{snapshot, state_file, wal};
 use serde_json::json;
 
-use super::disk::{Damage, Disk};
+use super::disk::{Damage, Disk, SEGMENT_HEADER_BYTES};
 use super::fault::Return;
 use super::host::{Host, Refusal, recover, server_of};
 use super::oracle::raft::members::voters;
@@ -39,9 +39,6 @@ use crate::{require, violation};
 /// The maximum number of attempts to corrupt a disk. If the simulator has to undo a corruption, it tries again, up to
 /// this limit.
 const ATTEMPTS: usize = 12;
-
-/// Size of a log segment's header.
-const SEGMENT_HEADER_BYTES: u64 = 32;
 
 /// The outcome of damaging a disk.
 enum Verdict {

@@ -35,6 +35,9 @@ pub(crate) use damage::{BitFlip, Damage, LostFile, ZeroedEnd};
 use file::{Change, File};
 pub(crate) use file::{SECTOR, Survival};
 
+/// Size of a log segment's header.
+pub(crate) const SEGMENT_HEADER_BYTES: u64 = 32;
+
 /// A host's simulated disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
@@ -95,9 +98,13 @@ impl Disk {
         debug_assert!(self.active.is_empty(), "the disk thread should process one group of writes at a time");
         let count = if self.syncs_each_write { self.queue.len().min(1) } else { self.queue.len() };
         self.active.extend(self.queue.drain(..count));
-        let bytes = |op: &FileOp| if let FileOp::Write { bytes, .. } = op { bytes.len() } else { 0 };
-        let total = self.active.iter().flat_map(|write| &write.ops).map(bytes).sum();
-        (!self.active.is_empty()).then_some(total)
+        (!self.active.is_empty()).then(|| self.bytes_in_flight() as usize)
+    }
+
+    /// Returns the size of the current group of writes.
+    pub(crate) fn bytes_in_flight(&self) -> u64 {
+        let bytes = |op: &FileOp| if let FileOp::Write { bytes, .. } = op { bytes.len() as u64 } else { 0 };
+        self.active.iter().flat_map(|write| &write.ops).map(bytes).sum()
     }
 
     /// Writes and syncs the current group. Returns the sequence number of its last write.

@@ -69,10 +69,14 @@ impl World {
                 self.stats.syncs += 1;
                 self.hosts[host].work.syncs += 1;
                 let target = &self.hosts[host];
-                self.record.raft.correct_held(target.server, seq, || {
-                    let log = super::host::recover(&mut target.disk.durable()).ok()?.log;
-                    (!target.disk.is_lying()).then(|| log.entries.last().map_or(log.base.index, |entry| entry.index))
-                });
+                // If a step emits several writes, only the last one covers the server's whole log.
+                if target.shares_step_with_next(seq)
+                    && !target.disk.is_lying()
+                    && let Ok(recovered) = super::host::recover(&mut target.disk.durable())
+                {
+                    let end = recovered.log.entries.last().map_or(recovered.log.base.index, |entry| entry.index);
+                    self.record.raft.limit_writes(target.server, seq, end);
+                }
                 self.record.raft.wrote(self.hosts[host].server, seq);
                 log_event!(self, Kind::Disk, "the disk of {} has completed all writes up to write {seq}", name(host));
                 let now = self.now;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 
 use bytes::Bytes;
 use lictor_core::agent::{Agent, View};
@@ -19,7 +20,7 @@ use lictor_core::time::{Duration, Instant};
 use lictor_core::wal;
 
 use super::clock::Clock;
-use super::disk::{Disk, SECTOR};
+use super::disk::{Disk, SECTOR, SEGMENT_HEADER_BYTES};
 use super::fault::Return;
 use super::log_marks::LogMarks;
 use super::oracle::raft::mirror::Persisted;
@@ -151,6 +152,8 @@ impl Traffic {
 #[derive(Clone, Debug)]
 struct LoggedWrite {
     seq: WriteSeq,
+    /// The number of the agent's step that emitted the write.
+    step: u64,
     /// The last write that the server knew to be durable when it submitted this write.
     confirmed: WriteSeq,
     file: FileName,
@@ -275,6 +278,7 @@ impl Host {
             if let FileOp::Write { file, offset, bytes } = op {
                 let logged = LoggedWrite {
                     seq: write.seq,
+                    step: self.work.steps,
                     confirmed,
                     file: file.clone(),
                     offset: *offset,
@@ -288,6 +292,20 @@ impl Host {
     /// Returns whether the byte at offset `at` of `file` belongs to a log write.
     pub(crate) fn has_written(&self, file: &str, at: u64) -> bool {
         self.writes.iter().any(|write| write.covers(file, at))
+    }
+
+    /// Returns whether the step that emitted the log write `seq` also emitted the next one.
+    pub(crate) fn shares_step_with_next(&self, seq: WriteSeq) -> bool {
+        let end = self.writes.iter().rposition(|write| write.seq == seq);
+        end.is_some_and(|end| self.writes.get(end + 1).is_some_and(|next| next.step == self.writes[end].step))
+    }
+
+    /// Returns the file and the byte range of each log write after `seq`, without the headers of segments.
+    pub(crate) fn bytes_written_after(&self, seq: WriteSeq) -> impl Iterator<Item = (&str, Range<usize>)> {
+        self.writes.iter().rev().take_while(move |write| write.seq > seq).map(|write| {
+            let end = write.offset as usize + write.bytes.len();
+            (write.file.as_str(), write.offset.max(SEGMENT_HEADER_BYTES) as usize..end)
+        })
     }
 
     /// Picks a random byte of the log write `seq`, and returns its file and offset. Returns `None` if the write has a

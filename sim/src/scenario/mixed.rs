@@ -216,10 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn even_seeds_are_short_storms() {
+    fn even_seeds_are_storms() {
         for plan in draw(0..100).step_by(2) {
             assert!([3, 5].contains(&plan.servers()) && plan.snapshots.is_some(), "{}", plan.summary());
-            assert!(plan.fault_ms <= STORM.fault_ms.1, "{}", plan.summary());
+            assert!(plan.faults.len() > 8, "{}", plan.summary());
         }
     }
 }

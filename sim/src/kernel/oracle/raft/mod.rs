@@ -552,17 +552,10 @@ impl Watcher {
         server.writes.push_back((seq, Index(server.log.len() as u64), server.term));
     }
 
-    /// Limits what the writes up to `seq` cover to the log `on_disk`, if the next write claims the same entries. A server
-    /// releases held-back writes together, and only the last of them covers its whole log.
-    pub(crate) fn correct_held(&mut self, number: usize, seq: WriteSeq, on_disk: impl FnOnce() -> Option<Index>) {
-        let writes = &mut self.servers[number].writes;
-        let done = writes.partition_point(|(write, ..)| *write <= seq);
-        if (1..writes.len()).contains(&done)
-            && writes[done - 1].1 == writes[done].1
-            && let Some(end) = on_disk()
-        {
-            writes.range_mut(..done).for_each(|(_, covers, _)| *covers = end.min(*covers));
-        }
+    /// Limits what the writes up to `seq` cover to the log that ends at `end`.
+    pub(crate) fn limit_writes(&mut self, number: usize, seq: WriteSeq, end: Index) {
+        let done = self.servers[number].writes.iter_mut().take_while(|(write, ..)| *write <= seq);
+        done.for_each(|(_, covers, _)| *covers = end.min(*covers));
     }
 
     /// Records that all of a server's writes up to `seq` are durable.
