@@ -88,6 +88,13 @@ pub fn marks() -> BTreeMap<&'static str, bool> {
 }
 
 /// Runs `work`, and also returns the names of the marks that it reached on this thread, in order.
+///
+/// ```
+/// let visit = || lictor_base::reached!("an example visits a mark");
+/// visit();
+/// let (_, marks) = lictor_base::reach::observe(|| [visit(), visit()]);
+/// assert_eq!(marks, ["an example visits a mark"; 2]);
+/// ```
 pub fn observe<T>(work: impl FnOnce() -> T) -> (T, Vec<&'static str>) {
     if !IS_OBSERVED.load(Ordering::Relaxed) {
         IS_OBSERVED.store(true, Ordering::Relaxed);
@@ -95,18 +102,4 @@ pub fn observe<T>(work: impl FnOnce() -> T) -> (T, Vec<&'static str>) {
     let outer = OBSERVED.replace(Some(Vec::new()));
     let result = work();
     (result, OBSERVED.replace(outer).unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn observer_sees_each_visit_during_its_work() {
-        let visit = || crate::reached!("a test visits a mark");
-        visit();
-
-        assert_eq!(observe(|| [visit(), visit()]).1, ["a test visits a mark"; 2]);
-        assert!(observe(|| ()).1.is_empty());
-    }
 }

@@ -20,6 +20,10 @@ use crate::time::{Duration, Instant};
 /// The timeout of a fetch, including the fetch of its discovery document.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The longest wait of a request that arrives during a fetch and needs the next one. It is below the time after which a
+/// forwarding agent reports an unknown outcome.
+const TWO_FETCHES: Duration = Duration::from_secs(6);
+
 /// The minimum interval between the starts of two fetches from the same URL.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -165,20 +169,23 @@ impl KeyCache {
         if entry.attempt.as_ref().is_some_and(|attempt| attempt.started + TIMEOUT <= cx.now) {
             entry.finish(cx, source, Err(format!("no response within {} s", TIMEOUT.as_secs())));
         }
+        let has_waited = entry.last.as_ref().is_some_and(|last| last.finished > since);
+        let deadline = if has_waited { since + TWO_FETCHES } else { Instant::NEVER };
         match (&entry.last, &entry.attempt) {
             // Also accept the result of a recent fetch that failed. Waiting for a second fetch would double the time
             // that the caller needs to fail.
             (Some(last), _) if last.started >= since || last.result.is_err() && last.finished > since => {
                 Refresh::Done(last.result.clone())
             }
-            (_, Some(attempt)) => Refresh::Wait(attempt.started + TIMEOUT),
-            (Some(last), None) if cx.now < last.started + PAUSE => Refresh::Wait(last.started + PAUSE),
+            _ if cx.now >= deadline => Refresh::Done(Err(format!("no response within {} s", TWO_FETCHES.as_secs()))),
+            (_, Some(attempt)) => Refresh::Wait(deadline.min(attempt.started + TIMEOUT)),
+            (Some(last), None) if cx.now < last.started + PAUSE => Refresh::Wait(deadline.min(last.started + PAUSE)),
             _ => {
                 self.last_id += 1;
                 entry.attempt = Some(Attempt { id: self.last_id, started: cx.now, issuer: None });
                 let url = if source.is_discovery { Discovery::url(&source.url) } else { source.url.clone() };
                 fetch(cx, self.last_id, url, source);
-                Refresh::Wait(cx.now + TIMEOUT)
+                Refresh::Wait(deadline.min(cx.now + TIMEOUT))
             }
         }
     }

@@ -46,6 +46,20 @@ fn callers_share_a_fetch_and_the_next_one_waits_for_the_pause() {
 }
 
 #[test]
+fn request_that_needs_two_slow_fetches_fails_before_its_forwarder_gives_up() {
+    let (mut cx, mut cache, source) = start(false);
+    cache.refresh(&mut cx, &source, Instant::ZERO);
+    let opened = Instant::from_millis(10);
+    cx.now = Instant::from_millis(3_900);
+    answer(&mut cx, &mut cache, JWKS);
+
+    let Refresh::Wait(until) = cache.refresh(&mut cx, &source, opened) else { panic!("the first fetch is too old") };
+    assert!(until < opened + cx.config.limits.forward_wait);
+    cx.now = until;
+    assert_eq!(cache.refresh(&mut cx, &source, opened), Refresh::Done(Err("no response within 6 s".to_owned())));
+}
+
+#[test]
 fn old_keys_outlast_an_outage_of_the_issuer() {
     let (mut cx, mut cache, source) = start(false);
     cache.refresh(&mut cx, &source, Instant::ZERO);
