@@ -34,12 +34,15 @@ pub(super) fn draw(rng: &mut Rng, frame: Frame, common: Common, at_ms: u64) -> V
 pub(super) fn append_outage(plan: &mut Plan) {
     let at_ms = plan.fault_ms;
     plan.faults.extend([
-        ScheduledFault::new(at_ms + 1_000, dropped(MessageType::ForwardReply, 200)),
+        ScheduledFault::new(at_ms + 1_000, dropped(MessageType::ForwardReply, 600)),
         ScheduledFault::new(at_ms + 1_000, dropped(MessageType::PreVote, OUTAGE_MS)),
-        ScheduledFault::new(at_ms + 1_100, PowerCut { target: Target::Leader, down_ms: 500 }),
+        ScheduledFault::new(at_ms + 1_500, PowerCut { target: Target::Leader, down_ms: 500 }),
     ]);
     plan.fault_ms += 1_000 + OUTAGE_MS;
-    plan.clients.iter_mut().for_each(|client| client.timeout_ms = (OUTAGE_MS, OUTAGE_MS * 2));
+    for client in &mut plan.clients {
+        client.timeout_ms = (OUTAGE_MS, OUTAGE_MS * 2);
+        client.mix.put = client.mix.put.max(10);
+    }
 }
 
 /// Returns a fault that drops all messages of one type.

@@ -91,7 +91,7 @@ pub(crate) fn begin_with_mistake(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
 
 /// Sometimes adds an outage to a storm: a long period without a leader, or new addresses for all hosts.
 pub(crate) fn add_outage(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
-    if rng.one_in(5) {
+    if rng.one_in(4) {
         episodes::append_outage(plan);
     } else if frame.pooled && rng.one_in(4) {
         let common = draw_common(rng, frame);

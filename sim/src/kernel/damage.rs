@@ -445,10 +445,15 @@ impl World {
         host.agent.is_some() && host.leaving.is_none() && !host.is_paused(self.now) && host.stalled_until <= self.now
     }
 
-    /// Returns whether a server has lost its disk, or has moved away from the address that `members` lists for it.
+    /// Returns whether a server has lost its disk and not regained its state, or has moved away from the address that
+    /// `members` lists for it.
     pub(crate) fn is_gone(&self, server: usize, members: &Configuration) -> bool {
         let host = &self.hosts[self.host_of[server]];
-        self.record.raft.is_lost(server) || members.address(self.plan.peer(server)) != Some(host.address())
+        let has_state = host.agent.as_ref().is_some_and(|agent| agent.raft().has_state());
+        let is_emptied = self.record.raft.owed_entries(server) > 0 && !has_state;
+        is_emptied
+            || self.record.raft.is_lost(server)
+            || members.address(self.plan.peer(server)) != Some(host.address())
     }
 
     /// Returns whether the server with this ID still exists. Returns `false` if the server has been replaced on its
