@@ -71,6 +71,7 @@ impl Record {
             true => self.raft.started(server, &status, raft)?,
             false => self.raft.stepped(server, &status, raft)?,
         };
+        self.raft.check_durable(server, &status)?;
         for index in fresh {
             self.committed_at.push(now);
             let entry = raft.log().get(Index(index)).expect("a newly committed entry should still be in the log");

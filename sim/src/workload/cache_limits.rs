@@ -57,8 +57,11 @@ impl Script {
         match self {
             Self::Eviction => {
                 // Other workloads may still be using a few entries, which evicts more than entry 1.
-                let overflow = [Wait(1), Hit(0), Miss(CAPACITY), Wait(1), Hit(0), Hit(32), Hit(CAPACITY), Miss(1)];
-                (0..CAPACITY).map(Miss).chain(overflow).collect()
+                // Entry 0 is therefore used again before the cache is full.
+                let first = 0..CAPACITY - 32;
+                let rest = first.end..=CAPACITY;
+                let overflow = [Wait(1), Hit(0), Hit(32), Hit(CAPACITY), Miss(1)];
+                first.map(Miss).chain([Wait(1), Hit(0)]).chain(rest.map(Miss)).chain(overflow).collect()
             }
             Self::Idle => vec![Miss(0), Miss(1), Wait(480), Hit(0), Wait(300), Hit(0), Miss(1), Hit(1)],
         }

@@ -159,9 +159,9 @@ fn check_read(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome
     let found =
         results.find(|(_, expected)| has_index(expected.index) && is_expected(world, call, reply, &expected.reply));
     drop(results);
-    // No down policy permits managing ACLs, which it takes to see the token of a prepared query.
-    let hides_tokens =
-        matches!(reply, Ok(Response::Queries(read)) if read.value.iter().any(|it| it.token == "<hidden>"));
+    // No down policy permits managing ACLs, which it takes to see a prepared query's token, or a query without a name.
+    let hides_tokens = matches!(reply, Ok(Response::Queries(read))
+        if read.value.iter().any(|it| it.token == "<hidden>") || read.value.iter().all(|it| !it.name.is_empty()));
     let is_down_policy = || world.may_miss_primary_since(call.invoked) && (hides_tokens || shows_nothing(reply));
     require!(
         found.is_some() || exempts("reply/read-matches-model", is_down_policy()),

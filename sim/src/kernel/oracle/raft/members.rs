@@ -110,10 +110,9 @@ impl Watcher {
         let Some((at, members)) = log.members().filter(|(_, members)| self.forced.as_ref() != Some(*members)) else {
             return Ok(());
         };
-        let is_listed =
-            self.forced.as_ref().is_some_and(|forced| forced.servers.keys().any(|id| server_of(*id) == number));
+        let server = &self.servers[number];
         require!(
-            !is_listed || at != self.forced_after,
+            server.forced_in.is_none_or(|term| server.log.last().is_none_or(|last| last.term > term)),
             "raft/forced-members-hold",
             [Server(number), Entry(at)],
             "{} uses the configuration from entry {at} ({members}), which the operator has overridden with peers.json",
@@ -136,7 +135,7 @@ impl Watcher {
     }
 
     /// Checks that a server counts only entries as durable that a completed write or a snapshot covers.
-    pub(super) fn check_durable(&self, number: usize, status: &Status) -> CheckOutcome {
+    pub(crate) fn check_durable(&self, number: usize, status: &Status) -> CheckOutcome {
         let server = &self.servers[number];
         let on_disk = server.durable.max(server.base);
         require!(

@@ -77,6 +77,9 @@ pub(super) struct Server {
     /// The durable log that the server had before its disk was last emptied under the same ID. A leader may still count
     /// the acknowledgements of these entries.
     pub(super) emptied_log: Vec<Mark>,
+    /// The term of the last entry when the operator gave this server `peers.json`. Entries and snapshots of later terms may
+    /// replace the forced configuration.
+    pub(super) forced_in: Option<Term>,
     /// The number of committed entries that an emptied server must recover before it may vote.
     pub(super) owed: usize,
     pub(super) term: Term,

@@ -120,7 +120,12 @@ impl Watcher {
 
     /// Records a configuration that the operator forces on all servers.
     pub(crate) fn force(&mut self, members: Configuration) {
-        (self.forced, self.forced_after) = (Some(members), self.members_index());
+        for (number, server) in self.servers.iter_mut().enumerate() {
+            let is_listed = members.servers.keys().any(|id| server_of(*id) == number);
+            server.forced_in = server.log.last().filter(|_| is_listed).map(|last| last.term);
+        }
+        self.forced = Some(members);
+        self.forced_after = self.members_index();
     }
 
     /// Returns the highest committed index.
@@ -151,6 +156,7 @@ impl Watcher {
             alive: true,
             emptied_log: persisted.emptied_log,
             owed: persisted.owed,
+            forced_in: persisted.forced_in,
             promised: persisted.promised,
             durable: Index(persisted.log.len() as u64),
             log: persisted.log,
@@ -294,7 +300,6 @@ impl Watcher {
             status.applied,
             status.last.index
         );
-        self.check_durable(number, status)?;
         if commit == old_commit {
             return Ok(0..0);
         }
