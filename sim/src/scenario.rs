@@ -161,6 +161,9 @@ impl Plan {
         let features = (name.name == mixed::NAME).then(|| mixed::Features::draw(seed, name.forces_access_control));
         let preset = &features.as_ref().map_or(name.scenario().preset, mixed::Features::preset);
         let mut plan = Self::draw_one(seed, name, preset, size);
+        if let Some((features, settings)) = features.as_ref().zip(plan.workloads.get_mut(upgrade::KIND.key)) {
+            upgrade::rotate_release(features.earlier_upgrades, settings);
+        }
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
         let datacenters = *rng.pick(preset.datacenters) as usize;
         if datacenters < 2 {

@@ -72,19 +72,19 @@ fn excluded_by(name: &str) -> Set {
     pairs.filter(|(one, _)| **one == name).map(|(_, other)| only(other)).sum()
 }
 
-/// Selects the features of a seed, after those of the earlier seeds in its block.
-fn select(seed: u64) -> Set {
+/// Selects the features of each seed in a block, up to and including `seed`.
+fn select(seed: u64) -> Vec<Set> {
     let mut pairs = Pairs::new(names().map(excluded_by).collect());
     let percents = SELECTED.map(|(_, percent)| percent);
-    let mut set = 0;
+    let mut sets = Vec::new();
     for seed in seed - seed % BLOCK..=seed {
         let mut given = only(if seed.is_multiple_of(2) { "storm" } else { "calm" });
         if super::draws_access_control(seed) {
             given |= only("access");
         }
-        set = pairs.select(&mut stream(seed, Stream::Workload(NAME, 0)), given, &percents);
+        sets.push(pairs.select(&mut stream(seed, Stream::Workload(NAME, 0)), given, &percents));
     }
-    set
+    sets
 }
 
 /// The features of one plan.
@@ -92,11 +92,14 @@ fn select(seed: u64) -> Set {
 pub(super) struct Features {
     set: Set,
     workloads: Vec<&'static str>,
+    /// The number of earlier seeds in the block that have an upgrade.
+    pub(super) earlier_upgrades: usize,
 }
 
 impl Features {
     pub(super) fn draw(seed: u64, has_access_control: bool) -> Self {
-        let mut set = select(seed);
+        let mut earlier = select(seed);
+        let mut set = earlier.pop().unwrap_or_default();
         if has_access_control {
             set &= !excluded_by("access");
         }
@@ -105,7 +108,8 @@ impl Features {
         // With several datacenters, a change of the gossip key reaches every pool.
         let is_remote = set & only("datacenters") != 0;
         let workloads = selected.map(|key| if key == "keyring" && is_remote { "wan_keys" } else { key }).collect();
-        Self { set, workloads }
+        let earlier_upgrades = earlier.iter().filter(|set| *set & only("upgrade") != 0).count();
+        Self { set, workloads, earlier_upgrades }
     }
 
     fn has(&self, name: &str) -> bool {

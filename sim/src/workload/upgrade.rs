@@ -44,9 +44,16 @@ pub(crate) const KIND: Kind = Kind {
 
 /// Draws the released protocol version that a seed upgrades from. Favors the oldest and the latest release.
 pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
-    let releases = [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::V11];
-    settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&releases));
+    settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&RELEASES));
 }
+
+/// Sets the release at which the upgrade starts, so that four consecutive turns cover all releases.
+pub(crate) fn rotate_release(turn: usize, settings: &mut Value) {
+    settings["from"] = json(&RELEASES[1 + turn % 4]);
+}
+
+/// The protocols of the releases. The oldest and the newest are drawn twice as often.
+const RELEASES: [Protocol; 6] = [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::V11];
 
 /// The operator's pause once three quarters of the fault phase have passed, and the upgrade must be completed.
 const HURRIED_PAUSE: Duration = Duration::from_millis(100);
