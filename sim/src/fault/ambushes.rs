@@ -14,10 +14,10 @@ use super::machines::{Crash, Pause, PowerCut, PowerLoss, Stall};
 use super::mistakes::resolve_server;
 use super::network::{Backlog, Cut, Partition};
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::event_log::name;
+use crate::event_log::{Kind, name};
 use crate::kernel::aims::{Aim, Moment, Trigger};
 use crate::kernel::rng::RngExt as _;
-use crate::kernel::{Ask, CheckOutcome, Phase, World, log_fault};
+use crate::kernel::{Ask, CheckOutcome, Phase, World, log_event, log_fault};
 
 /// The fault to inject when a trigger fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +239,10 @@ impl Fault for Handover {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = resolve_server(world, self.target);
+        if world.leader() == Some(host) {
+            world.skip_fault("the target of the handover already leads");
+            return Ok(());
+        }
         log_fault!(world, [host], 0, "the operator makes {} the leader", world.title(host));
         request_transfer(world, host, world.now() + Duration::from_millis(self.ms));
         Ok(())
@@ -246,7 +250,11 @@ impl Fault for Handover {
 }
 
 fn request_transfer(world: &mut World, host: usize, until: Instant) {
-    if world.leader() == Some(host) || world.now() >= until || world.phase() != Phase::Faults {
+    if world.leader() == Some(host) {
+        return;
+    }
+    if world.now() >= until || world.phase() != Phase::Faults {
+        log_event!(world, Kind::Action, "the operator gives up, because {} has not become the leader", name(host));
         return;
     }
     if let Some(leader) = world.leader() {

@@ -32,7 +32,9 @@ impl World {
         self.disturb_by_fault(None);
         self.net.heal();
         self.disconnect();
-        self.aims.clear();
+        for _ in std::mem::take(&mut self.aims) {
+            self.skip_fault("the event that it waited for did not occur before the faults ended");
+        }
         self.phase = Phase::Liveness { since: self.now };
         self.record.liveness_since = Some(self.now);
         for host in 0..self.hosts.len() {

@@ -30,7 +30,7 @@ pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
     let remedy = match kind.needs {
         needs if needs.are_met(&plan.available()) => return Ok(()),
         Needs::Nothing => return Ok(()),
-        Needs::Members => r#""scenario": "members" or "scenario": "cluster""#,
+        Needs::Members => r#""scenario": "members" or "scenario": "cluster", or add "registrar": {}"#,
         Needs::Operator | Needs::Recovery => r#""scenario": "members""#,
         Needs::Pool => r#""scenario": "cluster""#,
         Needs::Encryption => r#""pool": {"encrypted": true}"#,
@@ -61,6 +61,9 @@ pub(super) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
         "lost_ends" if servers == 1 => "`lost_ends` needs at least 2 servers".to_owned(),
         "handover" if servers == 1 => "`handover` needs at least 2 servers".to_owned(),
         "handover" if target == Some(Target::Leader) => "its target already leads".to_owned(),
+        "ambush" if is("blow", "handover") && settings.get("hits_leader") == Some(&Value::Bool(true)) => {
+            "its target already leads".to_owned()
+        }
         "ambush" if all_zero(&["times"]) => "`times` is zero".to_owned(),
         "rare_choice" if all_zero(&["one_in"]) => "`one_in` is zero".to_owned(),
         "intercept" if all_zero(&["share_ppm"]) => "it affects 0% of the messages".to_owned(),

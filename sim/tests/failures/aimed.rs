@@ -28,6 +28,13 @@ fn ambush_strikes_at_a_marked_branch_as_often_as_planned() {
 }
 
 #[test]
+fn ambush_without_its_event_is_reported_as_skipped() {
+    let events = events(r#"{ "ambush": "a leader commits its own removal" }"#);
+
+    assert_eq!(count(&events, "a fault is skipped: the event that it waited for did not occur"), 1);
+}
+
+#[test]
 fn relapse_follows_its_victim() {
     let events = events(r#"{ "relapse": "n2", "blow": "crash", "moment": "starts", "times": 2, "for": "100ms" }"#);
 
