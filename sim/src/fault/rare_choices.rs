@@ -14,7 +14,7 @@ fault! {
         /// The action.
         choice: Choice = Choice::EarlySnapshot,
         /// An agent takes one in this many of its opportunities.
-        one_in: u16 = 4,
+        one_in: u16 = 16,
     }
 }
 
@@ -28,7 +28,10 @@ impl RareChoice {
         let odds: &[u16] = match choice {
             // Every step is an opportunity for these, and each causes further steps.
             Choice::EarlySnapshot | Choice::TrimLog => &[16, 64],
-            Choice::EarlyHeartbeat => &[8],
+            // Each of these can start a round of heartbeats, whose replies are further opportunities. At higher odds, the
+            // rounds of five servers never cease.
+            Choice::EarlyHeartbeat => &[16],
+            Choice::SpuriousWake => &[8],
             Choice::DenyPreVote => &[2, 4],
             _ => &[1, 2, 4],
         };
