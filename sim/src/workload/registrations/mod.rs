@@ -1,5 +1,5 @@
 //! Simulates clients that register services and checks, update the checks, set maintenance mode, fire user events, and
-//! list the received events. [`Registry`] checks the services and checks. No agent may receive an event twice.
+//! list the received events. `Registry` checks the services and checks. No agent may receive an event twice.
 
 mod requests;
 
