@@ -26,6 +26,7 @@
 //!   Key history ages on the expiry clock, and a reply reports if a deletion has discarded history.
 //!   Forwarded writes have IDs, under which log entries and snapshots record their results. Agents probe their servers
 //!   instead of resending calls, and large replies travel in chunks.
+//! - Version 12 adds the leader's real commit index to heartbeats, from which a follower knows how stale it is.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -61,8 +62,10 @@ impl Protocol {
     pub const V10: Self = Self(10);
     /// Adds the identity of clusters, and probation for servers that have lost their state.
     pub const V11: Self = Self(11);
+    /// Adds the leader's real commit index to heartbeats.
+    pub const V12: Self = Self(12);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V11;
+    pub const NEWEST: Self = Self::V12;
 
     /// Returns the file format version to write while this protocol version is active.
     ///
@@ -76,7 +79,7 @@ impl Protocol {
     /// Returns the protocol version that corresponds to a file format version, or `None` if the format version is unknown.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
-        let known = [Self::V7, Self::V8, Self::V9, Self::V10, Self::V11];
+        let known = [Self::V7, Self::V8, Self::V9, Self::V10, Self::V11, Self::V12];
         known.into_iter().find(|protocol| protocol.of_files(base) == version)
     }
 }
