@@ -186,6 +186,9 @@ impl Raft {
         // The leader is part of the quorum that grants its lease, so the vote block also applies to it.
         self.votes_blocked_until = leader.rounds.lease_start() + self.config.election_timeout;
         self.last_contact = self.now;
+        if self.log.commit() >= leader.reads_from {
+            self.reports.note(leader.rounds.lease_start(), self.log.commit(), self.log.applied());
+        }
         self.events.push(Event::SteppedDown { term: self.term, reason });
         self.arm_election();
         self.role = Role::Follower;

@@ -131,6 +131,7 @@
 //! | [`bootstrap`], [`membership`], [`change`] | the initial membership, and membership changes |
 //! | [`snapshot`] | log compaction, and snapshots for lagging followers |
 //! | [`transfer`] | leadership transfer |
+//! | `staleness` | how outdated a server's state may be |
 //! | [`probation`] | servers that have lost their state |
 //!
 //! # Not included
@@ -154,6 +155,7 @@ mod relative;
 pub mod replication;
 pub mod snapshot;
 pub mod stable;
+mod staleness;
 #[cfg(test)]
 mod tests;
 pub mod transfer;
@@ -281,6 +283,7 @@ pub struct Raft {
     votes_blocked_until: Instant,
     /// The time of the last message from the leader.
     last_contact: Instant,
+    reports: staleness::Reports,
     outbox: VecDeque<(PeerId, Message)>,
     /// The snapshot chunks that have arrived from the leader. They stay here until the application fetches them.
     pieces: Vec<(PeerId, Piece)>,
@@ -383,6 +386,7 @@ impl Raft {
             election_deadline: now,
             election_wait: Duration::ZERO,
             last_contact: now,
+            reports: staleness::Reports::default(),
             outbox: VecDeque::new(),
             pieces: Vec::new(),
             events: Vec::new(),
@@ -599,18 +603,6 @@ impl Raft {
     #[must_use]
     pub const fn now(&self) -> Instant {
         self.now
-    }
-
-    /// Returns the time of the last message from the leader. On the leader itself, returns the current time.
-    #[must_use]
-    pub const fn last_contact(&self) -> Instant {
-        if self.is_leader() { self.now } else { self.last_contact }
-    }
-
-    /// Returns the time since the last message from the leader. On the leader itself, returns zero.
-    #[must_use]
-    pub const fn contact_age(&self, now: Instant) -> Duration {
-        if self.is_leader() { Duration::ZERO } else { now.since(self.last_contact) }
     }
 
     /// Returns the size in bytes of the entries that this leader has appended but not yet committed. Returns 0 on other

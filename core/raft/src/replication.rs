@@ -78,6 +78,7 @@ impl Raft {
         if !self.accept_leader(leader) {
             return;
         }
+        self.note_leader_commit(commit);
         if prev.index < self.log.commit() {
             // The message is stale. Committed entries are identical on all servers, so it is safe to acknowledge them.
             lictor_base::reached!("a follower receives entries that it has committed");
@@ -145,6 +146,7 @@ impl Raft {
         if !self.accept_leader(leader) {
             return;
         }
+        self.note_leader_commit(commit);
         // The leader caps `commit` at this server's match index, so these entries are durable and match the leader's.
         self.advance_commit(commit.min(self.log.last().index));
         let reply = MessageKind::HeartbeatReply { round, hampered: self.unfit_to_lead };

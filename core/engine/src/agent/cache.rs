@@ -21,6 +21,7 @@ use crate::id::{Index, Ticket};
 use crate::peers::wire;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
+use crate::state::view::staleness_limit;
 use crate::time::{Deadlines, Duration, Instant};
 
 /// The maximum total encoded size of the cached responses and their requests.
@@ -80,6 +81,8 @@ pub(super) struct Lookup<'a> {
     pub(super) authority: Result<Authority, Error>,
     /// Whether the call is still allowed to block until the index advances.
     pub(super) may_block: bool,
+    /// When the agent lost contact with current data of the request's datacenter, or `None` if it has contact.
+    pub(super) contact_lost_at: Option<Instant>,
 }
 
 /// The cache for `?cached` reads. `copies` is the number of cached responses, and `bytes` is their total size.
@@ -133,13 +136,21 @@ struct CachedResponse {
     /// When the response was last known to be current. This is `None` while a blocking query keeps the response up to
     /// date.
     confirmed: Option<Instant>,
+    /// When the agent lost contact with current data, as of the last lookup or reply.
+    contact_lost_at: Option<Instant>,
     /// Whether refreshing was stopped because the entry was unused.
     was_idle: bool,
 }
 
 impl CachedResponse {
     fn age(&self, now: Instant) -> Duration {
-        self.confirmed.map_or(Duration::ZERO, |at| now.since(at))
+        now.since(self.current_at(now))
+    }
+
+    /// Returns the last time at which the response is known to have been current. A pending blocking query proves that
+    /// only while the agent has contact.
+    fn current_at(&self, now: Instant) -> Instant {
+        self.confirmed.or(self.contact_lost_at).unwrap_or(now)
     }
 
     /// Returns whether `response` has the same result as the cached response, ignoring metadata.
@@ -188,7 +199,7 @@ impl Entry {
 impl ReadCache {
     /// Decides how to answer a cached read, and queries the servers if necessary.
     pub(super) fn look_up(&mut self, cx: &mut Context, lookup: Lookup<'_>) -> Outcome {
-        let Lookup { ticket, request: cached, token, authority, may_block } = lookup;
+        let Lookup { ticket, request: cached, token, authority, may_block, contact_lost_at } = lookup;
         let Some(refresh) = cached.refresh() else { return Outcome::Bypass };
         // Always pass the token explicitly, because an internal call without one would use the agent's token.
         let token = cx.config.acl.is_on().then(|| token.to_owned());
@@ -211,6 +222,9 @@ impl ReadCache {
         let (now, freshness) = (cx.now, cached.freshness);
         let entry = self.entries.get_mut(&id).expect("the cache entry was found or inserted above");
         entry.used = now;
+        if let Some(copy) = &mut entry.copy {
+            copy.contact_lost_at = contact_lost_at;
+        }
         let blocks = may_block && refresh == Refresh::Watch && known > Index(0);
         let is_refreshed = entry.copy.as_ref().is_some_and(|copy| !copy.was_idle);
         let outcome = match &entry.copy {
@@ -309,6 +323,18 @@ impl ReadCache {
         entry.ask(cx, id, Index(0));
     }
 
+    /// Returns the datacenter that an entry's request names.
+    pub(super) fn datacenter_of(&self, id: u64) -> Option<&str> {
+        self.entries.get(&id)?.call.datacenter.as_deref()
+    }
+
+    /// Records when the agent lost contact with current data for an entry. Call this before `handle_reply`.
+    pub(super) fn note_contact(&mut self, id: u64, lost_at: Option<Instant>) {
+        if let Some(copy) = self.entries.get_mut(&id).and_then(|entry| entry.copy.as_mut()) {
+            copy.contact_lost_at = lost_at;
+        }
+    }
+
     /// Handles a server's reply for the cache entry `id`. Returns an outcome for each call that the reply wakes. If the
     /// outcome is [`Outcome::Block`], the caller must repeat the cache lookup.
     pub(super) fn handle_reply(&mut self, cx: &mut Context, id: u64, reply: Reply) -> Vec<(Ticket, Outcome)> {
@@ -329,7 +355,9 @@ impl ReadCache {
         self.drop_response(id);
         let Some(entry) = self.entries.get(&id) else { return Vec::new() };
         let bytes = wire::size(&response) + 2 * entry.key.len() + entry.call.request.compiled_size();
-        let index = response.meta_mut().map(|meta| meta.index).unwrap_or_default();
+        let meta = response.meta_mut().copied().unwrap_or_default();
+        let index = meta.index;
+        let staleness = Some(meta.last_contact).filter(|it| *it > staleness_limit(&cx.config)).unwrap_or_default();
         let response = Arc::new(response);
         let miss = || Outcome::Reply(Ok(Response::Cached(Answer { response: Arc::clone(&response), age: None })));
         let has_room = self.evict_for(cx, bytes);
@@ -353,9 +381,9 @@ impl ReadCache {
         }
         let (confirmed, next) = match entry.refresh {
             Refresh::Watch => (None, entry.asked + WATCH_PAUSE),
-            Refresh::Poll => (Some(cx.now), cx.now + poll_period(&cx.config.acl)),
+            Refresh::Poll => (Some(cx.now - staleness), cx.now + poll_period(&cx.config.acl)),
         };
-        entry.copy = Some(CachedResponse { response, index, bytes, confirmed, was_idle: false });
+        entry.copy = Some(CachedResponse { response, index, bytes, confirmed, contact_lost_at: None, was_idle: false });
         (entry.is_fetching, entry.is_failing) = (false, false);
         (self.bytes, self.copies) = (self.bytes + bytes, self.copies + 1);
         self.due.set(id, next);
@@ -368,7 +396,7 @@ impl ReadCache {
         let Some(copy) = &mut entry.copy else {
             return self.remove(id).map_or_else(Vec::new, |mut entry| entry.release(failed));
         };
-        copy.confirmed.get_or_insert(now);
+        copy.confirmed = Some(copy.current_at(now));
         (entry.is_fetching, entry.is_failing) = (false, true);
         self.due.set(id, now + RETRY);
         let waiting = std::mem::take(&mut entry.waiting).into_iter();

@@ -77,7 +77,7 @@ pub(crate) struct Report {
 /// How current a server's data is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Standing {
-    /// The time since the last message from a leader, in milliseconds.
+    /// The server's [staleness](crate::raft::Raft::staleness), in milliseconds.
     pub(crate) contact_ms: u64,
     pub(crate) applied: Index,
 }

@@ -48,6 +48,8 @@ pub struct View {
     /// [`Raft::lease_until`].
     lease_until: Instant,
     last_contact: Instant,
+    /// See [`Raft::current_at`].
+    current_at: Option<Instant>,
     /// See [`Raft::has_state`].
     has_state: bool,
     /// See [`Raft::lag`].
@@ -102,6 +104,7 @@ impl View {
             is_leader: raft.is_leader(),
             lease_until: if is_ready { raft.lease_until() } else { Instant::ZERO },
             last_contact: raft.last_contact(),
+            current_at: raft.current_at(),
             has_state: raft.has_state(),
             lag: raft.lag(),
             pool_view: Arc::clone(pool_view),
@@ -126,7 +129,7 @@ impl View {
             && Arc::ptr_eq(&self.config, &other.config)
             && (self.leader, self.is_leader) == (other.leader, other.is_leader)
             && (self.lease_until, self.status.term) == (other.lease_until, other.status.term)
-            && (self.is_leader || self.last_contact == other.last_contact)
+            && (self.is_leader || (self.last_contact, self.current_at) == (other.last_contact, other.current_at))
             && self.has_state == other.has_state
             && Arc::ptr_eq(&self.members, &other.members)
             && Arc::ptr_eq(&self.pool_view, &other.pool_view)
@@ -262,7 +265,7 @@ impl View {
 
     /// Returns the metadata of a read, without its index.
     fn read_meta(&self, now: Instant) -> ReadMeta {
-        ReadMeta { index: Index(0), known_leader: self.leader(now).is_some(), last_contact: self.contact_age(now) }
+        ReadMeta { index: Index(0), known_leader: self.leader(now).is_some(), last_contact: self.staleness(now) }
     }
 
     /// Answers a read that never blocks. Returns `None` for any other request.
@@ -309,6 +312,14 @@ impl View {
     #[must_use]
     pub fn is_leading(&self, now: Instant) -> bool {
         self.is_leader && self.leader(now).is_some()
+    }
+
+    /// See [`Raft::staleness`].
+    fn staleness(&self, now: Instant) -> Duration {
+        if self.is_leader {
+            return self.contact_age(now);
+        }
+        self.current_at.map_or(Raft::UNKNOWN_STALENESS, |at| now.since(at))
     }
 
     fn contact_age(&self, now: Instant) -> Duration {
@@ -462,6 +473,12 @@ const PROTOCOL_VERSION: &str = "3";
 
 /// The snapshot format version shown in the statistics.
 const SNAPSHOT_VERSION: &str = "1";
+
+/// Returns the staleness beyond which a server is unready, and loses its client agents to a current one.
+pub(crate) fn staleness_limit(config: &Config) -> Duration {
+    let limit = config.raft.election_timeout.min(Duration::from_secs(2));
+    limit.max(config.raft.heartbeat_interval * 2)
+}
 
 /// Returns whether only a server that has the cluster's state may answer a request. An empty server's own raft
 /// configuration is exempt, because operators need it to see why there is no leader.

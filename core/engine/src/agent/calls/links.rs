@@ -11,7 +11,7 @@ use crate::time::{Duration, Instant};
 
 /// The interval between probes while only blocking queries wait. It bounds how late a lost reply, or a server's loss of
 /// its leader, is noticed.
-const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state of the link to one server.
 #[derive(Debug)]

@@ -29,7 +29,7 @@ mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
 mod limits;
-mod links;
+pub(super) mod links;
 pub(super) mod load;
 mod open;
 mod permissions;

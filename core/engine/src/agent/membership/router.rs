@@ -47,6 +47,8 @@ struct KnownServer {
     address: SocketAddr,
     /// The time of the server's last message.
     heard: Instant,
+    /// The last time at which the server was current, if its last report says that it is stale.
+    stale_since: Option<Instant>,
     /// The ID of the server's current run, which changes at each restart. 0 if unknown.
     run: u64,
     /// The time at which the server last confirmed that `run` is still its run ID, meaning that it has not restarted.
@@ -55,7 +57,7 @@ struct KnownServer {
     report: Option<(Instant, Freshness, Option<Index>)>,
 }
 
-/// How recently a server has heard from a leader.
+/// How current a server's data is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     Current,
@@ -70,6 +72,8 @@ pub(crate) struct ServerRouter {
     rng: Rng,
     /// The live servers, in order of preference.
     list: Vec<KnownServer>,
+    /// The value of [`current_at`](Self::current_at) when the list last changed, which covers the removed servers.
+    removed_current_at: Instant,
     next_shuffle: Option<Instant>,
     leader: Option<LeaderInfo>,
     /// The suspect leader, and the time at which it became suspect. A leader becomes suspect when it leaves a call
@@ -95,6 +99,7 @@ impl ServerRouter {
         Self {
             rng,
             list: Vec::new(),
+            removed_current_at: Instant::ZERO,
             next_shuffle: None,
             leader: None,
             suspect: None,
@@ -223,6 +228,19 @@ impl ServerRouter {
         self.list.iter().map(|server| server.heard).max().unwrap_or(Instant::ZERO)
     }
 
+    /// Returns the last time at which a server was both current and in contact with this agent.
+    pub(crate) fn current_at(&self) -> Instant {
+        let times = self.list.iter().map(|server| server.stale_since.unwrap_or(server.heard));
+        times.max().unwrap_or(Instant::ZERO).max(self.removed_current_at)
+    }
+
+    /// Records since when a server has been stale, or that it is current.
+    pub(crate) fn note_stale_since(&mut self, id: PeerId, since: Option<Instant>) {
+        if let Some(known) = self.list.iter_mut().find(|known| known.id == id) {
+            known.stale_since = since;
+        }
+    }
+
     pub(crate) const fn poll_timeout(&self) -> Option<Instant> {
         self.next_shuffle
     }
@@ -239,6 +257,7 @@ impl ServerRouter {
     /// Replaces the server list. Known servers keep their order, and new servers get a random position. Returns the
     /// servers that were removed.
     fn replace(&mut self, live: &[ServerInfo]) -> Vec<PeerId> {
+        self.removed_current_at = self.current_at();
         let mut gone = Vec::new();
         self.list.retain_mut(|known| {
             let found = live.iter().find(|server| server.id == known.id);
@@ -258,6 +277,7 @@ impl ServerRouter {
                     id: server.id,
                     address: server.address,
                     heard: Instant::ZERO,
+                    stale_since: None,
                     run: 0,
                     run_confirmed: Instant::ZERO,
                     report: None,

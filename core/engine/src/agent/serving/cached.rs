@@ -61,7 +61,9 @@ impl Agent {
         let wait = request.request.read_options().and_then(|read| read.wait);
         let token = caller_token(&self.cx.config, &open.call).to_owned();
         let may_block = open.block_until.is_none_or(|until| self.cx.now < until);
-        let lookup = Lookup { ticket, request, token: &token, authority: authority.clone(), may_block };
+        let contact_lost_at = self.contact_lost_at(request.datacenter.as_deref());
+        let lookup =
+            Lookup { ticket, request, token: &token, authority: authority.clone(), may_block, contact_lost_at };
         match self.cache.look_up(&mut self.cx, lookup) {
             Outcome::Block => {
                 if let Some(open) = self.calls.get_mut(ticket) {

@@ -1,15 +1,17 @@
-//! Leaves a server that has lost its leader, if another server has one.
+//! Leaves a server that is stale or has lost its leader, if another server is current.
 //!
 //! A stale reply or the answer to a probe shows that a server is outdated. The agent then *surveys* the servers. If none
 //! is current, the agent stays, and stale reads continue to work.
 
 use crate::agent::Agent;
+use crate::agent::calls::links::IDLE_INTERVAL;
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::membership::router::Freshness;
 use crate::api::{Kind, Reply, Request, Response, Source};
 use crate::id::{PeerId, Ticket};
 use crate::peers::link::Standing;
 use crate::peers::rpc::Body;
+use crate::state::view::staleness_limit;
 use crate::time::{Duration, Instant};
 
 impl Agent {
@@ -42,7 +44,9 @@ impl Agent {
             Ok(response) => response.meta_mut().copied(),
             Err(_) => None,
         };
-        if meta.is_none_or(|meta| meta.known_leader && meta.last_contact <= self.cx.config.raft.election_timeout) {
+        let Some(meta) = meta else { return false };
+        if meta.known_leader && meta.last_contact <= staleness_limit(&self.cx.config) {
+            self.note_staleness(server, meta.last_contact);
             return false;
         }
         let Some(open) = self.calls.get(ticket).filter(|open| self.depends_on_chosen_server(open)) else {
@@ -66,8 +70,10 @@ impl Agent {
 
     /// Handles a server's answer to a leader query. Servers before protocol 11 send no standing.
     pub(in crate::agent) fn handle_standing(&mut self, server: PeerId, has_leader: bool, standing: Option<Standing>) {
-        let (now, fresh_for, limit) = (self.cx.now, self.timeout_of_routed(), self.cx.config.raft.election_timeout);
-        let freshness = match Duration::from_millis(standing.map_or(0, |standing| standing.contact_ms)) {
+        let (now, fresh_for, limit) = (self.cx.now, self.timeout_of_routed(), staleness_limit(&self.cx.config));
+        let staleness = Duration::from_millis(standing.map_or(0, |standing| standing.contact_ms));
+        self.note_staleness(server, staleness);
+        let freshness = match staleness {
             age if !has_leader || age > limit => Freshness::Outdated,
             age if age > limit / 2 => Freshness::Doubtful,
             _ => Freshness::Current,
@@ -86,6 +92,28 @@ impl Agent {
         } else if freshness == Freshness::Outdated && self.dependent_calls(server).next().is_some() {
             self.survey(server);
         }
+    }
+
+    fn note_staleness(&mut self, server: PeerId, staleness: Duration) {
+        let stale_since = (staleness > staleness_limit(&self.cx.config)).then(|| self.cx.now - staleness);
+        if let Some(router) = self.membership.router_of(&self.cx.config, server) {
+            router.note_stale_since(server, stale_since);
+        }
+    }
+
+    /// Returns when this agent last had contact with current data of a datacenter. Returns `None` while the contact
+    /// lasts, as far as the probes of its pending calls can tell.
+    pub(in crate::agent) fn contact_lost_at(&self, datacenter: Option<&str>) -> Option<Instant> {
+        let (now, config) = (self.cx.now, &self.cx.config);
+        let router = match datacenter.filter(|name| *name != config.datacenter) {
+            _ if !config.server => &self.membership.router,
+            Some(remote) => self.membership.remote_router(remote)?,
+            None => {
+                let staleness = self.raft.staleness(now);
+                return (staleness > staleness_limit(config)).then(|| now - staleness);
+            }
+        };
+        Some(router.current_at()).filter(|at| now.since(*at) > IDLE_INTERVAL + self.timeout_of_routed() * 2)
     }
 
     fn dependent_calls(&self, server: PeerId) -> impl Iterator<Item = Ticket> {

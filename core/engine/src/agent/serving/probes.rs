@@ -130,7 +130,7 @@ impl Agent {
         let position = self.cx.output_position();
         self.cx.send_to(to, at, Body::LeaderReply(self.known_leader()));
         if knows.min(self.cx.config.protocol) >= Protocol::V11 {
-            let contact_ms = u64::try_from(self.raft.contact_age(self.cx.now).as_millis()).unwrap_or(u64::MAX);
+            let contact_ms = u64::try_from(self.raft.staleness(self.cx.now).as_millis()).unwrap_or(u64::MAX);
             let status = Signal::Status(Standing { contact_ms, applied: self.store.index() }, report);
             self.cx.amend(position, |header| header.signal = Some(status.clone()));
         }

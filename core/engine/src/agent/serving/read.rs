@@ -224,7 +224,7 @@ impl Agent {
 
     /// Returns the metadata for a read, without its index.
     pub(super) fn read_meta(&self) -> ReadMeta {
-        let last_contact = self.raft.contact_age(self.cx.now);
+        let last_contact = self.raft.staleness(self.cx.now);
         let known_leader = self.serves_as_leader() || !self.raft.is_leader() && self.raft.leader().is_some();
         ReadMeta { known_leader, last_contact, ..ReadMeta::default() }
     }

@@ -96,7 +96,7 @@ impl Agent {
         }
     }
 
-    /// Forces a full reply to a token lookup if this server has not heard from the leader recently, or if the token
+    /// Forces a full reply to a token lookup if this server is stale, or if the token
     /// depends on the replica. Only a full reply tells the caller how stale the data is.
     ///
     /// The server normally omits the token if it matches the fingerprint of the caller's cached copy, so this method
@@ -105,7 +105,7 @@ impl Agent {
         if let Request::Acl(acl::Request::Resolve { id, known, .. }) = &mut call.request
             && self.cx.config.server
             && (authorize::keeps_tokens(&self.cx.config) || self.store.is_stored_locally(id))
-            && (self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
+            && (self.raft.staleness(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
                 || self.depends_on_replica(id))
         {
             *known = None;

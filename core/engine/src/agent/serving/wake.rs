@@ -140,6 +140,7 @@ impl Agent {
 
     /// Passes the servers' reply to the cache, and serves the calls that are waiting for it.
     pub(in crate::agent) fn handle_cache_reply(&mut self, id: u64, reply: Reply) {
+        self.cache.note_contact(id, self.contact_lost_at(self.cache.datacenter_of(id)));
         for (ticket, outcome) in self.cache.handle_reply(&mut self.cx, id, reply) {
             if self.settle_cached(ticket, outcome) {
                 self.restart(ticket);

@@ -1,6 +1,6 @@
 //! An agent's place in its cluster: the cluster's identity, and whether the agent is ready.
 
-use super::View;
+use super::{View, staleness_limit};
 use crate::identity::{Identity, NotReady};
 use crate::peers::pool_view::Section;
 use crate::time::Instant;
@@ -36,6 +36,7 @@ impl View {
             Err(NotReady::NoLeader)
         } else if !self.has_state
             || self.applied.term < self.status.term && !self.is_leader
+            || self.staleness(now) > staleness_limit(&self.config)
             || self.lag > self.store.autopilot().max_trailing_logs
         {
             Err(NotReady::CatchingUp)

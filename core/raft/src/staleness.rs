@@ -1,0 +1,115 @@
+//! How outdated a server's state may be.
+//!
+//! A server's *staleness* is the age of the newest message from a leader whose commit index the server has applied.
+//! Contact alone proves nothing: a follower whose disk is full keeps receiving heartbeats.
+
+use std::collections::VecDeque;
+
+use super::Raft;
+use lictor_base::id::Index;
+use lictor_base::time::{Duration, Instant};
+
+/// The maximum number of reports that a lagging server remembers. Forgetting a report only overstates the staleness.
+const MAX_PENDING: usize = 64;
+
+/// The commit indexes that leaders have reported to this server.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reports {
+    /// The arrival time of the newest report that is known to be applied, or `None` if there is none since the start.
+    applied: Option<Instant>,
+    /// The later reports with their arrival times. Both the indexes and the times ascend.
+    pending: VecDeque<(Index, Instant)>,
+}
+
+impl Reports {
+    /// Records that all entries up to `commit` were committed at `at`. `applied` is the server's applied index.
+    pub(super) fn note(&mut self, at: Instant, commit: Index, applied: Index) {
+        while let Some((_, at)) = self.pending.pop_front_if(|(index, _)| *index <= applied) {
+            self.applied = Some(at);
+        }
+        if self.pending.back().is_some_and(|(_, newest)| *newest > at) || self.applied > Some(at) {
+            return;
+        }
+
+        self.pending.pop_back_if(|(index, _)| *index >= commit);
+        if self.pending.len() >= MAX_PENDING {
+            self.pending = self.pending.iter().copied().step_by(2).collect();
+        }
+        self.pending.push_back((commit, at));
+    }
+
+    fn newest_applied(&self, applied: Index) -> Option<Instant> {
+        let known = self.pending.iter().take_while(|(index, _)| *index <= applied).last();
+        known.map(|(_, at)| *at).or(self.applied)
+    }
+}
+
+impl Raft {
+    /// The staleness of a server that has not been current since its start. Its state may have any age.
+    pub const UNKNOWN_STALENESS: Duration = Duration::from_secs(24 * 3600);
+
+    /// Returns the time of the last message from the leader. On the leader itself, returns the current time.
+    #[must_use]
+    pub const fn last_contact(&self) -> Instant {
+        if self.is_leader() { self.now } else { self.last_contact }
+    }
+
+    /// Returns the time since the last message from the leader. On the leader itself, returns zero.
+    #[must_use]
+    pub const fn contact_age(&self, now: Instant) -> Duration {
+        if self.is_leader() { Duration::ZERO } else { now.since(self.last_contact) }
+    }
+
+    /// Returns the last time at which this server is known to have applied all committed entries, or `None` if there is
+    /// no such time since its start. On the leader itself, returns the current time.
+    #[must_use]
+    pub fn current_at(&self) -> Option<Instant> {
+        if self.is_leader() { Some(self.now) } else { self.reports.newest_applied(self.log.applied()) }
+    }
+
+    /// Returns the time since [`current_at`](Self::current_at). On the leader itself, returns zero.
+    #[must_use]
+    pub fn staleness(&self, now: Instant) -> Duration {
+        if self.is_leader() {
+            return Duration::ZERO;
+        }
+        self.current_at().map_or(Self::UNKNOWN_STALENESS, |at| now.since(at))
+    }
+
+    /// Records a message from the leader. A heartbeat's own `commit` is capped, so the highest reported index counts.
+    pub(super) fn note_leader_commit(&mut self, commit: Index) {
+        self.reports.note(self.now, commit.max(self.leader_commit), self.log.applied());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_millis(seconds * 1000)
+    }
+
+    #[test]
+    fn only_applied_reports_count() {
+        let mut reports = Reports::default();
+        for (seconds, commit) in [(1, 5), (2, 5), (3, 8), (4, 9)] {
+            reports.note(at(seconds), Index(commit), Index(4));
+        }
+
+        let newest = [4, 5, 7, 8, 9].map(|applied| reports.newest_applied(Index(applied)));
+        assert_eq!(newest, [None, Some(at(2)), Some(at(2)), Some(at(3)), Some(at(4))]);
+    }
+
+    #[test]
+    fn lagging_server_keeps_few_reports_and_never_understates() {
+        let mut reports = Reports::default();
+        for n in 1..=1000 {
+            reports.note(at(n), Index(n), Index(0));
+        }
+
+        assert!(reports.pending.len() <= MAX_PENDING);
+        assert!((1..1000).all(|n| reports.newest_applied(Index(n)).is_some_and(|known| known <= at(n))));
+        assert_eq!(reports.newest_applied(Index(1000)), Some(at(1000)));
+    }
+}
