@@ -116,7 +116,7 @@
 //! | [`member`] | members, and how claims about them are merged |
 //! | [`message`], [`packet`] | messages and their encoding |
 //! | [`encryption`], [`keyring`], [`key_query`] | packet encryption, keys and key rotation |
-//! | [`probe`], [`suspicion`], [`awareness`] | failure detection |
+//! | [`probe`], [`suspicion`], [`awareness`], `recheck` | failure detection |
 //! | [`claims`], [`bounds`] | applying, forwarding and refuting claims, and the limits on their incarnations |
 //! | [`broadcast`], [`sync`] | dissemination and push/pull |
 //! | [`leave`], [`user_event`] | intents and user events |
@@ -150,6 +150,7 @@ pub mod message;
 mod options;
 pub mod packet;
 pub mod probe;
+mod recheck;
 pub mod suspicion;
 pub mod sync;
 pub mod user_event;
@@ -219,6 +220,8 @@ enum Due {
     Exchange(u64),
     /// The next attempt to reach a failed member.
     Reconnect,
+    /// A round of pings to all failed members.
+    Recheck(u32),
     /// The timer for removing long-failed and long-departed members from the member list.
     Reap,
     /// The timeout of the current step of leaving the pool.
@@ -274,6 +277,7 @@ pub struct Gossip {
     health: Awareness,
     probe: Option<Probe>,
     relays: BTreeMap<u64, Relay>,
+    rechecks: recheck::Rechecks,
     /// The sequence number of the most recent probe, relayed ping or exchange.
     seq: u64,
     exchanges: BTreeMap<u64, Exchange>,
@@ -359,6 +363,7 @@ impl Gossip {
             health: Awareness::new(options.awareness_max),
             probe: None,
             relays: BTreeMap::new(),
+            rechecks: recheck::Rechecks::default(),
             exchanges: BTreeMap::new(),
             broadcasts: Broadcasts::default(),
             next_gossip: now,
@@ -554,6 +559,7 @@ impl Gossip {
                 Due::PushPull => self.sync(),
                 Due::Exchange(seq) => self.exchange_failed(seq, JoinError::Silent),
                 Due::Reconnect => self.reconnect(),
+                Due::Recheck(round) => self.run_recheck_round(round),
                 Due::Reap => self.reap(),
                 Due::Leave => self.leave_timed_out(),
                 Due::Vote => self.advance_vote(),

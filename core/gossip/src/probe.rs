@@ -83,7 +83,7 @@ impl Gossip {
         self.timers.set(Due::Probe, self.now + self.health.scale(self.options.probe_timeout));
     }
 
-    fn ping(&self, seq: u64, target: Name) -> Message {
+    pub(super) fn ping(&self, seq: u64, target: Name) -> Message {
         Message::Ping { seq, target, from: self.name.clone(), reply_to: self.address() }
     }
 
@@ -208,7 +208,7 @@ impl Gossip {
             self.timers.clear(&Due::Relay(seq));
             return self.send(relay.origin, &[Message::Ack { seq: relay.origin_seq, coordinate }]);
         }
-        if self.rival_answers(seq) {
+        if self.rival_answers(seq) || self.recheck_answers(seq) {
             return;
         }
         let Some(probe) = self.probe.as_mut().filter(|probe| probe.seq == seq) else {
@@ -234,6 +234,9 @@ impl Gossip {
 
     /// Handles a nack from a member that was asked for an indirect ping.
     pub(super) fn handle_nack(&mut self, from: SocketAddr, seq: u64) {
+        if self.is_recheck(seq) {
+            return;
+        }
         match &mut self.probe {
             Some(Probe { seq: ours, stage: Stage::Indirect { nacks, asked }, .. }) if *ours == seq => {
                 if nacks.len() < *asked {
@@ -274,7 +277,7 @@ impl Gossip {
         picked
     }
 
-    fn next_seq(&mut self) -> u64 {
+    pub(super) fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq
     }

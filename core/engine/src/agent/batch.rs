@@ -104,6 +104,8 @@ impl Agent {
         self.led_since = self.cx.now;
         if known.leader.is_some() {
             self.handle_new_leader();
+            // This server may have been cut off, and may therefore list healthy members as failed.
+            self.membership.gossip.recheck_failed(self.cx.now);
         }
     }
 

@@ -134,13 +134,14 @@ impl Agent {
     pub(super) fn reconcile(&mut self) {
         self.demote_untrusted();
         let raft = RaftView::of(&self.raft);
-        for proposal in self.leadership.reconcile(&mut self.cx, &raft, &self.membership.gossip, &self.store) {
+        for proposal in self.leadership.reconcile(&mut self.cx, &raft, &mut self.membership.gossip, &self.store) {
             let result = match &proposal {
                 Proposal::Command(command) => self.propose_command(command).ok_or(ChangeError::TooSoon),
                 Proposal::Change { change, .. } => self.correct_members(*change),
             };
             self.leadership.handle_proposed(self.cx.now, proposal, result);
         }
+        self.membership.send_packets(&mut self.cx);
     }
 
     /// Fails the pending writes if this leader cannot commit them.

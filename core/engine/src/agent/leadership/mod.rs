@@ -21,6 +21,7 @@ mod token_copies;
 mod token_expiry;
 mod token_list;
 mod upgrade;
+mod verdicts;
 
 pub(super) use autopilot::event_of;
 use autopilot::{Autopilot, AutopilotContext};
@@ -236,10 +237,11 @@ impl Leadership {
         &mut self,
         cx: &mut Context,
         raft: &RaftView<'_>,
-        gossip: &Gossip,
+        gossip: &mut Gossip,
         store: &Store,
     ) -> Vec<Proposal> {
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
+        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip);
         let needed = tasks.upgrade.needed(store);
         let mut proposals = Vec::new();
         for correction in
@@ -255,6 +257,8 @@ impl Leadership {
                 }
             }
         }
+        // Begin to check the verdicts that this pass has found.
+        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip);
         proposals
     }
 

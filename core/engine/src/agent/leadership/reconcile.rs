@@ -2,8 +2,8 @@
 //!
 //! A live server in this datacenter is added to raft as a non-voter, and a server that has left is removed. Autopilot
 //! handles failed servers. In the catalog, each live agent has a node with a passing check, and each server also has
-//! the `consul` service. A failed agent's check is set to critical. If an agent has left or was reaped, its node is
-//! deregistered.
+//! the `consul` service. A failed agent's check is set to critical, once [`Verdicts`] has confirmed the failure. If
+//! an agent has left or was reaped, its node is deregistered.
 //!
 //! The task proposes only the differences, so an idle cluster writes nothing. A member is checked whenever it changes,
 //! and a full pass checks all members once a minute. A pass starts only after the proposals of the previous pass are
@@ -12,16 +12,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::verdicts::Verdicts;
 use crate::agent::raft_view::RaftView;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
-use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED};
+use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED, SERVER_SERVICE};
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
-use crate::raft::Change;
+use crate::raft::{Change, Server};
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
@@ -68,6 +69,7 @@ pub(super) enum Correction {
 /// The state of reconciliation.
 #[derive(Debug)]
 pub(super) struct Reconcile {
+    elected: Instant,
     next_full: Instant,
     /// The names of the members to check.
     due: BTreeSet<String>,
@@ -87,6 +89,7 @@ pub(super) struct Reconcile {
     /// The index of the last snapshot restore that this task has seen. A restore replaces the catalog, so all members
     /// must then be reconciled again.
     restored_at: Option<Index>,
+    verdicts: Verdicts,
 }
 
 /// The inputs of a pass.
@@ -103,6 +106,7 @@ pub(super) struct ReconcileContext<'a> {
 impl Reconcile {
     pub(super) fn new(now: Instant) -> Self {
         Self {
+            elected: now,
             next_full: now + FULL_PASS_INTERVAL,
             due: BTreeSet::new(),
             proposed: Index(0),
@@ -112,6 +116,7 @@ impl Reconcile {
             reaped: BTreeMap::new(),
             reported: BTreeSet::new(),
             restored_at: None,
+            verdicts: Verdicts::default(),
         }
     }
 
@@ -119,6 +124,7 @@ impl Reconcile {
     pub(super) fn note_member(&mut self, name: &str) {
         self.due.insert(name.to_owned());
         self.reaped.remove(name);
+        self.verdicts.forget(name);
         // This member may have been blocking a change for another member, for example by holding its address.
         self.due.append(&mut self.refused);
     }
@@ -152,8 +158,14 @@ impl Reconcile {
         self.refused.insert(name);
     }
 
-    pub(super) const fn poll_timeout(&self) -> Instant {
-        self.next_full
+    pub(super) fn poll_timeout(&self) -> Instant {
+        self.verdicts.poll_timeout().map_or(self.next_full, |due| due.min(self.next_full))
+    }
+
+    /// Pings the members whose failure is not in the catalog yet, and schedules the correction of confirmed failures.
+    pub(super) fn check_verdicts(&mut self, now: Instant, config: &Config, raft: &RaftView<'_>, gossip: &mut Gossip) {
+        let confirmed = self.verdicts.poll(now, config, raft, gossip);
+        self.due.extend(confirmed.iter().map(ToString::to_string));
     }
 
     /// Returns the corrections that are due.
@@ -246,7 +258,7 @@ impl Reconcile {
     }
 
     /// Returns the command that corrects a member's catalog entry, if it is wrong.
-    fn command(&self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
+    fn command(&mut self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
         let ReconcileContext { config, gossip, store, .. } = cx;
         let Some(member) = gossip.member(name) else {
             let gone = self.reaped.contains_key(name)
@@ -258,17 +270,28 @@ impl Reconcile {
         if !known_role || member.tags.get("dc") != Some(&config.datacenter) {
             return None;
         }
-        match member.status() {
-            Status::Alive | Status::Leaving => live(member, config, store),
-            // The agent was renamed.
-            Status::Failed if member.tags.get("id").is_some_and(|id| gossip.member_with_id(id).is_some()) => {
-                deregister(store, name, member.tags.get("id")).filter(|_| !has_namesake(name, gossip))
+        let id = member.tags.get("id");
+        let (command, needs_evidence) = match member.status() {
+            Status::Alive | Status::Leaving => {
+                return former_server(member, cx).or_else(|| live(member, config, store));
             }
-            Status::Failed => failed(member, store).filter(|_| !has_namesake(name, gossip)),
+            // The agent was renamed.
+            Status::Failed if id.is_some_and(|id| gossip.member_with_id(id).is_some()) => {
+                (deregister(store, name, id), false)
+            }
+            // A node that the catalog lacks has no services or sessions to lose.
+            Status::Failed => (failed(member, store), store.node(name).is_some()),
             // A leader does not deregister itself.
-            Status::Left if name == config.name => None,
-            Status::Left => deregister(store, name, member.tags.get("id")).filter(|_| !has_namesake(name, gossip)),
+            Status::Left if name == config.name => return None,
+            // An agent that left before this term may have returned while this server was cut off.
+            Status::Left => (deregister(store, name, id), member.age(now) > now.since(self.elected)),
+        };
+        let command = command.filter(|_| !has_namesake(name, gossip));
+        if command.is_none() || !needs_evidence {
+            self.verdicts.forget(name);
+            return command;
         }
+        command.filter(|_| self.verdicts.confirm(&member.name))
     }
 
     /// Returns the raft membership change that a gossip member requires, if any.
@@ -283,6 +306,10 @@ impl Reconcile {
         let Some(member) = gossip.member(name) else {
             return self.reaped.get(name).copied().flatten().and_then(remove);
         };
+        if is_client(member) && member.status() == Status::Alive {
+            // A former server may have returned as a client agent.
+            return remove(PeerId(member.tags.get("id")?.parse().ok()?));
+        }
         let ServerInfo { id, address, status, bootstrap, protocol, .. } = ServerInfo::of(member, &config.datacenter)?;
         match status {
             Status::Left => remove(id),
@@ -315,6 +342,10 @@ impl Reconcile {
 
 fn servers<'a>(cx: ReconcileContext<'a>) -> impl Iterator<Item = ServerInfo> + 'a {
     ServerInfo::all(cx.gossip, &cx.config.datacenter)
+}
+
+fn is_client(member: &Member) -> bool {
+    member.tags.get(ROLE).is_some_and(|role| role == "node")
 }
 
 /// Returns whether a member may come to need a membership change without any event from gossip. A leaving member can
@@ -423,6 +454,19 @@ fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     }
     let checks = if passes { Vec::new() } else { vec![check] };
     Some(Command::Register(Box::new(Registration { node, service, checks })))
+}
+
+/// Returns the command that removes the service `consul` from a server that has returned as a client agent.
+fn former_server(member: &Member, cx: ReconcileContext<'_>) -> Option<Command> {
+    let node = member.name.as_str();
+    let service = cx.store.services_of(node).find(|service| service.id == SERVER_SERVICE && is_client(member))?;
+    // A client agent may have its own service with this ID, which does not point to a server's port.
+    let is_of_server = |(id, server): (&PeerId, &Server)| {
+        service.port == i64::from(server.address.port()) || member.tags.get("id") == Some(&id.0.to_string())
+    };
+    let deregistration =
+        Deregistration { node: node.to_owned(), service_id: service.id.clone(), check_id: String::new() };
+    cx.raft.members.servers.iter().any(is_of_server).then_some(Command::Deregister(deregistration))
 }
 
 /// Returns the command that sets a failed member's check to critical, or `None` if it is already critical.

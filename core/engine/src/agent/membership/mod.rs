@@ -520,7 +520,7 @@ impl Membership {
     }
 
     /// Outputs the packets of both pools.
-    fn send_packets(&mut self, cx: &mut Context) {
+    pub(super) fn send_packets(&mut self, cx: &mut Context) {
         while let Some(transmit) = self.gossip.poll_transmit() {
             cx.output(match transmit {
                 Transmit::Datagram { to, bytes } => Output::Datagram { to, bytes },
