@@ -21,7 +21,9 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, access, bootstrap, kinds, login, pools, recipes, resolvers, upgrade, wan_keys};
+use crate::workload::{
+    Cluster, access, bootstrap, bystanders, kinds, login, pools, recipes, resolvers, upgrade, wan_keys,
+};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 use preset::{ClientAgents, Preset};
@@ -269,6 +271,9 @@ impl Plan {
             (false, true) if preset.datacenters == [1] => fault::storm::add_outage(&mut rng, frame, &mut plan),
             (false, false) if name.name == mixed::NAME => fault::connections::add(&mut rng, frame, &mut plan),
             (false, _) => {}
+        }
+        if plan.has(bystanders::KIND.key) && preset.datacenters == [1] && !preset.has_mistakes {
+            fault::neighbours::append(&mut rng, frame, &mut plan);
         }
         if name.name == mixed::NAME {
             fault::rare_choices::add(&mut rng, &mut plan.faults);

@@ -7,6 +7,7 @@
 pub(crate) mod access;
 pub(crate) mod bootstrap;
 pub(crate) mod budget;
+pub(crate) mod bystanders;
 pub(crate) mod catalog;
 pub(crate) mod catch_up;
 pub(crate) mod changes;

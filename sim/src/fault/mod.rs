@@ -16,6 +16,7 @@ pub mod machines;
 pub mod members;
 mod messages;
 pub(crate) mod mistakes;
+pub(crate) mod neighbours;
 pub mod network;
 pub mod newcomers;
 pub(crate) mod rare_choices;

@@ -159,6 +159,11 @@ impl Disk {
         self.capacity = spare.map(|spare| self.used() + spare);
     }
 
+    /// Returns whether the free space is limited.
+    pub(crate) const fn is_limited(&self) -> bool {
+        self.capacity.is_some()
+    }
+
     /// Ends all disk faults: removes the capacity limit and makes all acknowledged writes durable.
     pub(crate) fn heal(&mut self) {
         self.limit(None);

@@ -157,6 +157,23 @@ impl Net {
             && self.links.iter().all(is_clear)
     }
 
+    /// Returns whether all messages between two hosts arrive with normal latency, in both directions.
+    pub(crate) fn is_loss_free(&self, now: Instant, one: usize, other: usize) -> bool {
+        let is_clear = |from: usize, to: usize| {
+            let link = &self.links[from * self.hosts + to];
+            link.blocked == 0
+                && link.extra.is_zero()
+                && link.held_until <= now
+                && !self.throttled.contains_key(&to)
+                && self.narrow.iter().all(|narrow| narrow.from != from)
+        };
+        let is_reliable = self.plan.loss_ppm + self.plan.damage_ppm == 0
+            && self.lossy_phases.is_empty()
+            && self.filters.is_empty()
+            && self.filtered_until <= now;
+        one == other || is_reliable && is_clear(one, other) && is_clear(other, one)
+    }
+
     /// Sends a message of `bytes` bytes, and returns whether and when it arrives.
     pub(crate) fn send(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
         let sum = |base: u32, of: fn(&LossyNetwork) -> u32, lossy_phases: &[LossyNetwork]| {

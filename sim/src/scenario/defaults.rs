@@ -94,7 +94,7 @@ impl Outline {
         let has = |key: &str| scenario.preset.workloads.contains(&key) || self.workloads.contains(&key);
         let (agents, election_ms) = (self.servers + self.client_agents, 200 * u64::from(self.raft_multiplier));
         let cluster = Cluster { agents, election_ms, fault_ms: self.fault_ms };
-        let registers = scenario.preset.is_pooled || has("registrar") || has("checks");
+        let registers = scenario.preset.is_pooled || has("registrar") || has("checks") || has("bystanders");
         let mut plan = Plan {
             seed,
             scenario: self.scenario,

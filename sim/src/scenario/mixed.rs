@@ -10,7 +10,7 @@ pub(super) const NAME: &str = crate::plan::MIXED;
 
 /// The features that a seed selects, each with the percentage of seeds that have it regardless of the [pairs](Pairs). All
 /// but the first three are workloads. The first three workloads affect all others.
-const SELECTED: [(&str, u64); 28] = [
+const SELECTED: [(&str, u64); 29] = [
     ("datacenters", 5),
     ("mistakes", 5),
     ("pool", 10),
@@ -22,6 +22,7 @@ const SELECTED: [(&str, u64); 28] = [
     ("transactions", 6),
     ("registrar", 6),
     ("lockers", 6),
+    ("bystanders", 25),
     ("users", 0),
     ("filters", 0),
     ("guests", 0),
@@ -118,7 +119,7 @@ impl Features {
 
     pub(super) fn preset(&self) -> Preset<'_> {
         let base = if self.has("storm") { STORM } else { PRESET };
-        let need_pool = ["pool", "mistakes", "bootstrap", "registrar", "checks", "exec", "administrator"];
+        let need_pool = ["pool", "mistakes", "bootstrap", "bystanders", "registrar", "checks", "exec", "administrator"];
         Preset {
             servers: if self.has("mistakes") { &[3] } else { base.servers },
             datacenters: if self.has("datacenters") { &[2] } else { &[1] },

@@ -12,6 +12,7 @@ pub mod archives;
 mod audit;
 mod backups;
 pub(crate) mod bootstrap;
+pub(crate) mod bystanders;
 mod cache_limits;
 mod certificates;
 mod changes;
@@ -126,7 +127,7 @@ pub const KINDS: [&Kind; 40] = [
 
 /// Returns all kinds of workload: [`KINDS`], whose length is part of its type, and those added since.
 pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.into_iter().chain([&bootstrap::KIND])
+    KINDS.into_iter().chain([&bootstrap::KIND, &bystanders::KIND])
 }
 
 /// Builds the workloads of a plan.

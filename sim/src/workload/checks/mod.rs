@@ -288,6 +288,9 @@ impl Workload for Checks {
         if matches!(run.question.plain(), CheckKind::Tcp { address } if address.starts_with("exec.")) {
             return Ok(());
         }
+        if super::bystanders::owns(run) {
+            return Ok(());
+        }
         self.calls.runs += 1;
         let report = match world.has_clients() {
             true => results::draw(self.targets.rng(world), run, self.settings.failure_percent),

@@ -1,0 +1,81 @@
+//! Determines from the simulator's own network and hosts which agents are bystanders.
+
+use std::net::SocketAddr;
+
+use lictor_core::id::PeerId;
+use lictor_core::time::{Duration, Instant};
+
+use crate::kernel::World;
+use crate::kernel::host::Host;
+
+/// The longest downtime of a restart that keeps an agent's status.
+const QUICK_RESTART: Duration = Duration::from_millis(500);
+
+/// The connectivity of one host.
+#[derive(Clone, Copy, Debug, Default)]
+struct Connection {
+    /// The time since which the host has been connected.
+    since: Option<Instant>,
+    /// The start of the downtime, which lasts until the agent has run for as long as a quick restart.
+    stopped: Option<Instant>,
+    started: Instant,
+    identity: Option<(PeerId, SocketAddr)>,
+}
+
+/// The connectivity of all hosts.
+#[derive(Debug, Default)]
+pub(super) struct Connections {
+    hosts: Vec<Connection>,
+}
+
+impl Connections {
+    /// Updates the status of all hosts. `leader` is the host that leads, if there is one.
+    pub(super) fn sample(&mut self, world: &World, leader: Option<usize>) {
+        self.hosts.resize(world.hosts.len(), Connection::default());
+        let now = world.now();
+        let has_quorum = leader.is_none_or(|leader| reaches_quorum(world, leader));
+        for (host, connection) in self.hosts.iter_mut().enumerate() {
+            let target = &world.hosts[host];
+            if target.agent.is_none() {
+                connection.stopped.get_or_insert(now);
+                connection.started = now;
+            } else if now.since(connection.started) > QUICK_RESTART {
+                connection.stopped = None;
+            }
+            let identity = Some((target.config.id, target.address()));
+            let is_same_agent = std::mem::replace(&mut connection.identity, identity) == identity;
+            let is_present = is_same_agent
+                && connection.stopped.is_none_or(|at| connection.started.since(at) <= QUICK_RESTART)
+                && target.runs_at(now) == now
+                && target.leaving.is_none();
+            let is_connected = is_present
+                && has_quorum
+                && reaches_quorum(world, host)
+                && leader.is_none_or(|leader| world.net.is_loss_free(now, host, leader));
+            connection.since = is_connected.then(|| connection.since.unwrap_or(now));
+        }
+    }
+
+    /// Returns how long a host has been connected to a quorum and to the leader.
+    pub(super) fn duration(&self, now: Instant, host: usize) -> Duration {
+        self.hosts[host].since.map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// Returns whether a host has been connected for one suspicion timeout.
+    pub(super) fn is_bystander(&self, world: &World, host: usize) -> bool {
+        let (suspicion, _) = world.hosts[host].config.gossip.options.suspicion_bounds(world.hosts.len());
+        self.duration(world.now(), host) >= suspicion
+    }
+}
+
+/// Returns whether a host has loss-free links to a majority of running voters. The host itself counts while it restarts.
+fn reaches_quorum(world: &World, host: usize) -> bool {
+    let Some(members) = world.record.raft.members() else { return false };
+    let now = world.now();
+    let is_reached = |(other, target): &(usize, &Host)| {
+        members.is_voter(target.config.id)
+            && (*other == host || target.agent.is_some() && target.runs_at(now) == now)
+            && world.net.is_loss_free(now, host, *other)
+    };
+    world.hosts.iter().enumerate().filter(is_reached).count() * 2 > members.voter_count()
+}
