@@ -14,6 +14,7 @@ use lictor_model::State;
 
 use crate::check::history::{HIDDEN_KEY, PREFIX};
 use crate::kernel::rng::RngExt as _;
+use crate::workload::existing::any;
 
 const KEYS: [&str; 5] = ["hist/a", "hist/b/", "hist/b/x", "hist/c", HIDDEN_KEY];
 
@@ -22,6 +23,9 @@ const PREFIXES: [&str; 3] = [PREFIX, "hist/b/", "hist/a"];
 /// Additional prefixes under which no keys exist. Some sort before [`PREFIX`] and some after it, and some overlap each
 /// other.
 const OTHER_PREFIXES: [&str; 5] = ["ha", "ha/", "ha/x", "hist0", "hz/"];
+
+/// The longest lock delay of a session that locks a key. The delay must end before the run does.
+const LONGEST_LOCK_DELAY: Duration = Duration::from_secs(2);
 
 /// The generator of a single random request.
 pub(super) struct Draw<'a> {
@@ -44,26 +48,24 @@ impl Draw<'_> {
 
     pub(super) fn request(&mut self) -> Request {
         let request = match self.rng.below(216) {
-            0..50 => {
-                let (key, value, flags) = (self.key(), self.value(), self.rng.below(2));
-                let mode = if self.rng.one_in(6) { PutMode::Cas(self.index()) } else { PutMode::Set };
-                if self.rng.one_in(8) {
-                    let put = ExpiringPut::new(key, value, flags, mode, Duration::from_secs(1));
-                    return kv::Request::PutWithTtl(Box::new(put)).into();
-                }
-                return kv::Request::Put { key, value, flags, mode }.into();
+            0..50 => return self.put().into(),
+            50..60 => {
+                let key = self.key();
+                let cas = self.rng.one_in(3).then(|| self.cas_index(&key));
+                return kv::Request::Delete { key, cas }.into();
             }
-            50..60 => return kv::Request::Delete { key: self.key(), cas: None }.into(),
             60..63 => return kv::Request::DeleteTree { prefix: self.prefix() }.into(),
             63..75 => {
                 let ops = (0..self.rng.between(2, 4)).map(|_| self.operation().into()).collect();
-                return txn::Request { ops, read: ReadOptions::default() }.into();
+                return txn::Request { ops, read: self.read() }.into();
             }
             75..78 => return self.enable(PREFIX.into()),
             78 => history::Request::Disable { prefix: PREFIX.into() },
             79..85 => {
                 let scope = self.scope();
-                let cas = (!self.is_narrow && self.rng.one_in(3)).then(|| self.index());
+                // A condition on a prefix is invalid. `history/authorized` would take that error for a permission.
+                let may_have_cas = !self.is_narrow || matches!(scope, Scope::Key(_));
+                let cas = (may_have_cas && self.rng.one_in(3)).then(|| self.cas_index(scope.name()));
                 history::Request::Purge { scope, delete: self.rng.one_in(2), cas }
             }
             85..110 => {
@@ -102,17 +104,24 @@ impl Draw<'_> {
         let Some(prefix) = self.state.history.prefix_of(&key).cloned() else {
             return Some(self.enable(key.slice(..1)));
         };
+        let after = self.rng.one_in(4).then(|| Cursor::new(self.index(), key.clone()));
+        let page = Page::new(after, *self.rng.pick(&[0, 2, 5]));
         let scope = if self.rng.one_in(2) { Scope::Key(key) } else { Scope::Prefix(prefix.clone()) };
-        let page = Page::new(None, *self.rng.pick(&[0, 2, 5]));
         let request = match self.rng.below(40) {
             0 => history::Request::Disable { prefix },
-            1 => history::Request::Purge { scope, delete: may_disturb && self.rng.one_in(2), cas: None },
+            1 => {
+                let cas = self.rng.one_in(4).then(|| self.cas_index(scope.name()));
+                history::Request::Purge { scope, delete: may_disturb && self.rng.one_in(2), cas }
+            }
             2..10 if may_disturb => {
                 history::Request::Rollback { scope, to: self.index(), cas: self.rng.one_in(4).then(|| self.index()) }
             }
             2..22 => history::Request::Versions { scope, page, read: self.read() },
             22..32 => history::Request::At { scope, index: self.index(), page, read: self.read() },
-            _ => history::Request::Diff { scope, from: self.index(), to: None, page, read: self.read() },
+            _ => {
+                let to = self.rng.one_in(2).then(|| self.index());
+                history::Request::Diff { scope, from: self.index(), to, page, read: self.read() }
+            }
         };
         Some(request.into())
     }
@@ -161,9 +170,61 @@ impl Draw<'_> {
         Index((self.state.index().0 + 1).saturating_sub(self.rng.below(range)))
     }
 
+    /// Returns an index for a check-and-set, which is usually the key's modify index.
+    fn cas_index(&mut self, key: &Bytes) -> Index {
+        let current = self.state.keys.get(key).map_or(Index(0), |entry| entry.modify_index);
+        if self.rng.one_in(3) { self.index() } else { current }
+    }
+
+    fn flags(&mut self) -> u64 {
+        *self.rng.pick(&[0, 0, 0, 1, 1, u64::MAX])
+    }
+
+    /// Returns the session that holds `key`, or else a session of another workload. Returns `None` if there is no
+    /// session, or if the token may not see sessions.
+    fn session(&mut self, key: &Bytes) -> Option<String> {
+        if self.is_narrow {
+            return None;
+        }
+        let holder = self.state.keys.get(key).and_then(|entry| entry.session);
+        let sessions = self.state.sessions().filter(|session| session.lock_delay <= LONGEST_LOCK_DELAY);
+        let id = holder.or_else(|| any(self.rng, sessions).map(|session| session.id))?;
+        Some(id.to_string())
+    }
+
+    fn put(&mut self) -> kv::Request {
+        let key = self.key();
+        let value = self.value();
+        let flags = self.flags();
+        let mode = match self.rng.below(24) {
+            0 => self.session(&key).map_or(PutMode::Set, PutMode::Acquire),
+            1 => self.session(&key).map_or(PutMode::Set, PutMode::Release),
+            2..6 => PutMode::Cas(self.cas_index(&key)),
+            _ => PutMode::Set,
+        };
+        if matches!(mode, PutMode::Set | PutMode::Cas(_)) && self.rng.one_in(8) {
+            let ttl = Duration::from_millis(*self.rng.pick(&[1_000, 1_000, 2_500]));
+            return kv::Request::PutWithTtl(Box::new(ExpiringPut::new(key, value, flags, mode, ttl)));
+        }
+        kv::Request::Put { key, value, flags, mode }
+    }
+
     fn operation(&mut self) -> KvOp {
-        let verb = self.rng.pick(&[Verb::Set, Verb::Set, Verb::Set, Verb::Delete, Verb::Get]).clone();
-        KvOp { verb, key: self.key(), value: self.value(), flags: 0, index: Index(0), session: String::new() }
+        use Verb::{Cas, CheckIndex, Delete, DeleteCas, DeleteTree, Get, Lock, Set, Unlock};
+        let mut key = self.key();
+        let session = self.session(&key);
+        let verb = match self.rng.below(24) {
+            0 if session.is_some() => Lock,
+            1 if session.is_some() => Unlock,
+            2 => DeleteTree,
+            3..9 => self.rng.pick(&[Cas, Cas, DeleteCas, CheckIndex]).clone(),
+            _ => self.rng.pick(&[Set, Set, Set, Delete, Get]).clone(),
+        };
+        if verb == DeleteTree {
+            key = self.prefix();
+        }
+        let index = self.cas_index(&key);
+        KvOp { verb, key, value: self.value(), flags: self.flags(), index, session: session.unwrap_or_default() }
     }
 
     fn page(&mut self) -> Page {
