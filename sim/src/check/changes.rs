@@ -45,12 +45,53 @@ struct Rows {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Instance {
-    /// The node's address and metadata.
-    node: (String, BTreeMap<String, String>),
-    /// The service's port and modify index.
-    service: (i64, u64),
-    /// The status and modify index of each check on the instance or on the instance's node.
-    checks: BTreeMap<String, (String, u64)>,
+    node: NodeFields,
+    service: ServiceFields,
+    /// The checks on the instance or on the instance's node, by ID.
+    checks: BTreeMap<String, CheckFields>,
+}
+
+/// The fields of a node. Its modify index is omitted, because a change of only that index is not an event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NodeFields {
+    id: String,
+    address: String,
+    tagged_addresses: BTreeMap<String, String>,
+    meta: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ServiceFields {
+    tags: Vec<String>,
+    address: String,
+    port: i64,
+    meta: BTreeMap<String, String>,
+    enable_tag_override: bool,
+    modify_index: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct CheckFields {
+    name: String,
+    status: String,
+    notes: String,
+    output: String,
+    service_id: String,
+    modify_index: u64,
+}
+
+/// Copies the fields of a check. The engine's and the client library's types use the same names.
+macro_rules! check_fields {
+    ($check:expr, $modify_index:expr) => {
+        CheckFields {
+            name: $check.name.clone(),
+            status: $check.status.clone(),
+            notes: $check.notes.clone(),
+            output: $check.output.clone(),
+            service_id: $check.service_id.clone(),
+            modify_index: $modify_index,
+        }
+    };
 }
 
 const fn everything() -> Rights {
@@ -82,9 +123,21 @@ impl Rows {
 
     fn add_instance(&mut self, name: &str, health::Instance { node, service, checks }: &health::Instance) {
         let instance = Instance {
-            node: (node.address.clone(), node.meta.clone()),
-            service: (service.port, service.modify_index.0),
-            checks: checks.iter().map(|it| (it.id.clone(), (it.status.clone(), it.modify_index.0))).collect(),
+            node: NodeFields {
+                id: node.id.clone(),
+                address: node.address.clone(),
+                tagged_addresses: node.tagged_addresses.clone().unwrap_or_default(),
+                meta: node.meta.clone(),
+            },
+            service: ServiceFields {
+                tags: service.tags.clone().unwrap_or_default(),
+                address: service.address.clone(),
+                port: service.port,
+                meta: service.meta.clone(),
+                enable_tag_override: service.enable_tag_override,
+                modify_index: service.modify_index.0,
+            },
+            checks: checks.iter().map(|it| (it.id.clone(), check_fields!(it, it.modify_index.0))).collect(),
         };
         self.instances.insert((name.to_lowercase(), node.name.clone(), service.id.clone()), instance);
     }
@@ -105,13 +158,21 @@ impl Rows {
         for name in mirror.services() {
             for held in mirror.instances(name) {
                 let instance = Instance {
-                    node: (held.node.address.clone(), held.node.meta.clone()),
-                    service: (held.service.port, held.service.modify_index),
-                    checks: held
-                        .checks
-                        .iter()
-                        .map(|it| (it.id.clone(), (it.status.clone(), it.modify_index)))
-                        .collect(),
+                    node: NodeFields {
+                        id: held.node.id.clone(),
+                        address: held.node.address.clone(),
+                        tagged_addresses: held.node.tagged_addresses.clone(),
+                        meta: held.node.meta.clone(),
+                    },
+                    service: ServiceFields {
+                        tags: held.service.tags.clone(),
+                        address: held.service.address.clone(),
+                        port: held.service.port,
+                        meta: held.service.meta.clone(),
+                        enable_tag_override: held.service.enable_tag_override,
+                        modify_index: held.service.modify_index,
+                    },
+                    checks: held.checks.iter().map(|it| (it.id.clone(), check_fields!(it, it.modify_index))).collect(),
                 };
                 rows.instances.insert((name.to_owned(), held.node.node.clone(), held.service.id.clone()), instance);
             }

@@ -178,7 +178,8 @@ impl Traffic for Changes {
             return Some(self.resumer.next(turn.rng, world));
         }
         self.serial += 1;
-        Some(Step::new(writes::draw(turn.rng, self.serial, self.plan.prefers_services)))
+        let state = world.record.model.latest();
+        Some(Step::new(writes::draw(turn.rng, state, self.serial, self.plan.prefers_services)))
     }
 
     fn answered(
