@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `filter/exact-result` | A result, cached or not, is the model's result at the index in `X-Consul-Index`. |
 //! | `filter/read-is-current` | A read that the leader answers reflects every write that was acknowledged before it began. |
+//! | `filter/sorted-by-distance` | `?near` sorts a filtered read by coordinates that existed during the call. |
 //! | `filter/max-stale` | The server that answers has heard from the leader within `?max_stale`. |
 //! | `filter/no-missed-wake-up` | A stale or cached query does not stay blocked on a server whose result has changed. |
 //! | `filter/no-hidden-wake-up` | A stale query that blocked on a server at a current index ignores changes that its filter hides. |
@@ -14,7 +15,7 @@ pub(crate) mod rows;
 
 use std::collections::BTreeMap;
 
-use lictor_core::api::{ReadMeta, Request, Response};
+use lictor_core::api::{ReadMeta, Request, Response, catalog, health};
 use lictor_core::id::{CallId, Index};
 use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
@@ -68,6 +69,20 @@ fn max_stale(request: &Request) -> Option<Duration> {
     if let Request::Refined(refined) = request { refined.max_stale() } else { None }
 }
 
+/// Returns whether a request names a node from which to sort by distance.
+fn is_sorted(request: &Request) -> bool {
+    let (Request::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
+    | Request::Health(
+        health::Request::Checks { filter, .. }
+        | health::Request::Service { filter, .. }
+        | health::Request::State { filter, .. },
+    )) = request.unwrapped()
+    else {
+        return false;
+    };
+    filter.near.as_ref().is_some_and(|near| near != catalog::THIS_AGENT)
+}
+
 /// Returns whether the data that `call` reads on its server is unchanged since `index`. The call's filter is ignored.
 fn is_current(world: &World, call: &OpenCall, index: Index) -> bool {
     own_state(world, call).is_some_and(|state| {
@@ -113,6 +128,17 @@ fn check_result(
         "the result at index {} was outdated before the read began",
         meta.index
     );
+    if is_sorted(request) {
+        let has_order = |expected: Vec<Row>| expected.iter().map(Row::node_name).eq(rows.iter().map(Row::node_name));
+        require!(
+            window.states().iter().any(|state| result(state, request).is_none_or(has_order))
+                || is_exempt("filter/sorted-by-distance"),
+            "filter/sorted-by-distance",
+            [],
+            "the nodes are not in the order of their distances: {:?}",
+            rows.iter().map(Row::node_name).collect::<Vec<_>>()
+        );
+    }
     require!(
         max_stale(request).is_none_or(|bound| meta.last_contact <= bound),
         "filter/max-stale",

@@ -1,6 +1,6 @@
 //! A workload that tests filtered and cached catalog reads. Clients read with `?filter`, `?tag`, `?passing`,
-//! `?node-meta`, `?max_stale` and `?cached`. Meanwhile, one writer keeps changing a few nodes. After the clients stop,
-//! every agent's cache must converge.
+//! `?node-meta`, `?near`, `?max_stale` and `?cached`. Meanwhile, one writer keeps changing a few nodes. After the
+//! clients stop, every agent's cache must converge.
 
 mod queries;
 
@@ -118,7 +118,7 @@ fn simplified(query: refined::Request) -> Request {
 impl Traffic for Readers {
     fn next(&mut self, world: &mut World, Turn { rng, client, host }: Turn<'_>) -> Option<Step> {
         if client == 0 {
-            return Some(Step::new(queries::write(rng)));
+            return Some(Step::new(queries::write(rng, world.record.model.latest())));
         }
         // Many reads go to the last host, which is a client agent if there is one, so that they share its copies.
         let host = if rng.one_in(3) { world.host_count() - 1 } else { host };
@@ -143,6 +143,11 @@ impl Traffic for Readers {
             options.index = self.queries[number].index;
             options.wait = Some(Duration::from_millis(rng.between(200, longest)));
         }
+        // A change of the distances neither wakes a blocking query nor refreshes a cache.
+        if !is_cached && options.index == Index(0) && rng.one_in(3) {
+            queries::sort(rng, world, &mut query.request);
+        }
+        let selects_nothing = query.criteria().is_some_and(|criteria| criteria.selects_nothing);
         let timeout = TIMEOUT + options.wait.unwrap_or_default();
         *query.request.read_options_mut()? = options;
         let request = if is_cached {
@@ -155,7 +160,9 @@ impl Traffic for Readers {
         } else {
             simplified(query)
         };
-        Some(Step::from(Ask::of(Call { datacenter, token: None, request }).within(timeout)).at(host))
+        let step = Step::from(Ask::of(Call { datacenter, token: None, request }).within(timeout)).at(host);
+        // The HTTP encoder has no parameter for this criterion.
+        Some(if selects_nothing { step.direct() } else { step })
     }
 
     fn answered(

@@ -4,13 +4,16 @@ use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Meta, Node,
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::{ReadOptions, Request, health, refined};
 use lictor_core::rng::Rng;
+use lictor_model::State;
 
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::workload::existing;
+use crate::workload::records::{self, any_case, text};
 
 const NODES: &[&str] = &["f-0", "f-1", "f-2", "f-3"];
 const RACKS: &[&str] = &["east", "west"];
+const TIERS: &[&str] = &["a", "a", "b"];
 const SERVICES: &[&str] = &["f-web", "f-web", "f-web", "f-db"];
 const TAGS: &[&str] = &["red", "green", "blue"];
 const PORTS: &[i64] = &[80, 443];
@@ -22,60 +25,106 @@ const INSTANCE: &[&str] = &["Node", "NodeMeta.rack", "ServiceTags", "ServicePort
 const CHECK: &[&str] = &["Node", "ServiceTags", "Status"];
 const NODE: &[&str] = &["Node", "Meta.rack"];
 
-fn text(rng: &mut Rng, of: &[&str]) -> String {
-    (*rng.pick(of)).to_owned()
+/// Generates node metadata. Each key is present with the given probability.
+fn node_meta(rng: &mut Rng, rack_percent: u64, tier_percent: u64) -> Meta {
+    let mut meta = Meta::new();
+    if rng.percent(rack_percent) {
+        meta.insert("rack".to_owned(), text(rng, RACKS));
+    }
+    if rng.percent(tier_percent) {
+        meta.insert("tier".to_owned(), text(rng, TIERS));
+    }
+    meta
 }
 
-fn rack(rng: &mut Rng) -> Meta {
-    [("rack".to_owned(), text(rng, RACKS))].into()
+/// Generates a node. Most nodes are plain, so that a registration often changes only a service or a check.
+fn node(rng: &mut Rng, name: &str) -> Node {
+    if rng.one_in(4) {
+        return Node { meta: node_meta(rng, 80, 80), ..records::node(rng, name) };
+    }
+    Node { name: name.to_owned(), address: "10.98.0.1".to_owned(), meta: node_meta(rng, 100, 0), ..Node::default() }
+}
+
+/// Generates a service. Its tags differ in case sometimes, which matters to expressions but not to `?tag`.
+fn service(rng: &mut Rng, node: &str) -> Service {
+    let mut tags = Vec::new();
+    for tag in TAGS {
+        if rng.percent(60) {
+            tags.push(any_case(rng, tag));
+        }
+    }
+    Service {
+        id: text(rng, &["main", "main", "main", "side"]),
+        tags: (!rng.one_in(10)).then_some(tags),
+        port: *rng.pick(PORTS),
+        ..records::service(rng, node, SERVICES)
+    }
 }
 
 /// Generates a write to a node, one of its services or its check.
-pub(super) fn write(rng: &mut Rng) -> catalog::Request {
+pub(super) fn write(rng: &mut Rng, state: &State) -> catalog::Request {
     let name = text(rng, NODES);
     if rng.one_in(6) {
         let (service_id, check_id) = (text(rng, &["", "", "", "side"]), text(rng, &["", "", "alive"]));
         return catalog::Request::Deregister(Deregistration { node: name, service_id, check_id });
     }
-    let node = Node { name, address: "10.98.0.1".to_owned(), meta: rack(rng), ..Node::default() };
-    let service = rng.percent(80).then(|| Service {
-        id: text(rng, &["main", "main", "main", "side"]),
-        name: text(rng, SERVICES),
-        tags: Some(TAGS.iter().filter(|_| rng.percent(60)).map(|tag| (*tag).to_owned()).collect()),
-        port: *rng.pick(PORTS),
-        ..Service::default()
-    });
+    let node = node(rng, &name);
+    let service = rng.percent(80).then(|| service(rng, &name));
     let check = rng.percent(80).then(|| Check {
         id: "alive".to_owned(),
-        name: "alive".to_owned(),
         status: text(rng, STATUSES),
         output: rng.below(100).to_string(),
         service_id: text(rng, &["main", "main", "main", ""]),
-        ..Check::default()
+        ..records::check(rng, state, &name)
     });
-    catalog::Request::Register(Box::new(Registration { node, service, checks: check.into_iter().collect() }))
+    let registration = Box::new(Registration { node, service, checks: check.into_iter().collect() });
+    if rng.one_in(6) {
+        catalog::Request::RegisterKeepingNode(registration)
+    } else {
+        catalog::Request::Register(registration)
+    }
+}
+
+/// Sorts the result of `request` by the distance from a random node, if the request supports `?near`.
+pub(super) fn sort(rng: &mut Rng, world: &World, request: &mut Request) {
+    if let Request::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
+    | Request::Health(
+        health::Request::Checks { filter, .. }
+        | health::Request::Service { filter, .. }
+        | health::Request::State { filter, .. },
+    ) = request
+    {
+        filter.near = Some(existing::node(rng, world));
+    }
 }
 
 /// Generates two queries that differ only in their filter expression. A cache must keep their results separate.
 pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::Request; 2] {
     let name = if is_foreign { existing::service(rng, world) } else { text(rng, SERVICES) };
+    let name = any_case(rng, &name);
     let count = if is_foreign { 0 } else { *rng.pick(&[0, 0, 1, 2, 2, 3]) };
-    let mut tags = TAGS.iter().cycle().skip(rng.below(3) as usize).take(count).map(|tag| (*tag).to_owned());
+    let first = rng.below(3) as usize;
+    let tags: Vec<String> = TAGS.iter().cycle().skip(first).take(count).map(|tag| any_case(rng, tag)).collect();
+    let mut tags = tags.into_iter();
     let tag = tags.next();
-    let node_meta = if !is_foreign && rng.one_in(4) { rack(rng) } else { Meta::new() };
+    let node_meta = if is_foreign { Meta::new() } else { node_meta(rng, 25, 8) };
     let filter = Filter { near: None, node_meta: node_meta.clone() };
     let read = ReadOptions::default();
     let (request, fields): (Request, _) = match rng.below(12) {
         0..5 => (health::Request::Service { name, tag, passing: rng.one_in(2), filter, read }.into(), HEALTH),
         5..8 => (catalog::Request::Service { name, tag, filter, read }.into(), INSTANCE),
         8 => (health::Request::Checks { service: name, filter, read }.into(), CHECK),
-        9 => (health::Request::State { state: text(rng, &["any", "passing"]), filter, read }.into(), CHECK),
+        9 => {
+            let state = text(rng, &["any", "any", "passing", "warning", "critical"]);
+            (health::Request::State { state, filter, read }.into(), CHECK)
+        }
         10 => (catalog::Request::Nodes { filter, read }.into(), NODE),
         _ => (catalog::Request::Services { node_meta, read }.into(), &[][..]),
     };
     [100, 30].map(|percent| {
         let mut criteria = Criteria::default();
         criteria.tags.extend(tags.clone().filter(|_| fields == HEALTH || fields == INSTANCE));
+        criteria.selects_nothing = fields == HEALTH && rng.one_in(20);
         if !fields.is_empty() && rng.percent(percent) {
             criteria.expression = expression(rng, world, fields, 2);
         }
