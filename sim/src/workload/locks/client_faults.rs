@@ -11,7 +11,7 @@ use lictor_core::api::txn::Verb;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use super::{LockClient, Stage, Tie, lock_request, pick_session};
+use super::{CHECK, LockClient, SERVICE, Stage, Tie, lock_request, pick_session};
 use crate::event_log::Kind;
 use crate::kernel::{World, log_event};
 
@@ -30,9 +30,14 @@ impl LockClient {
                 lease.renews_at = Instant::NEVER;
                 None
             }
-            (3, _) if self.plan.tie == Tie::Own => Some(self.registration(rng, CRITICAL)),
+            (3, _) if self.plan.tie == Tie::Own => Some(self.registration(world, rng, CRITICAL)),
             (4, _) if self.plan.tie == Tie::Own => {
-                let what = Deregistration { node: self.node.clone(), ..Deregistration::default() };
+                let mut what = Deregistration { node: self.node.clone(), ..Deregistration::default() };
+                match rng.below(4) {
+                    0 => CHECK.clone_into(&mut what.check_id),
+                    1 => SERVICE.clone_into(&mut what.service_id),
+                    _ => {}
+                }
                 Some(catalog::Request::Deregister(what).into())
             }
             (5, Some(_)) => self.destroy_session(),

@@ -1,18 +1,18 @@
 //! A workload of clients that use locks. Each client creates a session, renews it, acquires a lock, uses the protected
 //! resource, and releases the lock. The resource is outside the cluster and sees only the locks' fencing tokens.
 //!
-//! `client_faults.rs` makes the clients misbehave, and `money.rs` generates their transactions.
+//! `sessions.rs` generates the clients' sessions and nodes, `client_faults.rs` makes the clients misbehave, and
+//! `money.rs` generates their transactions.
 
 mod client_faults;
 mod money;
 mod plan;
+mod sessions;
 
 use bytes::Bytes;
-use lictor_core::api::catalog::{self, Check, Node, Registration};
-use lictor_core::api::health::PASSING;
 use lictor_core::api::kv::{PutMode, Request as Kv};
-use lictor_core::api::session::{NewSession, Request as Sessions, Ttl};
-use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Record, Verb};
+use lictor_core::api::session::Request as Sessions;
+use lictor_core::api::txn::{self, KvOp, Verb};
 use lictor_core::api::{Consistency, Error, ReadOptions, Request, Response};
 use lictor_core::id::{Index, SessionId};
 use lictor_core::rng::Rng;
@@ -43,6 +43,9 @@ pub(super) const KIND: Kind = Kind {
 
 /// ID of the health check that a client registers on its own node (see `Tie::Own`).
 const CHECK: &str = "alive";
+
+/// The name and ID of the service that a client may register on its own node.
+const SERVICE: &str = "locker";
 
 /// The name of the clients' sessions.
 const SESSION_NAME: &str = "locker";
@@ -195,7 +198,7 @@ impl LockClients {
         if rng.percent(client.plan.moves_percent) {
             return Some(money::read_accounts(rng));
         }
-        let Some(Lease { id, .. }) = client.session else { return Some(client.create_session(rng)) };
+        let Some(Lease { id, .. }) = client.session else { return Some(client.create_session(world, rng)) };
         match &client.stage {
             Stage::Holding(hold, 0) => {
                 let release = lock_request(world, rng, Verb::Unlock, hold.key.clone(), id);
@@ -383,49 +386,6 @@ impl LockClient {
         ask.within(timeout).into()
     }
 
-    /// Returns the request that creates a session, or the registration that must precede it.
-    fn create_session(&mut self, rng: &mut Rng) -> Request {
-        let LockClientPlan { ttl_s, lock_delay_ms, ephemeral, tie, .. } = self.plan;
-        if tie == Tie::Own && !std::mem::replace(&mut self.is_registered, true) {
-            return self.registration(rng, PASSING);
-        }
-        let text = if ttl_s == 0 { String::new() } else { format!("{ttl_s}s") };
-        let nanos = i64::try_from(ttl_s * 1_000_000_000).expect("plan validation should have limited the TTL");
-        let session = NewSession {
-            name: SESSION_NAME.to_owned(),
-            node: (tie == Tie::Own).then(|| self.node.clone()),
-            checks: match tie {
-                Tie::Nothing => Some(Vec::new()),
-                Tie::Agent => None,
-                Tie::Own => Some(vec![CHECK.to_owned()]),
-            },
-            lock_delay: Duration::from_millis(lock_delay_ms),
-            behavior: if ephemeral { "delete" } else { "release" }.to_owned(),
-            ttl: Ttl { text, nanos },
-            check_lists: None,
-        };
-        Sessions::Create(session).into()
-    }
-
-    /// Returns a catalog registration or a transaction that writes the client's node and check.
-    fn registration(&self, rng: &mut Rng, status: &str) -> Request {
-        let node = Node { name: self.node.clone(), address: "elsewhere".to_owned(), ..Node::default() };
-        let check = Check {
-            node: self.node.clone(),
-            id: CHECK.to_owned(),
-            name: CHECK.to_owned(),
-            status: status.to_owned(),
-            ..Check::default()
-        };
-        if rng.one_in(2) {
-            let registration = Registration { node, service: None, checks: vec![check] };
-            return catalog::Request::Register(Box::new(registration)).into();
-        }
-        let set = |record| CatalogOp { verb: CatalogVerb::Set, record }.into();
-        let ops = vec![set(Record::Node(node.into())), set(Record::Check(check.into()))];
-        txn::Request { ops, read: ReadOptions::default() }.into()
-    }
-
     /// Updates the client's session from the outcome of a request that was sent at `sent`.
     fn learn(&mut self, request: &Sessions, sent: Instant, outcome: &Outcome) {
         let after = |percent: u64| match self.plan.ttl_s {
@@ -474,7 +434,7 @@ fn is_lock(key: &Bytes) -> bool {
 /// Returns a put or a transaction that acquires or releases a lock.
 fn lock_request(world: &mut World, rng: &mut Rng, verb: Verb, key: Bytes, session: SessionId) -> Request {
     let session = session.to_string();
-    let flags = *rng.pick(&[0, 0, 7]);
+    let flags = *rng.pick(&[0, 0, 7, u64::MAX]);
     let is_txn = rng.one_in(6);
     let value = if is_txn || !is_lock(&key) { value_of(world.record.new_writers(1), 8) } else { world.next_value(8) };
     if is_txn {
