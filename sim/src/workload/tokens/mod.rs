@@ -17,6 +17,7 @@ use lictor_core::config::{self, Config};
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
+use lictor_model::State;
 use lictor_model::acl::Rule;
 use serde::{Deserialize, Serialize};
 
@@ -203,11 +204,10 @@ impl Traffic for TokenClients {
         let about = rng.pick(&self.known).clone();
         let mut request = match manages {
             true if rng.one_in(2) => {
-                let tables = &world.record.model.latest().acl;
-                Acl::Change(Box::new(policies::draw_change(rng, tables, &about, writer as u64))).into()
+                Acl::Change(Box::new(policies::draw_change(rng, world, &about, writer as u64))).into()
             }
             true => draw_change(rng, about, writer as u64),
-            false => draw_use(rng, self.index, about, writer),
+            false => draw_use(rng, world.record.model.latest(), self.index, about, writer),
         };
         let is_padded = rng.one_in(6);
         if is_padded && let Request::Acl(Acl::Set(wanted)) = &mut request {
@@ -300,7 +300,7 @@ fn draw_read(rng: &mut Rng) -> ReadOptions {
 }
 
 /// Generates a request for an ordinary client, which uses tokens but does not manage them.
-fn draw_use(rng: &mut Rng, index: Index, id: String, writer: usize) -> Request {
+fn draw_use(rng: &mut Rng, state: &State, index: Index, id: String, writer: usize) -> Request {
     let key = Bytes::from(if rng.one_in(8) { *rng.pick(&crate::plan::KEYS) } else { *rng.pick(&KEYS) });
     let prefix = Bytes::from_static(rng.pick(&PREFIXES).as_bytes());
     let mut read = draw_read(rng);
@@ -308,13 +308,16 @@ fn draw_use(rng: &mut Rng, index: Index, id: String, writer: usize) -> Request {
     if (13..16).contains(&kind) {
         (read.index, read.wait) = (index, Some(Duration::from_millis(rng.between(100, 3_000))));
     }
+    let flags = *rng.pick(&[0, 0, 1, u64::MAX]);
+    let current = state.keys.get(&key).map_or(0, |entry| entry.modify_index.0);
+    let cas = rng.one_in(4).then(|| Index(current + u64::from(rng.one_in(4))));
     match kind {
-        0..4 => Kv::Put { key, value: value_of(writer, 8), flags: 0, mode: PutMode::Set }.into(),
-        4 => Kv::Delete { key, cas: None }.into(),
+        0..4 => Kv::Put { key, value: value_of(writer, 8), flags, mode: cas.map_or(PutMode::Set, PutMode::Cas) }.into(),
+        4 => Kv::Delete { key, cas }.into(),
         5 => Kv::DeleteTree { prefix }.into(),
         6..8 | 13 => Kv::Get { key, read }.into(),
         8..11 | 14..16 => Kv::List { prefix, read }.into(),
-        11..13 => Kv::Keys { prefix, separator: Bytes::new(), read }.into(),
+        11..13 => Kv::Keys { prefix, separator: Bytes::from(*rng.pick(&["", "/", "a"])), read }.into(),
         16 => Acl::Info { id, read }.into(),
         17 => event::Request::Fire(UserEvent { name: (*rng.pick(&EVENTS)).to_owned(), ..UserEvent::default() }).into(),
         _ => {
