@@ -7,7 +7,7 @@ use lictor_core::api::acl::{Change, Request, Token, TokenSpec};
 use lictor_core::config::{self, Config};
 use lictor_core::id::CallId;
 use lictor_core::protocol::Protocol;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 
 use super::Board;
 use super::tokens::{self, FILES, Holder, NARROW, OUTSIDER, PROFILES, ROLE, accessor, change, secret, service_token};
@@ -125,7 +125,16 @@ impl Traffic for Issuer {
                 let ttl = rng.one_in(2).then(|| Duration::from_millis(rng.between(500, 3_000)));
                 let datacenters = world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters as u64);
                 let local_to = rng.one_in(5).then(|| datacenter_name(rng.below(datacenters) as usize));
-                change(Change::CreateToken(TokenSpec { ttl, local_to, ..holder.spec(&name) }))
+                let mut token = TokenSpec { ttl, local_to, ..holder.spec(&name) };
+                if rng.one_in(3) {
+                    let time_of_day = Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO);
+                    token.expires = token.ttl.take().map(|ttl| time_of_day + ttl);
+                }
+                // The issuer can look up a generated accessor only if the primary datacenter stores the token.
+                if token.local_to.is_none() && rng.one_in(3) {
+                    token.accessor = uuid::Uuid::nil();
+                }
+                change(Change::CreateToken(token))
             }
         };
         Some(Ask::new(request).within(TIMEOUT).into())
