@@ -1,5 +1,7 @@
 //! Checks the user events that one agent receives. No event may arrive twice, even across restarts, unless the agent
-//! loses its disk.
+//! loses its disk. [`filters`] checks which agents receive an event.
+
+pub(crate) mod filters;
 
 use std::collections::BTreeMap;
 

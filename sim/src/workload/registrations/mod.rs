@@ -1,6 +1,8 @@
 //! Simulates clients that register services and checks, update the checks, set maintenance mode, fire user events, and
-//! list the received events. `Registry` checks the services and checks. No agent may receive an event twice.
+//! list the received events. `Registry` checks the services and checks. No agent may receive an event twice,
+//! or against the event's filters.
 
+mod events;
 mod requests;
 
 use bytes::Bytes;
@@ -21,6 +23,7 @@ use super::{HostChange, Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
+use crate::check::events::filters::{Firing, check_listing};
 use crate::check::registry::Registry;
 pub(super) use crate::check::registry::SERVICE_NAMES;
 use crate::event_log::name;
@@ -92,6 +95,8 @@ pub struct RegistrationClients {
     registries: Vec<Registry>,
     /// For each agent, whether its last request got no reply and may therefore still take effect.
     is_unanswered: Vec<bool>,
+    /// The last event that each agent's client has fired.
+    firings: Vec<Option<Firing>>,
     /// The events that each agent has received.
     received: Vec<ReceivedEvents>,
     /// The time at which the final events were fired.
@@ -120,6 +125,7 @@ impl RegistrationClients {
             listings: vec![None; hosts],
             registries: (0..hosts).map(|_| Registry::default()).collect(),
             is_unanswered: vec![false; hosts],
+            firings: (0..hosts).map(|_| None).collect(),
             received: vec![ReceivedEvents::default(); hosts],
             last_fired: None,
             late: 0,
@@ -134,8 +140,10 @@ impl Traffic for RegistrationClients {
     fn next(&mut self, world: &mut World, Turn { rng, client: host, .. }: Turn<'_>) -> Option<Step> {
         self.calls.asked += 1;
         if rng.one_in(6) {
-            let event = UserEvent { name: format!("e{}", rng.below(3)), ..UserEvent::default() };
-            return Some(Step::new(event::Request::Fire(event)).at(host));
+            let event = events::event(rng, world, host);
+            let firing = self.firings[host].insert(Firing::new(world, host, event.clone(), self.is_unanswered[host]));
+            let step = Step::new(event::Request::Fire(event)).at(host);
+            return Some(if firing.is_valid() { step } else { step.direct() });
         }
         if self.is_unanswered[host] {
             // The reply to this read shows that the earlier request is no longer queued.
@@ -164,6 +172,7 @@ impl Traffic for RegistrationClients {
     ) -> Result<Option<Step>, String> {
         let is_done = matches!(answer, Answer::Reply(Ok(_)));
         let host = call.host;
+        let mut next = None;
         match (&call.call.request, &answer) {
             (Request::Agent(_), Answer::Reply(_)) if self.is_unanswered[host] => self.is_unanswered[host] = false,
             (Request::Agent(request), Answer::Reply(reply)) => {
@@ -177,13 +186,23 @@ impl Traffic for RegistrationClients {
                     .map_err(|why| blame(host, &why))?;
             }
             (Request::Agent(_), _) => self.is_unanswered[host] = true,
-            _ => self.calls.events_fired += u64::from(is_done),
+            (Request::Event(event::Request::Fire(event)), Answer::Reply(reply)) => {
+                self.firings[host].iter_mut().try_for_each(|firing| firing.check_reply(reply))?;
+                self.calls.events_fired += u64::from(is_done);
+                next = is_done.then(|| Step::new(events::listing(turn.rng, event)).at(host));
+                self.calls.asked += u64::from(is_done);
+            }
+            (Request::Event(request), Answer::Reply(Ok(Response::Events(listed)))) => {
+                check_listing(world, &call, request, listed)?;
+                self.firings[host].iter().try_for_each(|firing| firing.check_delivery(world, host, listed))?;
+            }
+            _ => {}
         }
         *(if is_done { &mut self.calls.done } else { &mut self.calls.refused }) += 1;
         if let Some(agent) = world.agent(call.host).filter(|_| turn.rng.one_in(4)) {
             self.indexes.never_go_back(agent.store(), &world.hosts[0].config.name, &SERVICE_NAMES)?;
         }
-        Ok(None)
+        Ok(next)
     }
 }
 
@@ -207,7 +226,10 @@ impl Workload for RegistrationClients {
 
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         match (&call.call.request, answer) {
-            (_, Answer::Reply(Ok(Response::Events(listed)))) => return self.receive_events(world, &call, &listed),
+            (Request::Event(request), Answer::Reply(Ok(Response::Events(listed)))) => {
+                check_listing(world, &call, request, &listed)?;
+                return self.receive_events(world, &call, &listed);
+            }
             (Request::Event(event::Request::List { .. }), _) => {
                 world.set_timer(Duration::from_secs(1), call.host as u64);
             }
