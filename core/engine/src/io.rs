@@ -52,6 +52,10 @@ pub enum Incoming {
     /// The state of the driver's certificates and audit log. The agent updates and gossips its
     /// [conditions](crate::agent::Agent::conditions) only on this input, so a driver sends it about once a second.
     Inspection(Box<crate::status::Inspection>),
+    /// The announcement that the agent is about to restart. From now on, the blocking queries of the agent's own clients
+    /// return their current result at once, and a change stream fails with
+    /// [`Error::ShuttingDown`](crate::api::Error::ShuttingDown). All other calls are served as before.
+    Drain,
 }
 
 impl From<Input> for Incoming {

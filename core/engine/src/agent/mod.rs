@@ -289,6 +289,11 @@ impl Agent {
                 self.handle_inspection(&inspection);
                 self.dispatch(now, Input::Timeout, None);
             }
+            Incoming::Drain => {
+                self.cx.now = self.cx.now.max(now);
+                self.begin_draining();
+                self.dispatch(now, Input::Timeout, None);
+            }
             Incoming::Packet(packet) => self.dispatch(now, Input::Message(packet.envelope), packet.header.as_deref()),
         }
     }

@@ -1,5 +1,6 @@
 //! Unit tests that drive a single agent directly, without the simulator.
 
+mod draining;
 mod machines;
 mod offloading;
 mod snapshots;

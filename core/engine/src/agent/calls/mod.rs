@@ -106,6 +106,8 @@ pub(super) struct Calls {
     /// A random ID for this run of the agent. It distinguishes newly forwarded calls from calls that were forwarded
     /// before a restart. Messages carry this ID as `origin`.
     pub(super) run_id: u64,
+    /// Whether the agent is about to restart, so that the calls of its clients must not block.
+    pub(super) is_draining: bool,
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
     pub(super) links: links::Links,
@@ -183,7 +185,7 @@ impl Calls {
             stage: Stage::Held,
             opened,
             leader_deadline,
-            block_until: None,
+            block_until: (self.is_draining && matches!(caller, Caller::Client(_))).then_some(opened),
             seen: None,
             is_outdated: false,
             authority: None,

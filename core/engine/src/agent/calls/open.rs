@@ -8,9 +8,9 @@ use super::load::Source;
 use super::resend::Attempt;
 use super::tracked::Tracked;
 use super::transfers::Download;
-use crate::api::Call;
 use crate::api::event::Event;
 use crate::api::refined::Refinement;
+use crate::api::{Call, Request, exec};
 use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term};
 use crate::protocol::Protocol;
 use crate::raft::Position;
@@ -114,7 +114,7 @@ pub(crate) struct OpenCall {
     pub(crate) opened: Instant,
     /// The time at which the call stops waiting for a leader.
     pub(crate) leader_deadline: Instant,
-    /// The deadline of a blocking query. It includes jitter and is chosen only once.
+    /// The deadline of a blocking query. It includes jitter, and changes only when the agent drains.
     pub(crate) block_until: Option<Instant>,
     /// A hash of the filtered result, taken when the query blocked. It is `None` if neither the token nor a filter
     /// hides any data.
@@ -151,6 +151,17 @@ impl OpenCall {
     pub(crate) fn may_have_written(&self) -> bool {
         let has_left = matches!(self.stage, Stage::Forwarded(Attempt { is_inquiry: false, .. }) | Stage::Proposed(_));
         (has_left || self.stage == Stage::Unsettled || self.is_settling()) && self.call.request.read_options().is_none()
+    }
+
+    /// Returns whether the call waits for the next part of a client's stream. Such a call has no current result: the
+    /// client would repeat it at once.
+    pub(crate) fn waits_in_stream(&self) -> bool {
+        let request = &self.call.request;
+        let is_waiting = match request {
+            Request::Changes(_) => request.is_blocking(),
+            _ => matches!(request, Request::Exec(exec::Request::Collect { .. })),
+        };
+        is_waiting && matches!(self.caller, Caller::Client(_))
     }
 
     /// Returns whether the call only asks for the outcome of an earlier attempt to write.

@@ -115,6 +115,9 @@ impl Agent {
         let deadline = self.leader_deadline();
         let is_read = call.request.read_options().is_some();
         let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), (asked_in, write));
+        if self.calls.is_draining && self.calls.get(ticket).is_some_and(OpenCall::waits_in_stream) {
+            return self.calls.reply(ticket, Err(Error::ShuttingDown));
+        }
         if is_read && let Some(open) = self.calls.get_mut(ticket) {
             open.source = source;
         }

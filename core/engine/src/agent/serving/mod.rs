@@ -3,6 +3,7 @@
 //!
 //! | file | subject |
 //! |---|---|
+//! | `drain.rs` | ends the waits of this agent's clients before a restart |
 //! | `wake.rs` | wakes calls on a deadline, a store change, a leader change, a quorum or a resolved token |
 //! | `probes.rs` | probes servers, and repairs lost messages |
 //! | `chunks.rs` | sends and receives large replies |
@@ -36,6 +37,7 @@ mod cached;
 mod changes;
 mod chunks;
 mod copied;
+mod drain;
 mod forward;
 mod load;
 mod local;
