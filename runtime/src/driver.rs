@@ -221,6 +221,7 @@ impl Driver {
                 // The inspector may have stopped.
                 let _ = inspector.send(self.agent.conditions().to_vec());
             }
+            Event::Drain => self.agent.handle(now, Incoming::Drain),
             Event::Wake => {}
             Event::Input(input) => {
                 self.log_inputs +=

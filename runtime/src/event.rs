@@ -39,6 +39,8 @@ pub(crate) enum Event {
     /// A signal that makes the agent's thread recompute how long to sleep. Other threads can also run the agent, and
     /// they send this signal if doing so has moved the agent's next timeout earlier.
     Wake,
+    /// The announcement of a restart.
+    Drain,
     /// A request for a graceful shutdown.
     Shutdown,
     /// A request to stop immediately, as if the process had been killed.

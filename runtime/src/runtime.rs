@@ -238,6 +238,13 @@ impl Runtime {
         }
     }
 
+    /// Prepares a restart: the open and all later blocking queries return their current result at once. The agent serves
+    /// all other calls until its [`shutdown`](Self::shutdown).
+    pub fn drain(&self) {
+        // If the send fails, the agent has already stopped.
+        let _ = self.events.send(Event::Drain);
+    }
+
     /// Shuts the agent down gracefully.
     ///
     /// A leader with followers first transfers its leadership. The agent then stops accepting calls. It waits for the

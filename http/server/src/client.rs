@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep};
 
 use crate::long_heads::HeadBuffer;
@@ -32,6 +33,12 @@ pub(crate) struct Client {
     has_large_response: AtomicBool,
     /// Whether the client has closed its half of the connection.
     has_closed: AtomicBool,
+    /// Whether the server is draining, so that the next response is the connection's last.
+    is_draining: AtomicBool,
+    /// The signal that `is_draining` has been set.
+    drain_signal: Notify,
+    /// Whether the latest response is a stream, which may never end.
+    is_streaming: AtomicBool,
     /// The number of requests whose response is not yet complete.
     open: Arc<AtomicUsize>,
     /// The number of requests received.
@@ -95,6 +102,9 @@ impl Client {
             is_encrypted: false,
             has_large_response,
             has_closed: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
+            drain_signal: Notify::new(),
+            is_streaming: AtomicBool::new(false),
             open: Arc::default(),
             requests,
         }
@@ -117,6 +127,36 @@ impl Client {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         Served(Arc::clone(&self.open))
+    }
+
+    /// Returns whether any request has arrived on the connection.
+    pub(crate) fn has_requested(&self) -> bool {
+        self.requests.load(Ordering::Relaxed) > 0
+    }
+
+    /// Makes the next response the connection's last.
+    pub(crate) fn begin_draining(&self) {
+        self.is_draining.store(true, Ordering::Relaxed);
+        self.drain_signal.notify_one();
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the server drains. Only one request may wait at a time.
+    pub(crate) async fn draining(&self) {
+        if !self.is_draining() {
+            self.drain_signal.notified().await;
+        }
+    }
+
+    pub(crate) fn set_streaming(&self, is_streaming: bool) {
+        self.is_streaming.store(is_streaming, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_streaming(&self) -> bool {
+        self.is_streaming.load(Ordering::Relaxed)
     }
 
     /// Records that a large response is being sent. This enables the write timeout for the rest of the connection.

@@ -15,7 +15,7 @@ use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, Unparse
 use lictor_core::api::Error;
 use tracing::warn;
 use warp::Filter;
-use warp::http::header::{CONTENT_LENGTH, EXPECT};
+use warp::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT};
 use warp::http::request::Parts;
 use warp::http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 
@@ -167,6 +167,10 @@ impl Handler {
         self.log.write(logged, &response, served.duration);
         for (name, value) in &self.headers {
             response.headers_mut().insert(name, value.clone());
+        }
+        arrival.client.set_streaming(response::is_live(&response));
+        if arrival.client.is_draining() {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         // The UI's pages mix secrets with text from the request, so their compressed size could reveal the secrets.
         if route.is_some() && (!arrival.client.is_local || arrival.client.is_encrypted) {

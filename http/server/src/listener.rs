@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -100,6 +101,36 @@ impl Listener {
     #[must_use]
     pub fn with_handshake(self, handshake: Handshake) -> Self {
         Self { handshake: Some(handshake), ..self }
+    }
+
+    /// Takes over a Unix socket that is bound to `path`. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// Fails if the socket's file does not exist, or if the socket cannot be registered with the runtime.
+    pub fn from_unix(listener: std::os::unix::net::UnixListener, path: &Path) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        let socket = Socket::Unix(UnixListener::from_std(listener)?, SocketFile::new(path)?);
+        Ok(Self { socket, handshake: None })
+    }
+
+    /// Duplicates the socket's descriptor, so that another process can take the socket over. Returns `None` for an
+    /// in-process listener.
+    ///
+    /// # Errors
+    /// Fails if the process has no free descriptor.
+    pub fn duplicate(&self) -> io::Result<Option<OwnedFd>> {
+        match &self.socket {
+            Socket::Tcp(listener) => listener.as_fd().try_clone_to_owned().map(Some),
+            Socket::Unix(listener, _) => listener.as_fd().try_clone_to_owned().map(Some),
+            Socket::Within(_) => Ok(None),
+        }
+    }
+
+    /// Closes the listener, but leaves a Unix socket's file for the process that takes the socket over.
+    pub(crate) fn close_keeping_file(mut self) {
+        if let Socket::Unix(_, file) = &mut self.socket {
+            file.is_kept = true;
+        }
     }
 
     /// Returns whether only this process can connect.
@@ -212,17 +243,20 @@ struct SocketFile {
     path: PathBuf,
     /// The file's device and inode numbers.
     id: (u64, u64),
+    /// Whether the file outlives this value.
+    is_kept: bool,
 }
 
 impl SocketFile {
     fn new(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), id: file_id(path)? })
+        Ok(Self { path: path.to_owned(), id: file_id(path)?, is_kept: false })
     }
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if file_id(&self.path).is_ok_and(|id| id == self.id)
+        if !self.is_kept
+            && file_id(&self.path).is_ok_and(|id| id == self.id)
             && let Err(error) = std::fs::remove_file(&self.path)
         {
             warn!("http: cannot remove the socket {}: {error}", self.path.display());

@@ -55,6 +55,7 @@ where
     S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,
 {
     let mut response = warp::reply::stream(chunks).into_response();
+    response.extensions_mut().insert(Live);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -63,4 +64,13 @@ where
     // Without this header, nginx buffers the chunks instead of forwarding them.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
+}
+
+/// The extension that marks a [`live`] response.
+#[derive(Clone, Copy)]
+struct Live;
+
+/// Returns whether [`live`] has created a response.
+pub(crate) fn is_live(response: &HttpResponse) -> bool {
+    response.extensions().get::<Live>().is_some()
 }

@@ -1,7 +1,7 @@
 //! Accepts HTTP connections and passes them to warp, adding a connection limit, a header timeout and graceful shutdown.
 
 use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use lictor_core::api::{Call, Reply};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tokio_util::either::Either;
 use tracing::{debug, warn};
 use warp::http::Request;
@@ -37,14 +38,33 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// initializes a table of this length each time.
 const MAX_HEADERS: usize = 1024;
 
+/// How long a draining server keeps an idle connection. A busy client sends its next request within this time, and the
+/// response tells it to reconnect. Closing at once could break that request, and clients do not repeat writes.
+const IDLE_GRACE: Duration = Duration::from_millis(100);
+
+/// How long a draining server waits for the first request of a connection that it has accepted. Clients repeat no
+/// request that fails on a new connection.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+
+/// The state of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// The server finishes its connections, and another process will accept the new ones.
+    Draining,
+    Stopping,
+}
+
 /// A running HTTP server. Dropping it closes all connections immediately. Use [`shutdown`](Self::shutdown) to stop
 /// gracefully.
 #[derive(Debug)]
 pub struct Server {
-    stop: watch::Sender<bool>,
+    stop: watch::Sender<Phase>,
     refused: Arc<AtomicU64>,
     connections: Connections,
     listeners: JoinSet<JoinSet<()>>,
+    /// The connections of the listeners that have stopped accepting.
+    remaining: Vec<JoinSet<()>>,
 }
 
 impl Server {
@@ -74,7 +94,7 @@ impl Server {
         let stall = options.body_stall;
         let heads = Pool::new(HEAD_BYTES);
         let room = ConnectionSlots::new(options);
-        let stop = watch::Sender::new(false);
+        let stop = watch::Sender::new(Phase::Serving);
         let mut running = JoinSet::new();
         for listener in listeners {
             let (handler, builder) = (Arc::clone(&handler), Arc::clone(&builder));
@@ -82,6 +102,7 @@ impl Server {
             let connection = move |stream: Accepted, client: Arc<Client>, stop| {
                 let stream = ClientStream::new(stream, Arc::clone(&client), stall, heads.clone());
                 let handler = Arc::clone(&handler);
+                let own_client = Arc::clone(&client);
                 let service = service_fn(move |request: Request<Incoming>| {
                     let served = client.served();
                     handler.call(request, &client).map_ok(|response| response.map(|body| served.until_the_end_of(body)))
@@ -93,12 +114,16 @@ impl Server {
                     let mut serving = pin!(serving);
                     let ended = tokio::select! {
                         biased;
-                        ended = serving.as_mut() => Some(ended),
-                        () = stop_requested_in_task(stop) => None,
+                        ended = serving.as_mut() => Ok(ended),
+                        phase = stop_requested_in_task(stop) => Err(phase),
                     };
                     let ended = match ended {
-                        Some(ended) => ended,
-                        None => {
+                        Ok(ended) => ended,
+                        Err(Phase::Draining) => {
+                            // Boxing keeps the timers out of every connection's future.
+                            Box::pin(drain_connection(serving, &own_client, http1::Connection::graceful_shutdown)).await
+                        }
+                        Err(_) => {
                             serving.as_mut().graceful_shutdown();
                             serving.await
                         }
@@ -110,7 +135,7 @@ impl Server {
             };
             running.spawn(accept(listener, room.clone(), stop.subscribe(), connection));
         }
-        Self { stop, refused, connections: Connections(room), listeners: running }
+        Self { stop, refused, connections: Connections(room), listeners: running, remaining: Vec::new() }
     }
 
     /// Returns the number of requests that have been rejected with status 403. The cause is either a missing permission
@@ -126,17 +151,56 @@ impl Server {
         self.connections.clone()
     }
 
+    /// Stops accepting connections, and waits up to `limit` until the open ones have ended, for a restart that fails no
+    /// request. Each connection ends with its next response or after a short idle time. Streams are cut off.
+    ///
+    /// New connections wait for a process that holds [duplicates](Listener::duplicate) of the sockets, so the files of
+    /// Unix sockets stay. The caller must end the blocking queries, and then call [`shutdown`](Self::shutdown).
+    pub async fn drain(&mut self, limit: Duration) {
+        self.stop.send_replace(Phase::Draining);
+        let _ = timeout(limit, self.connections_ended()).await;
+    }
+
     /// Stops accepting connections and waits up to `grace` for the requests in progress. Then closes the remaining
     /// connections, which mostly hold blocking queries.
     pub async fn shutdown(mut self, grace: Duration) {
-        self.stop.send_replace(true);
-        let finish = async {
-            while let Some(Ok(mut connections)) = self.listeners.join_next().await {
-                while connections.join_next().await.is_some() {}
-            }
-        };
-        // A timeout drops the future, which closes the remaining connections.
-        let _ = tokio::time::timeout(grace, finish).await;
+        self.stop.send_replace(Phase::Stopping);
+        // Dropping the server closes the remaining connections.
+        let _ = timeout(grace, self.connections_ended()).await;
+    }
+
+    /// Waits until all listeners have stopped and all connections have ended. This method is cancel safe.
+    async fn connections_ended(&mut self) {
+        while let Some(Ok(connections)) = self.listeners.join_next().await {
+            self.remaining.push(connections);
+        }
+        for connections in &mut self.remaining {
+            while connections.join_next().await.is_some() {}
+        }
+    }
+}
+
+/// Serves a connection until its last response. `close_if_idle` must let a request in progress finish.
+async fn drain_connection<C>(
+    mut serving: Pin<&mut C>,
+    client: &Client,
+    close_if_idle: fn(Pin<&mut C>),
+) -> hyper::Result<()>
+where
+    C: Future<Output = hyper::Result<()>>,
+{
+    client.begin_draining();
+    let mut grace = if client.has_requested() { IDLE_GRACE } else { FIRST_REQUEST_GRACE };
+    loop {
+        if let Ok(ended) = timeout(grace, serving.as_mut()).await {
+            return ended;
+        }
+        if client.is_streaming() {
+            return Ok(());
+        }
+        close_if_idle(serving.as_mut());
+        // The request in progress may still turn into a stream.
+        grace = IDLE_GRACE;
     }
 }
 
@@ -144,11 +208,11 @@ impl Server {
 async fn accept<C, Fut>(
     listener: Listener,
     room: ConnectionSlots,
-    stop: watch::Receiver<bool>,
+    stop: watch::Receiver<Phase>,
     connection: C,
 ) -> JoinSet<()>
 where
-    C: Fn(Accepted, Arc<Client>, watch::Receiver<bool>) -> Fut + Clone + Send + 'static,
+    C: Fn(Accepted, Arc<Client>, watch::Receiver<Phase>) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let mut open = JoinSet::new();
@@ -164,9 +228,17 @@ where
         };
         let accepted = tokio::select! {
             biased;
-            () = &mut stopped => return open,
-            accepted = next => accepted,
+            phase = &mut stopped => Err(phase),
+            accepted = next => Ok(accepted),
             never = refusals.report() => match never {},
+        };
+        let accepted = match accepted {
+            Ok(accepted) => accepted,
+            Err(Phase::Draining) => {
+                listener.close_keeping_file();
+                return open;
+            }
+            Err(_) => return open,
         };
         while open.try_join_next().is_some() {}
         match accepted {
@@ -213,11 +285,16 @@ async fn secure(
     handshake: &Handshake,
     stream: Accepted,
     from: &Client,
-    stop: watch::Receiver<bool>,
+    stop: watch::Receiver<Phase>,
 ) -> Option<Accepted> {
     let stream = match stream {
         Either::Left(stream) => Box::new(stream),
         Either::Right(stream) => stream,
+    };
+    let given_up = async {
+        if stop_requested(stop).await == Phase::Draining {
+            Box::pin(tokio::time::sleep(FIRST_REQUEST_GRACE)).await;
+        }
     };
     tokio::select! {
         biased;
@@ -228,19 +305,19 @@ async fn secure(
                 None
             }
         },
-        () = stop_requested(stop) => None,
+        () = given_up => None,
     }
 }
 
-/// Waits until the server is shut down or dropped.
-async fn stop_requested(mut stop: watch::Receiver<bool>) {
-    let _ = stop.wait_for(|stop| *stop).await;
+/// Waits until the server is drained, shut down or dropped, and returns its new phase.
+async fn stop_requested(mut stop: watch::Receiver<Phase>) -> Phase {
+    stop.wait_for(|phase| *phase != Phase::Serving).await.map_or(Phase::Stopping, |phase| *phase)
 }
 
 /// Waits like [`stop_requested`], but is cheap to poll. A connection polls this future whenever its task wakes up.
 ///
 /// Only the first poll registers the waker, so the future must not move to another task.
-async fn stop_requested_in_task(stop: watch::Receiver<bool>) {
+async fn stop_requested_in_task(stop: watch::Receiver<Phase>) -> Phase {
     let mut stopped = pin!(stop_requested(stop.clone()));
     let mut is_registered = false;
     poll_fn(|cx| {
@@ -251,5 +328,5 @@ async fn stop_requested_in_task(stop: watch::Receiver<bool>) {
         is_registered = tokio::task::coop::has_budget_remaining();
         stopped.as_mut().poll(cx)
     })
-    .await;
+    .await
 }

@@ -25,6 +25,8 @@ mod writer;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::task::Poll;
@@ -37,7 +39,7 @@ use lictor_core::dns;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -63,6 +65,9 @@ const MAX_WAITING: usize = 4096;
 /// The timeout for computing a DNS answer. The next constant, `IDLE_TIMEOUT`, applies to idle TCP connections.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a draining server waits for the first query of a TCP connection that it has accepted.
+const FIRST_QUERY_GRACE: Duration = Duration::from_millis(250);
 
 /// The DNS server's options.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,9 +115,27 @@ impl Sockets {
     /// Fails if a socket cannot be bound, for example because the port is in use.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let GossipSockets { udp, tcp } = GossipSockets::bind(address)?;
+        Self::from_std(udp, tcp)
+    }
+
+    /// Takes over two sockets that are bound to the same address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a socket cannot be made non-blocking.
+    pub fn from_std(udp: std::net::UdpSocket, tcp: std::net::TcpListener) -> io::Result<Self> {
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         Ok(Self { udp, tcp })
+    }
+
+    /// Duplicates the descriptors of both sockets, so that another process can take the sockets over.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process has no free descriptor.
+    pub fn duplicate(&self) -> io::Result<[OwnedFd; 2]> {
+        Ok([self.udp.try_clone()?.into(), self.tcp.try_clone()?.into()])
     }
 
     /// Returns the local address, including the port if the OS chose it.
@@ -135,6 +158,23 @@ pub struct Server {
     caching: Arc<ArcSwap<Option<dns::Caching>>>,
     /// The local addresses of the server's sockets.
     own: Vec<SocketAddr>,
+    /// The sender for every task's [`Draining`].
+    draining: watch::Sender<()>,
+}
+
+/// A task's signal to take no further queries. [`Server::drain`] waits until all clones have been dropped.
+#[derive(Clone)]
+struct Draining(watch::Receiver<()>);
+
+impl Draining {
+    fn has_begun(&self) -> bool {
+        self.0.has_changed().unwrap_or(true)
+    }
+
+    async fn begun(&self) {
+        // Waiting marks the change as seen, so it needs a receiver of its own.
+        let _ = self.0.clone().changed().await;
+    }
 }
 
 impl Server {
@@ -148,8 +188,9 @@ impl Server {
         let options = Arc::new(ArcSwap::from_pointee(without_own_recursors(options, &own)));
         let counts = Arc::<Counts>::default();
         let caching = Arc::default();
+        let draining = watch::Sender::new(());
         if sockets.is_empty() {
-            return Ok(Self { threads: None, counts, options, caching, own });
+            return Ok(Self { threads: None, counts, options, caching, own, draining });
         }
         let processors = available_parallelism().map_or(1, usize::from);
         let threads = Builder::new_multi_thread()
@@ -168,17 +209,25 @@ impl Server {
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             recursing: Recursing::new(Share::Recursors.size()),
         });
-        let server = Self { threads: Some(threads), counts, options, caching, own };
+        let server = Self { threads: Some(threads), counts, options, caching, own, draining };
         let within = server.threads.as_ref().map(Runtime::enter);
         let connections = Share::Dns.size().max(sockets.len());
         let room = (Arc::new(Semaphore::new(connections)), Addresses::new(connections, None));
         for Sockets { udp, tcp } in sockets {
             let (udp, tcp) = (Datagrams::new(udp)?, TcpListener::from_std(tcp)?);
-            tokio::spawn(Arc::clone(&resolver).serve_udp(Arc::new(udp)));
-            tokio::spawn(Arc::clone(&resolver).serve_tcp(tcp, room.clone()));
+            let draining = Draining(server.draining.subscribe());
+            tokio::spawn(Arc::clone(&resolver).serve_udp(Arc::new(udp), draining.clone()));
+            tokio::spawn(Arc::clone(&resolver).serve_tcp(tcp, room.clone(), draining));
         }
         drop(within);
         Ok(server)
+    }
+
+    /// Stops receiving queries, and waits up to `limit` for the answers to those already received. Later queries stay in
+    /// the sockets, for a process that holds [duplicates](Sockets::duplicate).
+    pub async fn drain(&self, limit: Duration) {
+        self.draining.send_replace(());
+        let _ = timeout(limit, self.draining.closed()).await;
     }
 
     /// Replaces the options while the server runs.
@@ -266,10 +315,17 @@ struct Resolver {
 }
 
 impl Resolver {
-    async fn serve_udp(self: Arc<Self>, socket: Arc<Datagrams>) {
+    async fn serve_udp(self: Arc<Self>, socket: Arc<Datagrams>, draining: Draining) {
         let mut buffer = [0; message::MAX_UDP_BYTES];
-        loop {
-            let (length, route) = match socket.receive(&mut buffer).await {
+        let mut begun = pin!(draining.begun());
+        // The loop's condition is the cheap test for a busy socket. `begun` is polled only while the socket is empty.
+        while !draining.has_begun() {
+            let received = tokio::select! {
+                biased;
+                received = socket.receive(&mut buffer) => received,
+                () = &mut begun => return,
+            };
+            let (length, route) = match received {
                 Ok(received) => received,
                 // Errors such as a client's closed port affect only one query, so keep serving.
                 Err(error) => {
@@ -289,11 +345,12 @@ impl Resolver {
                 Poll::Pending => {
                     let Ok(place) = Arc::clone(&self.waiting).try_acquire_owned() else { continue };
                     let socket = Arc::clone(&socket);
+                    let draining = draining.clone();
                     tokio::spawn(async move {
                         if let Ok(Some(answer)) = timeout(ANSWER_TIMEOUT * 2, answering).await {
                             let _ = socket.send(&answer, route).await;
                         }
-                        drop(place);
+                        drop((place, draining));
                     });
                 }
             }
@@ -302,7 +359,12 @@ impl Resolver {
 
     /// Accepts and serves TCP connections. All listeners share one total connection limit and one per-address limit. At
     /// the total limit, new clients wait until a connection closes.
-    async fn serve_tcp(self: Arc<Self>, listener: TcpListener, (places, addresses): (Arc<Semaphore>, Addresses)) {
+    async fn serve_tcp(
+        self: Arc<Self>,
+        listener: TcpListener,
+        (places, addresses): (Arc<Semaphore>, Addresses),
+        draining: Draining,
+    ) {
         let mut connections = JoinSet::new();
         let mut refusals = Refusals::of(&listener);
         loop {
@@ -312,6 +374,7 @@ impl Resolver {
             };
             let (accepted, permit) = tokio::select! {
                 biased;
+                () = draining.begun() => break,
                 Some(_) = connections.join_next() => continue,
                 next = next => next,
                 never = refusals.report() => match never {},
@@ -329,8 +392,9 @@ impl Resolver {
                         continue;
                     };
                     let resolver = Arc::clone(&self);
+                    let draining = draining.clone();
                     connections.spawn(async move {
-                        if let Err(error) = resolver.serve_connection(stream, from.ip()).await {
+                        if let Err(error) = resolver.serve_connection(stream, from.ip(), &draining).await {
                             tracing::debug!("dns: connection from {from} ended: {error}");
                         }
                         drop((permit, place));
@@ -342,14 +406,30 @@ impl Resolver {
                 }
             }
         }
+        while connections.join_next().await.is_some() {}
     }
 
-    /// Answers the queries on one TCP connection sequentially.
-    async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
+    /// Answers the queries on one TCP connection sequentially. A draining server closes the connection between queries.
+    async fn serve_connection(
+        self: &Arc<Self>,
+        mut stream: TcpStream,
+        from: IpAddr,
+        draining: &Draining,
+    ) -> io::Result<()> {
+        // A client repeats a query if a used connection closes, but reports a failure if a new one does.
+        let mut grace = FIRST_QUERY_GRACE;
         loop {
             let mut length = [0; 2];
-            let Ok(read) = timeout(IDLE_TIMEOUT, stream.read_exact(&mut length)).await else { return Ok(()) };
-            if read.is_err() {
+            let drained = async move {
+                draining.begun().await;
+                tokio::time::sleep(grace).await;
+            };
+            let has_query = tokio::select! {
+                biased;
+                read = timeout(IDLE_TIMEOUT, stream.read_exact(&mut length)) => matches!(read, Ok(Ok(_))),
+                () = drained => false,
+            };
+            if !has_query {
                 return Ok(());
             }
             let mut question = Vec::new();
@@ -361,6 +441,10 @@ impl Resolver {
             let length = u16::try_from(answer.len()).expect("TCP responses are truncated to fit a 16-bit length");
             let framed = [&length.to_be_bytes()[..], &answer].concat();
             timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await??;
+            if draining.has_begun() {
+                return Ok(());
+            }
+            grace = Duration::ZERO;
         }
     }
 }

@@ -202,7 +202,11 @@ impl Ui {
             return keys::export(visitor, prefix, visit.client).await;
         }
         if !is_post && let Some(seen) = Cursor::of(visit.headers) {
-            return match live::follow(visitor, seen).await {
+            let update = tokio::select! {
+                update = live::follow(visitor, seen) => update,
+                () = visit.client.draining() => None,
+            };
+            return match update {
                 Some(update) => send::page(StatusCode::OK, update, memory, visit.client).await,
                 None => send::unchanged(),
             };
