@@ -105,6 +105,11 @@ impl Instance {
         self.watches.set(self.plan.given.0.watches.as_deref().unwrap_or_default(), false);
     }
 
+    /// Stops the watches.
+    pub(crate) fn stop_watches(&mut self) {
+        self.watches.set(&[], false);
+    }
+
     /// Waits for the next reload trigger. This method is cancel safe.
     pub(crate) async fn next_trigger(&mut self) -> ReloadTrigger {
         tokio::select! {

@@ -18,7 +18,7 @@
 // 2. `watch`: watch definitions and handlers
 // 3. `settings`: the table of settings, and the parsers of files and options
 // 4. `log`, `audit`, `backup`, `inspector`, `metrics`
-// 5. `plan`, `inputs`, `auto_ports`: defaults and validation
+// 5. `plan`, `inputs`, `auto_ports`, `socket_store`: defaults, validation, and the sockets of the previous run
 // 6. `running`, `configtest`: sockets, certificates, and the start of the servers
 // 7. `instance`: reloads
 // 8. `embedded`, `daemon`: the two entry points
@@ -40,6 +40,7 @@ mod plan;
 mod registered;
 mod running;
 mod settings;
+mod socket_store;
 #[doc(hidden)]
 pub mod support;
 mod version;

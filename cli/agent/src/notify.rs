@@ -1,6 +1,6 @@
 //! Reports the agent's state to systemd, for units with `Type=notify`.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+use sd_notify::NotifyState;
 use tracing::warn;
 
 /// The timeout for sending a notification to systemd, which may be busy during boot. The timeout is short because the
@@ -24,9 +24,14 @@ pub(crate) enum State {
     Stopping,
 }
 
+/// Returns the address at which systemd receives notifications, or `None` if systemd does not supervise the agent.
+pub(crate) fn socket() -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty())
+}
+
 /// Sends the state to systemd if `NOTIFY_SOCKET` is set.
 pub(crate) fn report(state: State) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
+    let Some(socket) = socket() else { return };
     if let Err(error) = send(&socket, state) {
         warn!("agent: cannot report the state {state:?} to systemd: {error}");
     }
@@ -34,12 +39,9 @@ pub(crate) fn report(state: State) {
 
 fn send(socket: &OsStr, state: State) -> io::Result<()> {
     let text = match state {
-        State::Ready => "READY=1\n".to_owned(),
-        State::Reloading => {
-            let now = clock_gettime(ClockId::Monotonic);
-            format!("RELOADING=1\nMONOTONIC_USEC={}\n", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000)
-        }
-        State::Stopping => "STOPPING=1\n".to_owned(),
+        State::Ready => format!("{}\n", NotifyState::Ready),
+        State::Reloading => format!("{}\n{}\n", NotifyState::Reloading, NotifyState::monotonic_usec_now()?),
+        State::Stopping => format!("{}\n", NotifyState::Stopping),
     };
     let address = match socket.as_bytes() {
         #[cfg(target_os = "linux")]

@@ -33,6 +33,8 @@ mod fixture_agent;
 mod fixture_cluster;
 mod formats;
 mod guard;
+#[cfg(target_os = "linux")]
+mod handover;
 mod help;
 mod history;
 mod identity;

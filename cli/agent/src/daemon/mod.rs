@@ -7,6 +7,7 @@ mod allocator;
 mod args;
 mod init;
 mod ready;
+mod restart_signal;
 mod statistics;
 
 use std::convert::Infallible;
@@ -24,6 +25,7 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use self::restart_signal::RestartSignal;
 use crate::auto_ports;
 pub use crate::auto_ports::gossip_port;
 use crate::blocking::unblock;
@@ -37,6 +39,7 @@ use crate::pid_file;
 use crate::plan::Plan;
 use crate::running::{CLEANUP_TIMEOUT, Process, Running};
 pub use crate::settings::{ignored_options, with_ignored_options};
+use crate::socket_store::{self, Inherited};
 use crate::support::line::one_line;
 use crate::support::ready_file::ReadyFile;
 use crate::support::signals::{ENDING, Signals, go_name};
@@ -63,6 +66,8 @@ enum ExitReason {
     Left,
     /// The agent shut down without leaving. The other members will detect a failure.
     Stopped,
+    /// The agent shut down without leaving, and its supervisor will start it again.
+    Restarting,
     /// The agent hit a fatal error.
     Failed(String),
 }
@@ -75,13 +80,14 @@ struct Startup {
     /// The open file limit for child processes, or `None` if the agent has not raised its own limit.
     files: Option<u64>,
     release_memory: fn(),
+    inherited: Inherited,
 }
 
 /// Runs an agent until it is stopped. As in Consul, the exit status is 0 only if the agent has left the cluster.
 ///
 /// `ignored` is the result of [`ignored_options`]. `release_memory` is called every second, and should make the
 /// program's allocator return unused memory to the system. The calling program must also be able to run as a [`Guard`]
-/// process.
+/// process. Call this function before starting a thread, because it removes systemd's variables from the environment.
 #[must_use]
 pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCode {
     if init::is_pid_one() {
@@ -94,7 +100,7 @@ pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCo
     console::flush();
     match reason {
         Ok(ExitReason::Left) => ExitCode::SUCCESS,
-        Ok(ExitReason::Stopped) => ExitCode::FAILURE,
+        Ok(ExitReason::Stopped | ExitReason::Restarting) => ExitCode::FAILURE,
         Ok(ExitReason::Failed(why)) | Err(why) => {
             console::print_error(&format!("==> {why}"));
             ExitCode::FAILURE
@@ -103,6 +109,7 @@ pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCo
 }
 
 fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitReason, String> {
+    let inherited = Inherited::from_environment();
     let (has_auto_ports, ready_file) = (args.ports.is_some(), args.ready_file.clone());
     let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs());
     let mut plan = inputs.plan().inspect_err(|_| {
@@ -142,7 +149,13 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
         last.release();
         console::flush();
     });
-    let startup = Startup { has_auto_ports, ready_file: ready_file.clone(), files: raise_file_limit(), release_memory };
+    let startup = Startup {
+        has_auto_ports,
+        ready_file: ready_file.clone(),
+        files: raise_file_limit(),
+        release_memory,
+        inherited,
+    };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("Error starting agent: {error}"))?;
     let plan = Arc::new(plan);
@@ -161,17 +174,18 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
 /// Starts an agent and runs it until it exits. This task handles SIGINT and SIGTERM, so it must not block. Blocking
 /// work runs in [`unblock`], and the task stops waiting for that work when a signal arrives.
 async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> Result<ExitReason, String> {
-    let Startup { has_auto_ports, ready_file, files, release_memory } = startup;
+    let Startup { has_auto_ports, ready_file, files, release_memory, inherited } = startup;
     let failed = |why: String| format!("Error starting agent: {why}");
     let handle = |signals: &[Signal]| Signals::new(signals).map_err(|error| failed(error.to_string()));
     let (requests, mut ending) = (handle(&REQUESTS)?, handle(&ENDING)?);
+    let restart = RestartSignal::new().map_err(|error| failed(error.to_string()))?;
     let guard = Guard::of_this_program()
         .map_err(|error| failed(format!("cannot find the path of the running executable: {error}")))?;
     let process = Process { log: log.clone(), guard: guard.with_file_limit(files) };
     let starting = {
         let (plan, process) = (plan.clone(), process.clone());
         move || {
-            let running = allocator::on_own_thread(|| Running::start(&plan, Some(&process)))?;
+            let running = allocator::on_own_thread(|| Running::start(&plan, Some(&process), inherited))?;
             if has_auto_ports && let Some(data_dir) = &plan.data_dir {
                 auto_ports::remember(data_dir, running.ports)?;
             }
@@ -184,7 +198,7 @@ async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> R
     };
     tokio::spawn(allocator::collect(release_memory));
     let daemon = Daemon { agent: Instance::new(inputs, plan, running, Some(process)), log, requests, ready_file };
-    Ok(daemon.run(ending).await)
+    Ok(daemon.run(ending, restart).await)
 }
 
 /// Reports that a signal has stopped the agent during startup.
@@ -204,7 +218,7 @@ struct Daemon {
 
 impl Daemon {
     /// Runs the agent until it exits or a signal stops it.
-    async fn run(mut self, mut ending: Signals) -> ExitReason {
+    async fn run(mut self, mut ending: Signals, mut restart: RestartSignal) -> ExitReason {
         let mut end = self.join(&mut ending).await;
         if end.is_none() {
             say(&banner(&self.agent.plan, &self.agent.running));
@@ -219,7 +233,7 @@ impl Daemon {
             }
             self.agent.start_watches();
             notify::report(State::Ready);
-            end = Some(self.wait_for_end(&mut ending).await);
+            end = Some(self.wait_for_end(&mut ending, &mut restart).await);
         }
         ready::withdraw(self.ready_file.as_ref());
         notify::report(State::Stopping);
@@ -235,10 +249,22 @@ impl Daemon {
             }
         }
         tokio::select! {
-            () = self.agent.running.stop() => info!("agent: shutdown complete"),
+            () = self.stop(&end) => info!("agent: shutdown complete"),
             _ = ending.next_ending() => warn!("agent: received a second signal, exiting immediately"),
         }
         end
+    }
+
+    /// Stops the agent. Before a restart, passes the sockets to systemd and finishes the requests in progress.
+    async fn stop(mut self, reason: &ExitReason) {
+        if *reason == ExitReason::Restarting {
+            let sockets = std::mem::take(&mut self.agent.running.sockets);
+            let permissions = self.agent.plan.unix_sockets;
+            unblock(move || socket_store::store(&sockets, permissions)).await;
+            self.agent.stop_watches();
+            self.agent.running.drain().await;
+        }
+        self.agent.running.stop().await;
     }
 
     /// At startup, joins the agents that are listed in `start_join` and `start_join_wan`. Returns an exit reason if a
@@ -272,13 +298,17 @@ impl Daemon {
     }
 
     /// Handles reloads and signals until the agent must exit. A reload that blocks on a file does not delay the exit.
-    async fn wait_for_end(&mut self, ending: &mut Signals) -> ExitReason {
+    async fn wait_for_end(&mut self, ending: &mut Signals, restart: &mut RestartSignal) -> ExitReason {
         let ended = self.agent.running.runtime.ended();
         let published = ready::publish(self.ready_file.clone(), &self.agent.running);
         let signal = tokio::select! {
             why = ended => return exit_reason(&why),
             why = published => return ExitReason::Failed(why),
             signal = ending.next_ending() => signal,
+            () = restart.received() => {
+                say("==> Caught signal: restart");
+                return ExitReason::Restarting;
+            }
             never = self.serve() => match never {},
         };
         say(&format!("==> Caught signal: {}", signal_name(signal)));

@@ -19,6 +19,7 @@ use crate::instance::Instance;
 use crate::plan::Plan;
 use crate::registered::is_registered;
 use crate::running::{Addresses, CLEANUP_TIMEOUT, Running};
+use crate::socket_store::Inherited;
 
 /// The number of tokio worker threads. It is fixed, because a test may start many agents.
 const WORKERS: usize = 2;
@@ -93,7 +94,7 @@ async fn run(
     for warning in &plan.warnings {
         warn!("agent: {warning}");
     }
-    let running = Running::start(&plan, None)?;
+    let running = Running::start(&plan, None, Inherited::default())?;
     let mut instance = Instance::new(inputs, Arc::new(plan), running, None);
     let data_dir = instance.plan.data_dir.as_deref();
     let joined = match data_dir.map_or(Ok(()), |data_dir| auto_ports::remember(data_dir, instance.running.ports)) {

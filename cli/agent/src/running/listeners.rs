@@ -1,11 +1,14 @@
 //! Opens the TCP and Unix socket listeners of the HTTP API.
 
-use std::fmt;
+use std::net::SocketAddr;
+use std::{fmt, io};
 
 use lictor_http::Listener;
 use lictor_http::listener::Handshake;
+use tokio::net::TcpListener;
 
 use crate::plan::{Address, Plan};
+use crate::socket_store::Inherited;
 
 /// The open listeners and their addresses.
 pub(crate) struct Listeners {
@@ -23,17 +26,17 @@ pub(crate) struct Addresses {
 }
 
 impl Listeners {
-    /// Opens all listeners of a plan. The HTTPS listeners use `handshake`.
-    pub(crate) fn open(plan: &Plan, handshake: Option<&Handshake>) -> Result<Self, String> {
+    /// Opens all listeners of a plan, or takes them from `inherited`. The HTTPS listeners use `handshake`.
+    pub(crate) fn open(plan: &Plan, handshake: Option<&Handshake>, inherited: &mut Inherited) -> Result<Self, String> {
         let mut listeners = Self { open: Vec::new(), addresses: Addresses::default() };
         for address in &plan.http {
-            let (listener, address) = listen(address, plan)?;
+            let (listener, address) = listen(address, plan, inherited)?;
             listeners.open.push(listener);
             listeners.addresses.http.push(address);
         }
         if let Some(handshake) = handshake {
             for address in &plan.https {
-                let (listener, address) = listen(address, plan)?;
+                let (listener, address) = listen(address, plan, inherited)?;
                 listeners.open.push(listener.with_handshake(handshake.clone()));
                 listeners.addresses.https.push(address);
             }
@@ -44,18 +47,28 @@ impl Listeners {
 
 /// Opens a listener, and returns it with its bound address. If port 0 was requested, the address contains the port that
 /// the system chose.
-fn listen(address: &Address, plan: &Plan) -> Result<(Listener, Address), String> {
+fn listen(address: &Address, plan: &Plan, inherited: &mut Inherited) -> Result<(Listener, Address), String> {
     match address {
         Address::Tcp(address) => {
-            let listener = lictor_http::listen(*address).map_err(|error| error.to_string())?;
+            let listener = listen_tcp(*address, inherited).map_err(|error| error.to_string())?;
             let address = listener.local_addr().map_err(|error| error.to_string())?;
             Ok((listener.into(), Address::Tcp(address)))
         }
         Address::Unix(path) => {
-            let listener = lictor_http::listen_unix(path, plan.unix_sockets).map_err(|error| error.to_string())?;
+            let listener = match inherited.take_unix(path) {
+                Some(listener) => Listener::from_unix(listener, path)
+                    .map_err(|error| format!("cannot serve HTTP on {address}: {error}"))?,
+                None => lictor_http::listen_unix(path, plan.unix_sockets).map_err(|error| error.to_string())?,
+            };
             Ok((listener, address.clone()))
         }
     }
+}
+
+fn listen_tcp(address: SocketAddr, inherited: &mut Inherited) -> io::Result<TcpListener> {
+    let Some(listener) = inherited.take_tcp(address) else { return lictor_http::listen(address) };
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
 }
 
 impl fmt::Display for Addresses {

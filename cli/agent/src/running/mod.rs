@@ -7,6 +7,7 @@ mod listeners;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use lictor_client::{Client, HttpTransport};
 use lictor_core::config::{ApiScripts, Config, DefaultPolicy};
 use lictor_core::id::PeerId;
 use lictor_core::migration::keyring_file;
-use lictor_http::{Connector, Hooks};
+use lictor_http::{Connector, Hooks, Listener};
 use lictor_runtime::descriptors::http_connections;
 use lictor_runtime::dns;
 use lictor_runtime::guard::Guard;
@@ -33,11 +34,17 @@ use crate::backup::Backups;
 use crate::inspector::Inspector;
 use crate::log::{Level, Log, json_line};
 use crate::metrics::{Features, Metrics};
-use crate::pid_file;
 use crate::plan::{Address, Plan, Ports};
+use crate::socket_store::Inherited;
+use crate::{notify, pid_file};
 
 /// The grace period for requests in progress when the agent stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
+/// How long a restart waits for the HTTP requests in progress. New connections wait meanwhile, and a session with the
+/// shortest TTL has only five seconds to spare.
+const HTTP_DRAIN: Duration = Duration::from_secs(3);
+/// How long a restart waits for the DNS queries in progress. New queries wait meanwhile.
+const DNS_DRAIN: Duration = Duration::from_secs(1);
 /// How long to wait for the remaining threads and tasks after the agent has stopped. The wait is limited because a DNS
 /// lookup or a file read may never return. All data is already durable at this point.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -73,6 +80,8 @@ pub(crate) struct Running {
     pub(crate) certificates: Certificates,
     pub(crate) debug_config: DebugConfig,
     pub(crate) reloads: mpsc::Receiver<ReloadRequest>,
+    /// Duplicates of the HTTP and DNS sockets, for the next run. Empty unless systemd supervises the agent.
+    pub(crate) sockets: Vec<OwnedFd>,
     audit: Option<audit::Writer>,
     backups: Option<Backups>,
     inspector: Inspector,
@@ -80,10 +89,11 @@ pub(crate) struct Running {
 
 impl Running {
     /// Opens the data directory and the sockets, and starts the agent. This may block.
-    pub(crate) fn start(plan: &Plan, process: Option<&Process>) -> Result<Self, String> {
+    pub(crate) fn start(plan: &Plan, process: Option<&Process>, mut inherited: Inherited) -> Result<Self, String> {
         if let Some(why) = &plan.start_error {
             return Err(why.clone());
         }
+        inherited.keep_only_for(plan);
         let (storage, id) = storage(plan)?;
         let rpc = plan.server_port.map(|port| SocketAddr::new(plan.peer_addresses.bind, port));
         let listener = rpc.map(listen_for_rpc).transpose()?;
@@ -93,10 +103,16 @@ impl Running {
         let certificates = Certificates::load(plan)?;
         certificates.open_authority(plan)?;
         let Listeners { open: mut listeners, mut addresses } =
-            Listeners::open(plan, certificates.handshake().as_ref())?;
+            Listeners::open(plan, certificates.handshake().as_ref(), &mut inherited)?;
         let (within, connector) = lictor_http::within_process();
         listeners.push(within);
-        let names = listen_for_dns(&plan.dns)?;
+        let names = listen_for_dns(&plan.dns, &mut inherited)?;
+        let is_supervised = process.is_some() && notify::socket().is_some();
+        let sockets = if is_supervised {
+            duplicate(&listeners, &names).map_err(|error| format!("cannot duplicate the sockets: {error}"))?
+        } else {
+            Vec::new()
+        };
         let port = |address: io::Result<SocketAddr>| address.map(|at| at.port()).map_err(|error| error.to_string());
         let ports = Ports {
             server: listener.as_ref().map(|listener| port(listener.local_addr())).transpose()?,
@@ -174,6 +190,7 @@ impl Running {
             certificates,
             debug_config,
             reloads,
+            sockets,
             audit,
             backups,
             inspector,
@@ -185,10 +202,22 @@ impl Running {
         self.runtime.handle()
     }
 
+    /// Finishes the requests in progress before a restart, and leaves new ones in the sockets. The caller must then
+    /// [`stop`](Self::stop) the agent.
+    pub(crate) async fn drain(&mut self) {
+        // Nothing performs reloads any more, so their requests must fail instead of delaying the restart.
+        self.reloads.close();
+        while self.reloads.try_recv().is_ok() {}
+        // HTTP goes first, so that the answers to blocking queries already tell their clients to reconnect.
+        tokio::join!(biased; self.http.drain(HTTP_DRAIN), async { self.runtime.drain() });
+        // DNS goes last, because resolvers have short timeouts.
+        self.dns.drain(DNS_DRAIN).await;
+    }
+
     /// Shuts the agent down gracefully. If the future is dropped, the agent stops immediately.
     pub(crate) async fn stop(self) {
-        let Self { runtime, http, audit, backups, inspector, .. } = self;
-        drop((backups, inspector));
+        let Self { runtime, http, audit, backups, inspector, sockets, .. } = self;
+        drop((backups, inspector, sockets));
         // Shut down the HTTP server and the engine concurrently. The connection of a blocking query closes only after
         // the engine has answered the query, which the engine does as it stops.
         tokio::join!(http.shutdown(SHUTDOWN_GRACE), runtime.shutdown());
@@ -257,11 +286,27 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
     options
 }
 
-/// Opens the DNS sockets. If the default port is in use, the agent starts without DNS.
-fn listen_for_dns(plan: &crate::plan::dns::Plan) -> Result<Vec<dns::Sockets>, String> {
+/// Duplicates the descriptors of all sockets on which the agent serves clients.
+fn duplicate(http: &[Listener], dns: &[dns::Sockets]) -> io::Result<Vec<OwnedFd>> {
+    let mut descriptors = Vec::new();
+    for listener in http {
+        descriptors.extend(listener.duplicate()?);
+    }
+    for sockets in dns {
+        descriptors.extend(sockets.duplicate()?);
+    }
+    Ok(descriptors)
+}
+
+/// Opens the DNS sockets, or takes them from `inherited`. If the default port is in use, the agent starts without DNS.
+fn listen_for_dns(plan: &crate::plan::dns::Plan, inherited: &mut Inherited) -> Result<Vec<dns::Sockets>, String> {
     let mut open = Vec::new();
     for address in &plan.addresses {
-        match dns::Sockets::bind(*address) {
+        let sockets = match inherited.take_udp(*address).zip(inherited.take_tcp(*address)) {
+            Some((udp, tcp)) => dns::Sockets::from_std(udp, tcp),
+            None => dns::Sockets::bind(*address),
+        };
+        match sockets {
             Ok(sockets) => open.push(sockets),
             Err(error) if plan.is_required => return Err(format!("cannot serve DNS on {address}: {error}")),
             Err(error) => warn!(
