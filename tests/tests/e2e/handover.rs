@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lictor_tests::cluster::{client, joining, status, wait_for_members};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, Http, until};
+use lictor_tests::{Agent, Http};
 
 /// Sends the signal that the packaged unit names.
 fn announce_restart(agent: &Agent) {
@@ -32,13 +32,12 @@ fn client_agent_finishes_its_requests_and_stays_in_the_cluster() {
     wait_for_members(&server, &["restarting"]);
     agent.wait_for_leader();
     agent.put("/v1/kv/app/a", b"1");
-    until("the server is in the catalog", || agent.get("/v1/health/service/consul").json().get(0).map(drop));
+    agent.put("/v1/catalog/register", br#"{"Node": "far", "Address": "192.0.2.1", "Service": {"Service": "web"}}"#);
 
     let mut write = accepted(&agent);
     write.write(b"PUT /v1/kv/b HTTP/1.1\r\nHost: lictor\r\nContent-Length: 2\r\n\r\n1").unwrap();
     // A forwarded query, one that a copy answers, a cached one, and one about the agent itself.
-    let targets =
-        ["/v1/kv/app/a?raw", "/v1/kv/app/?recurse", "/v1/health/service/consul?cached", "/v1/event/list?name=a"];
+    let targets = ["/v1/kv/app/a?raw", "/v1/kv/app/?recurse", "/v1/health/service/web?cached", "/v1/event/list?name=a"];
     let queries = targets.map(|target| {
         let current = agent.get(target);
         let mut http = accepted(&agent);
