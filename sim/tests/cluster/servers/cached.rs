@@ -73,6 +73,26 @@ fn cache_answers_during_an_outage_even_after_a_long_idle_period() {
 }
 
 #[test]
+fn age_counts_from_the_last_contact() {
+    let mut cluster = with_db(2, DownPolicy::ExtendCache);
+    let age = |cluster: &mut Cluster| match cluster.ask_as(CLIENT, "t", health("db")) {
+        Ok(Response::Cached(answer)) => answer.age,
+        other => panic!("no cached answer: {other:?}"),
+    };
+    assert_eq!(age(&mut cluster), None);
+    cluster.run(SECOND * 20);
+    assert_eq!(age(&mut cluster), Some(Duration::ZERO));
+
+    cluster.isolate(CLIENT);
+    let cut = cluster.now();
+    for _ in 0..6 {
+        cluster.run(SECOND * 4);
+        let (age, outage) = (age(&mut cluster).unwrap(), cluster.now().since(cut));
+        assert!(outage <= age && age <= outage + SECOND * 3, "{age:?} after {outage:?}");
+    }
+}
+
+#[test]
 fn cache_entry_reflects_changes_to_its_token() {
     let mut cluster = with_db(3, DownPolicy::ExtendCache);
     let leader = cluster.leader().unwrap();

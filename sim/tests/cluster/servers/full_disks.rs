@@ -1,6 +1,7 @@
 //! Tests of servers whose disks are full or slow.
 
 use lictor_core::api::{Consistency, Error, Reply};
+use lictor_core::identity::NotReady;
 use lictor_core::io::Notice;
 use lictor_core::wal;
 use lictor_sim::Cluster;
@@ -53,6 +54,40 @@ fn follower_catches_up_after_its_disk_was_full_in_a_new_segment() {
 
     cluster.fill_disk(follower, false);
     assert!(cluster.run_until(SECOND * 5, has_caught_up), "the follower did not catch up");
+}
+
+#[test]
+fn follower_that_cannot_apply_is_stale_and_unready() {
+    let mut cluster = servers_with_small_segments(3);
+    let follower = cluster.follower();
+    let last_contact = |cluster: &mut Cluster| {
+        cluster.ask(follower, get("third", Consistency::Stale)).unwrap().meta_mut().unwrap().last_contact
+    };
+    let readiness = |cluster: &Cluster| cluster.agent(follower).view().readiness(cluster.clock_of(follower));
+    run_out_of_space_in_new_segment(&mut cluster, follower);
+    cluster.run(SECOND * 3);
+    assert!(last_contact(&mut cluster) < SECOND / 2, "a full disk alone does not make a follower stale");
+
+    cluster.put("third", &"c".repeat(MEDIUM_BYTES)).unwrap();
+    cluster.run(SECOND * 3);
+    assert!(last_contact(&mut cluster) > SECOND * 5 / 2);
+    assert_eq!(readiness(&cluster), Err(NotReady::CatchingUp));
+
+    cluster.fill_disk(follower, false);
+    cluster.wait_for("the follower is ready", SECOND * 5, |cluster| readiness(cluster).is_ok());
+    assert!(last_contact(&mut cluster) <= SECOND);
+}
+
+#[test]
+fn restarted_follower_does_not_claim_to_be_current() {
+    let mut cluster = servers_with_small_segments(3);
+    let follower = cluster.follower();
+    cluster.isolate(follower);
+    cluster.run(SECOND * 10);
+    cluster.restart(follower);
+
+    let mut response = cluster.ask(follower, get("key", Consistency::Stale)).unwrap();
+    assert!(response.meta_mut().unwrap().last_contact >= SECOND * 10);
 }
 
 #[test]

@@ -26,3 +26,4 @@ mod restores;
 mod revocation;
 mod sessions;
 mod upgrade;
+mod verdicts;
