@@ -27,6 +27,7 @@
 //!   Forwarded writes have IDs, under which log entries and snapshots record their results. Agents probe their servers
 //!   instead of resending calls, and large replies travel in chunks.
 //! - Version 12 adds the leader's real commit index to heartbeats, from which a follower knows how stale it is.
+//!   The first command of a term carries a random ID, which snapshots and the cursors of change streams record.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see

@@ -116,6 +116,21 @@ fn cursor_of_a_rebuilt_cluster_resets_the_stream() {
 }
 
 #[test]
+fn cursor_survives_elections_and_snapshots() {
+    let mut cluster = Cluster::servers_with(10, 3, |config| config.snapshots.entries = 4);
+    cluster.run(SECOND * 5);
+    let mut stream = stream(Consistency::Default, None);
+    next(&mut cluster, 1, &mut stream);
+    for _ in 0..3 {
+        (0..10).for_each(|_| cluster.put("app/a", "1").unwrap());
+        cluster.run(SECOND);
+        (1..=3).for_each(|host| cluster.restart(host));
+        cluster.run_until_leader();
+    }
+    assert_eq!(kinds(&next(&mut cluster, 1, &mut stream)), [EventKind::Merged]);
+}
+
+#[test]
 fn streams_are_refused_until_the_last_server_is_upgraded() {
     let mut cluster = Cluster::servers_with(6, 3, |config| config.protocol = Protocol::V9);
     cluster.start(client(4));

@@ -20,7 +20,7 @@ use crate::rare::Choice;
 use crate::recovery::needed;
 use crate::state::store::kv::Sweeping;
 use crate::state::store::results::Annotation;
-use crate::state::store::{Command, StoreChange, acl};
+use crate::state::store::{Command, StoreChange, acl, split_epoch};
 use crate::time::Duration;
 
 /// The interval between sweeps. A sweep processes part of the store's backlog of deferred work, and trims the in-memory
@@ -124,7 +124,7 @@ impl Agent {
             let reply = self.apply(&entry);
             let has_discarded = self.warn_of_discarded_history();
             if let Payload::Command(bytes) = &entry.payload
-                && let Some((annotation, _)) = Annotation::split(bytes)
+                && let Some((annotation, _)) = Annotation::split(split_epoch(bytes).1)
             {
                 self.record_result(entry.index, annotation, &reply, has_discarded);
             }
@@ -149,6 +149,7 @@ impl Agent {
     fn apply(&mut self, entry: &Entry) -> Reply {
         match &entry.payload {
             Payload::Noop => {
+                self.store.end_epoch();
                 self.store.note_applied(entry.index);
                 if entry.term == self.raft.status().term
                     && let Some(leader) = self.raft.leader().and_then(|id| self.membership.view().names.get(&id))
@@ -163,7 +164,12 @@ impl Agent {
                 Ok(Response::Done(true))
             }
             Payload::Command(bytes) => match Command::decode(bytes, self.cx.config.protocol) {
-                Ok(command) => self.apply_command(entry.index, command),
+                Ok(command) => {
+                    if let (Some(id), _) = split_epoch(bytes) {
+                        self.store.begin_epoch(id);
+                    }
+                    self.apply_command(entry.index, command)
+                }
                 Err(error) => panic!("log entry {} is not a valid command: {error}", entry.position()),
             },
         }

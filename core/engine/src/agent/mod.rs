@@ -84,7 +84,7 @@ use uuid::Uuid;
 use crate::api::Error;
 use crate::config::{AllowedNetworks, Config};
 use crate::gossip::Gossip;
-use crate::id::{CallId, PeerId, WriteSeq};
+use crate::id::{CallId, PeerId, Term, WriteSeq};
 use crate::io::{Incoming, Input, Outgoing};
 use crate::peers::packet::Header;
 use crate::peers::rpc::Body;
@@ -136,6 +136,8 @@ pub struct Agent {
     is_replacing: bool,
     /// The time of the last leader change.
     led_since: Instant,
+    /// The last term in which this server has begun an epoch.
+    epoch_term: Term,
     /// The time at which this follower last lost its connection to the leader.
     leader_disconnected: Option<Instant>,
     /// The time at which this server next announces its address.
@@ -244,6 +246,7 @@ impl Agent {
             initial_snapshot: None,
             is_replacing: false,
             led_since: Instant::ZERO,
+            epoch_term: Term(0),
             leader_disconnected: None,
             next_announcement: now,
             next_sweep: None,

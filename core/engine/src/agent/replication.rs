@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use bytes::Bytes;
+
 use super::Agent;
 use super::raft_view::RaftView;
 use crate::api::Error;
@@ -14,12 +16,13 @@ use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, LeaderInfo};
 use crate::peers::server_info::ServerInfo;
 use crate::peers::wire::Malformed;
+use crate::protocol::Protocol;
 use crate::raft::{
     Change, ChangeError, Entry, Message, MessageKind, Position, Progress, SnapshotRequest, UnstableEntries,
 };
 use crate::rare::Choice;
 use crate::recovery::needed;
-use crate::state::store::Command;
+use crate::state::store::{Command, epochs, with_epoch};
 
 /// The approximate size of a membership change in the log.
 const CHANGE_BYTES: usize = 1024;
@@ -44,7 +47,20 @@ impl Agent {
         let stamped = self.leadership.is_stamping().then(|| self.stamp(command.clone(), None));
         let (bytes, _) = stamped.as_ref().unwrap_or(command).encode();
         self.claim_room(Entry::size_of(&bytes)).ok()?;
-        self.raft.propose(bytes)
+        self.propose_entry(bytes)
+    }
+
+    /// Proposes an encoded command. The first one of a term begins an [epoch](epochs). Returns `None` if this server is
+    /// not the leader, or is handing over.
+    pub(super) fn propose_entry(&mut self, bytes: Bytes) -> Option<Position> {
+        let term = self.raft.status().term;
+        if self.epoch_term == term || self.store.protocol() < Protocol::V12 {
+            return self.raft.propose(bytes);
+        }
+        // The run ID is random, so the epoch differs from a lost one of the same term.
+        let position = self.raft.propose(with_epoch(epochs::derive_id(self.calls.run_id, term.0), &bytes))?;
+        self.epoch_term = term;
+        Some(position)
     }
 
     /// Proposes a membership change.

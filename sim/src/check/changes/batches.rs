@@ -41,6 +41,8 @@ pub(crate) struct Batches {
     held: Rows,
     /// The digests of the permissions under which the client has received rows.
     readable: BTreeSet<Option<u64>>,
+    /// The digests of the histories that the servers have named. Each election changes the digest.
+    histories: BTreeSet<u64>,
     /// The index that the client had before the current multi-part update began. This is 0 if the update replaces the
     /// whole state, and `None` if no multi-part update is in progress.
     partial: Option<Index>,
@@ -71,7 +73,7 @@ impl Rows {
     }
 }
 
-/// Extracts the three digests from a position's cursor. They identify the selectors, the permissions and the cluster,
+/// Extracts the three digests from a position's cursor. They identify the selectors, the permissions and the history,
 /// in that order.
 fn digests(position: &Position) -> Option<[u64; 3]> {
     let cursor = position.to_string();
@@ -79,12 +81,17 @@ fn digests(position: &Position) -> Option<[u64; 3]> {
     digests.try_into().ok()
 }
 
+/// Returns the digest of a position's history, if the position has one.
+fn history_of(position: &Position) -> Option<u64> {
+    digests(position).map(|digests| digests[2]).filter(|digest| *digest != 0)
+}
+
 /// Returns why the server should have reset a change stream, or `None` if no reset is required. `sent` is the position
-/// that the client sent, and `next` is the position that the server returned.
-fn required_reset(state: &State, sent: &Position, next: &Position) -> Option<&'static str> {
+/// that the client sent, and `next` is the position that the server returned. `is_foreign` says whether `sent` counts
+/// as a position of another history.
+fn required_reset(state: &State, sent: &Position, next: &Position, is_foreign: bool) -> Option<&'static str> {
     let pair = digests(sent).zip(digests(next));
     let differs = |part: usize| pair.is_some_and(|(old, new)| old[part] != new[part]);
-    let is_foreign = differs(2) && pair.is_some_and(|(old, _)| old[2] != 0);
     let causes = [
         (differs(0), "selectors"),
         (is_foreign || sent.index() == Index(0) || sent.index() > next.index(), "unknown-index"),
@@ -156,6 +163,7 @@ impl Batches {
             (self.held, self.partial) = (state_at(since.0), None);
         }
         self.check_start(world, (sent, resumed), batch)?;
+        self.histories.extend(history_of(&batch.position));
 
         // A server forwards a stale read if the position is ahead of its store.
         let is_local = request.read.consistency == Consistency::Stale
@@ -246,7 +254,11 @@ impl Batches {
             _ => "changes",
         };
         let state = Window::local(world, world.now()).state_at(batch.position.index());
-        let expected = sent.map_or(Some("state"), |sent| required_reset(&state, sent, &batch.position));
+        // An earlier digest of this cluster stays valid, unless the log has been replaced or the client has moved its
+        // index beyond that digest's epoch. If the server wrongly continues, the client's state shows it.
+        let earlier = sent.and_then(history_of).filter(|digest| Some(*digest) != history_of(&batch.position));
+        let is_foreign = earlier.is_some_and(|digest| !self.histories.contains(&digest) || found == "unknown-index");
+        let expected = sent.map_or(Some("state"), |sent| required_reset(&state, sent, &batch.position, is_foreign));
         let is_right = match (expected, found) {
             (Some("selectors"), _) if resumed == Resumed::Unchanged => false,
             (Some(expected), _) => found == expected,

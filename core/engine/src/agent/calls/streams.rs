@@ -48,13 +48,17 @@ impl<'a> StreamRead<'a> {
     }
 }
 
-/// Converts the reply to a read from the index `from` for a stream at the index `own`. Returns `None` if that stream must
-/// read again.
-fn part_after(mut reply: Reply, from: Index, own: Index) -> Option<Reply> {
+/// Converts the reply to a read from the position `from` for a stream at the index `own`. Returns `None` if that stream
+/// must read again.
+fn part_after(mut reply: Reply, from: &Position, own: Index) -> Option<Reply> {
     if let Ok(Response::Changes(read)) = &mut reply
-        && own != from
+        && own != from.index
     {
         let batch = &mut read.value;
+        // The server has checked only `from`. In a new epoch, a later index may belong to a lost history.
+        if batch.position.scope != from.scope {
+            return None;
+        }
         // Net changes omit anything that was undone, so they fit only the position that they start from.
         let is_divisible = batch.events.iter().all(|event| event.kind == EventKind::Change);
         if !is_divisible || batch.position.index < own || batch.events.last().is_some_and(|last| last.index <= own) {
@@ -100,7 +104,7 @@ impl Calls {
         let mut replies = Vec::new();
         for joined in self.streams.remove(&(read.hash(), ticket)).unwrap_or_default() {
             let own = self.get(joined).and_then(StreamRead::of).map(|own| own.position.index);
-            match reply.zip(own).and_then(|(reply, own)| part_after(reply.clone(), read.position.index, own)) {
+            match reply.zip(own).and_then(|(reply, own)| part_after(reply.clone(), read.position, own)) {
                 Some(reply) => replies.push((joined, reply)),
                 None => self.enter(joined, Stage::Postponed, Some(Instant::ZERO)),
             }

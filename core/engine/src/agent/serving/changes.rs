@@ -17,7 +17,7 @@ use crate::rare::Choice;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::background::BackgroundTask;
-use crate::state::changes::{BATCH_BYTES, Journal, Source, read, scope};
+use crate::state::changes::{BATCH_BYTES, Journal, Source, is_in_history, read, scope};
 use crate::state::store::StoreChange;
 use crate::state::watch::{Interest, StreamWatch};
 use crate::time::Instant;
@@ -49,16 +49,20 @@ impl Agent {
         }
     }
 
-    /// Sends a stale read of a stream to the leader if the client is ahead of this server, because only the leader
+    /// Sends a stale read of a stream to the leader if this server lacks the client's position, because only the leader
     /// knows whether the client's position exists. Returns whether the call is such a read.
     pub(super) fn reroute_if_behind_stream(&mut self, ticket: Ticket) -> bool {
-        let index = self.store.visible_index();
-        let Some(request) = self.changes_request(ticket) else { return false };
+        let Some(Request::Changes(request)) = self.calls.get(ticket).map(|open| &open.call.request) else {
+            return false;
+        };
+        // The permissions do not affect the history.
+        let own =
+            || scope(&self.cx.config.datacenter, self.history_id(), &self.store, request, &Authority::everything());
         // A copy starts over instead, because its stale reads must work without a leader.
         let is_behind = request.read.consistency == Consistency::Stale
             && request.purpose == Purpose::Stream
-            && request.position.as_ref().is_some_and(|at| at.index > index);
-        if is_behind {
+            && request.position.as_ref().is_some_and(|at| !is_in_history(&self.store, own(), at));
+        if is_behind && let Some(request) = self.changes_request(ticket) {
             request.read.consistency = Consistency::Default;
             // With a deadline of now, the call is routed again immediately.
             self.calls.hold(ticket, self.cx.now);
@@ -164,7 +168,7 @@ impl Agent {
             // position in this datacenter.
             Index(u64::MAX)
         };
-        let scope = scope(&config.datacenter, history_id, request, authority);
+        let scope = scope(&config.datacenter, history_id, store, request, authority);
         let source = Source { store, journal, selection, authority, scope, rules_changed, batch_bytes };
         // A batch is small, but a search may skip any number of unreadable or unchanged keys.
         let prefixes = selection.ranges.iter().filter(|range| range.is_prefix).map(|range| &range.start[..]);

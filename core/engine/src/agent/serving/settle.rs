@@ -107,7 +107,7 @@ impl Agent {
         {
             let bytes = Annotation::Expire(up_to).prepend_to(&Command::NOTHING.encode().0);
             if self.claim_room(Entry::size_of(&bytes)).is_ok() {
-                self.raft.propose(bytes);
+                self.propose_entry(bytes);
             }
         }
     }

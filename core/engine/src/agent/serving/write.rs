@@ -208,7 +208,7 @@ impl Agent {
         if let Err(error) = self.claim_room(Entry::size_of(&bytes)) {
             return self.calls.reply(ticket, Err(error));
         }
-        match self.raft.propose(bytes) {
+        match self.propose_entry(bytes) {
             Some(position) => {
                 if let Some((id, true)) = write {
                     self.calls.settling.insert(id);

@@ -141,7 +141,8 @@ pub(crate) struct Scope {
     pub(crate) selectors: u64,
     /// The digest of the token's read rules.
     pub(crate) permissions: u64,
-    /// The digest of the datacenter's ID, which changes when a cluster is rebuilt. It is 0 until a server knows the ID.
+    /// The digest of the cluster's history. It covers the cluster's ID and, from protocol 12 on, the log's current
+    /// epoch. It is 0 until a server knows the cluster's ID.
     pub(crate) cluster: u64,
 }
 
@@ -255,8 +256,7 @@ pub enum ResetReason {
     Permissions,
     /// The client's stream position was issued for different selectors or for a different datacenter.
     Selectors,
-    /// The client's position comes from another cluster. The position has either a different datacenter ID, or an index
-    /// that is ahead of the leader's.
+    /// The client's position comes from another cluster, or from a history that this cluster has lost.
     UnknownIndex,
     /// The client was reading an update in several parts, and too much data changed before it read the next part.
     Lagging,

@@ -26,20 +26,33 @@ use uuid::Uuid;
 
 pub(crate) use journal::Journal;
 pub(crate) use source::{BATCH_BYTES, Source};
+pub(crate) use stream::is_in_history;
 
 use crate::api::changes::{Batch, Request, Scope, Subject};
 use crate::rules::acl::Authority;
+use crate::state::store::Store;
 
-/// Returns a change stream's `Scope`, which identifies its selection, the caller's permissions and the cluster.
+/// Returns a change stream's `Scope`, which identifies its selection, the caller's permissions and the store's history.
 ///
-/// If this server does not know the history's `id` yet, the scope keeps the cluster ID from the client's position. A
-/// later read can then still detect that the cluster was rebuilt.
-pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, authority: &Authority) -> Scope {
+/// If this server does not know the history's `id` yet, the scope keeps the digest from the client's position. A later
+/// read can then still detect that the cluster was rebuilt.
+pub(crate) fn scope(
+    datacenter: &str,
+    id: Option<Uuid>,
+    store: &Store,
+    request: &Request,
+    authority: &Authority,
+) -> Scope {
     let former = request.position.as_ref().and_then(|position| position.scope).map_or(0, |scope| scope.cluster);
-    let cluster = id.map(|id| id.as_u64_pair()).map_or(former, |(high, low)| (high ^ low).max(1));
+    let cluster = id.map_or(former, |id| digest(id) ^ store.epochs.current());
     let mut hasher = DefaultHasher::new();
     (datacenter, request.selection.digest).hash(&mut hasher);
     Scope { selectors: hasher.finish(), permissions: authority.read_digest(), cluster }
+}
+
+fn digest(id: Uuid) -> u64 {
+    let (high, low) = id.as_u64_pair();
+    (high ^ low).max(1)
 }
 
 /// Evaluates a read. Returns `None` if the read must scan the store, and `may_search` is false.

@@ -3,8 +3,9 @@
 use super::page;
 use super::replay::{self, Replay};
 use super::source::Source;
-use crate::api::changes::{Batch, EventKind, Position, ResetReason};
+use crate::api::changes::{Batch, EventKind, Position, ResetReason, Scope};
 use crate::id::Index;
+use crate::state::store::Store;
 
 /// Returns the change stream's events after `position`. If `position` is `None`, returns the first page of the full
 /// state. Only the leader may pass a position that is ahead of the store.
@@ -44,18 +45,30 @@ pub(super) fn search(source: &Source<'_>, base: Index) -> Batch {
 /// Returns the reason why the client needs a reset, or `None` if it can continue with incremental changes. Does not
 /// check for reaped tombstones.
 pub(super) fn discontinuity(source: &Source<'_>, position: &Position) -> Option<ResetReason> {
-    let is_foreign = position.scope.is_some_and(|scope| scope.cluster != 0 && scope.cluster != source.scope.cluster);
+    let is_foreign = !is_in_history(source.store, source.scope, position);
     let has_other_rules = match position.scope {
         Some(scope) => scope.permissions != source.scope.permissions,
         None => source.rules_changed > position.index,
     };
     if position.scope.is_some_and(|scope| scope.selectors != source.scope.selectors) {
         Some(ResetReason::Selectors)
-    } else if is_foreign || position.index > source.store.visible_index() || position.index == Index(0) {
+    } else if is_foreign || position.index == Index(0) {
         Some(ResetReason::UnknownIndex)
     } else if position.index < source.store.restored_at() {
         Some(ResetReason::Restored)
     } else {
         has_other_rules.then_some(ResetReason::Permissions)
     }
+}
+
+/// Returns whether a position is part of the store's history, as far as the position tells. `own` is the store's scope.
+///
+/// A position from before protocol 12 names no epoch, so only its cluster and its index can be checked.
+pub(crate) fn is_in_history(store: &Store, own: Scope, position: &Position) -> bool {
+    let has_epoch = |scope: Scope| {
+        // The cluster's digest cancels out, unless the position comes from another cluster.
+        let epoch = scope.cluster ^ own.cluster ^ store.epochs.current();
+        scope.cluster == 0 || epoch == 0 || store.epochs.lasts_until(epoch, position.index)
+    };
+    position.index <= store.visible_index() && position.scope.is_none_or(has_epoch)
 }

@@ -108,7 +108,7 @@ impl Bench {
     fn source(&self) -> Source<'_> {
         let Self { store, journal, selection, authority, .. } = self;
         let request = Request::new(selection.clone(), self.position.clone(), Consistency::Default);
-        let scope = scope("dc1", self.cluster, &request, authority);
+        let scope = scope("dc1", self.cluster, store, &request, authority);
         Source { store, journal, selection, authority, scope, rules_changed: Index(0), batch_bytes: BATCH_BYTES }
     }
 
@@ -303,4 +303,60 @@ fn journal_counts_the_catalog_rows_that_it_keeps_alive() {
         assert!(port > 30 || bench.journal.after(start, &bench.selection).is_some(), "{port}");
     }
     assert!(bench.journal.after(start, &bench.selection).is_none());
+}
+
+/// Returns a fixture whose client has read a write in the epoch 1, and the store as it was before that write.
+fn bench_with_backup() -> (Bench, Store) {
+    let mut bench = Bench { cluster: Some(Uuid::from_u128(7)), ..Bench::new() };
+    bench.store.begin_epoch(1);
+    bench.apply(put("a/kept", 1));
+    let backup = bench.store.clone();
+    bench.apply(put("a/lost", 1));
+    bench.read();
+    (bench, backup)
+}
+
+/// Applies the no-op entry of a new leader, and then some writes in that leader's epoch.
+fn elect(bench: &mut Bench, epoch: u64) {
+    bench.store.end_epoch();
+    bench.store.note_applied(bench.store.index().next());
+    bench.store.begin_epoch(epoch);
+    (0..5).for_each(|_| bench.apply(put("other", 1)));
+}
+
+#[test]
+fn position_in_a_lost_history_resets_the_client() {
+    // An election in the lost history has the same index and term as the election after the rollback.
+    for has_lost_election in [false, true] {
+        let (mut bench, backup) = bench_with_backup();
+        if has_lost_election {
+            bench.store = backup.clone();
+            bench.position = None;
+            bench.lose_journal();
+            elect(&mut bench, 2);
+            bench.apply(put("a/lost", 1));
+            bench.read();
+        }
+        bench.store = backup;
+        bench.lose_journal();
+        elect(&mut bench, 3);
+        (0..5).for_each(|_| bench.apply(put("other", 1)));
+        assert_eq!(bench.read_kinds(), [EventKind::Reset(ResetReason::UnknownIndex)]);
+    }
+}
+
+#[test]
+fn position_in_a_kept_history_survives_elections() {
+    let (mut bench, _) = bench_with_backup();
+    elect(&mut bench, 2);
+    elect(&mut bench, 3);
+    assert_eq!(bench.read_kinds(), []);
+}
+
+#[test]
+fn position_from_before_the_first_epoch_is_accepted() {
+    let mut bench = Bench { cluster: Some(Uuid::from_u128(7)), ..Bench::new() };
+    bench.read();
+    elect(&mut bench, 1);
+    assert_eq!(bench.read_kinds(), []);
 }

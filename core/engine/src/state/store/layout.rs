@@ -20,6 +20,22 @@ const LATER: u8 = 14;
 /// The start of an entry that holds an [`Annotation`] and then an encoded command. No `Command` variant has the tag 200.
 const ANNOTATED: [u8; 3] = [LATER, 11, 200];
 
+/// The start of an entry that begins an [epoch](super::epochs). The epoch's ID and the rest of the entry follow.
+const BEGINS_EPOCH: [u8; 3] = [LATER, 12, 201];
+
+/// Returns a log entry that has the effect of `entry`, and also begins the epoch `id`.
+pub(crate) fn with_epoch(id: u64, entry: &[u8]) -> Bytes {
+    [&BEGINS_EPOCH[..], &id.to_le_bytes(), entry].concat().into()
+}
+
+/// Splits a log entry into the ID of the epoch that it begins, if any, and the rest.
+pub(crate) fn split_epoch(entry: &[u8]) -> (Option<u64>, &[u8]) {
+    match entry.strip_prefix(&BEGINS_EPOCH).and_then(<[u8]>::split_first_chunk) {
+        Some((id, rest)) => (Some(u64::from_le_bytes(*id)), rest),
+        None => (None, entry),
+    }
+}
+
 impl Annotation {
     /// Returns the log entry that consists of this annotation and an encoded command.
     pub(crate) fn prepend_to(self, command: &[u8]) -> Bytes {
@@ -68,6 +84,7 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
 /// # Errors
 /// Fails if the bytes are not a valid command, or if the command has a newer version.
 pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> {
+    let bytes = if knows >= Protocol::V12 { split_epoch(bytes).1 } else { bytes };
     let bytes = Annotation::split(bytes).filter(|_| knows >= Protocol::V11).map_or(bytes, |(_, command)| command);
     match *bytes {
         [LATER, version, ref rest @ ..] => {

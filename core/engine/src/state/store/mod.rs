@@ -46,6 +46,7 @@ pub mod catalog;
 pub(crate) mod changes;
 pub mod command;
 mod contents;
+pub(crate) mod epochs;
 pub mod expiry;
 pub mod history;
 pub mod image;
@@ -82,6 +83,7 @@ use crate::protocol::Protocol;
 pub use answer::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
+pub(crate) use layout::{split_epoch, with_epoch};
 pub use lock::Delay;
 pub use query::{StoreQuery, Topic};
 pub use restore::Candidate;
@@ -120,6 +122,8 @@ pub struct Store {
     protocol: Protocol,
     /// The results of forwarded writes. The agent updates them, because they are not part of a [`Command`].
     pub(crate) results: results::WriteResults,
+    /// The recent epochs of the log. The agent updates them too.
+    pub(crate) epochs: epochs::Epochs,
 }
 
 /// The result of applying a command.

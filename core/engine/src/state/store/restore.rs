@@ -257,6 +257,8 @@ impl Store {
             protocol: _,
             // Keep the results of this log's writes, which agents may still ask for.
             results: _,
+            // Keep the epochs, which describe this log.
+            epochs: _,
         } = image;
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();

@@ -16,6 +16,7 @@ use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::state::store::acl::Tokens;
 use crate::state::store::catalog::{Catalog, Name};
+use crate::state::store::epochs::Epoch;
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::history::Tracked;
 use crate::state::store::prepared::Queries;
@@ -239,6 +240,7 @@ impl Decoder {
             Kind::Expiry => (Kind::ExpiryClock..=next).contains(&last),
             Kind::Results => self.store.protocol >= Protocol::V11 && (Kind::Kv..next).contains(&last),
             Kind::Writer => (Kind::Results..=next).contains(&last),
+            Kind::Epoch => self.store.protocol >= Protocol::V12 && (Kind::Kv..=next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -359,6 +361,7 @@ impl Decoder {
             }
             Row::Results { has_dropped_writers } => self.store.results.has_dropped_writers = has_dropped_writers,
             Row::Writer { id, writer } => self.store.results.load(id, writer.into_owned())?,
+            Row::Epoch { start, id } => self.store.epochs.load(Epoch { start, id }, visible)?,
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())

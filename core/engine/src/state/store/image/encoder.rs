@@ -75,6 +75,7 @@ enum Next {
     Expiries(Option<Key>),
     Results,
     Writers(Option<u64>),
+    Epochs(Option<usize>),
     End,
     Nothing,
 }
@@ -178,6 +179,7 @@ impl Encoder {
                 }
                 Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut piece),
                 Next::Results | Next::Writers(_) => result_rows(&self.store, &self.next, &mut piece),
+                Next::Epochs(after) => epoch_rows(&self.store, after, &mut piece),
                 _ => other_rows(&self.store, &self.next, &mut piece),
             };
         }
@@ -432,14 +434,21 @@ fn result_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
         Next::Writers(after) => {
             let rows = table::after(&results.writers, after.as_ref());
             let rows = rows.map(|(id, writer)| (id, Row::Writer { id: *id, writer: Cow::Borrowed(writer) }));
-            piece.fill(rows, after, Next::Writers, Next::End)
+            piece.fill(rows, after, Next::Writers, Next::Epochs(None))
         }
-        _ if results.writers.is_empty() => Next::End,
+        _ if results.writers.is_empty() => Next::Epochs(None),
         _ => {
             let totals = Row::Results { has_dropped_writers: results.has_dropped_writers };
             piece.fill_one(totals, Next::Results, Next::Writers(None))
         }
     }
+}
+
+/// Adds the epochs after the one with the number `after` to `piece` until the chunk is full. Returns the next position.
+fn epoch_rows(store: &Store, after: Option<usize>, piece: &mut Piece) -> Next {
+    let epochs = store.epochs.0.iter().enumerate().skip(after.map_or(0, |number| number + 1));
+    let rows = epochs.map(|(number, epoch)| (number, Row::Epoch { start: epoch.start, id: epoch.id }));
+    piece.fill(rows, &after, Next::Epochs, Next::End)
 }
 
 /// A chunk that is being filled.

@@ -105,6 +105,7 @@ rows! {
     39 Expiry { deadline: Duration, ttl: Duration, expires_after: Option<Duration>, key: &'a [u8] }
     40 Results { has_dropped_writers: bool }
     41 Writer { id: u64, writer: Cow<'a, Writer> }
+    42 Epoch { start: Index, id: u64 }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 
