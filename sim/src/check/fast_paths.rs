@@ -196,7 +196,8 @@ impl Checker for FastPaths {
             return Ok(());
         }
         let may_repeat = call.call.request.read_options().is_some();
-        let is_lost = *error == Error::NoLeader || *error == Error::LeaderUnreachable && may_repeat;
+        let is_lost =
+            *error == Error::NoLeader || matches!(error, Error::LeaderUnreachable | Error::NoAnswer) && may_repeat;
         // A remote datacenter has its own leader and its own faults. A secondary datacenter forwards ACL requests to the
         // primary, even if the call names no datacenter.
         let is_remote = call.call.datacenter.is_some()

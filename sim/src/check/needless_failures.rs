@@ -21,7 +21,8 @@ impl Checker for NeedlessFailures {
         let Answer::Reply(Err(error)) = answer else { return Ok(()) };
         let names_the_disks = matches!(error, Error::DiskFull | Error::CannotCommit { .. });
         let is_unavailable =
-            matches!(error, Error::NoLeader | Error::NoServers | Error::LeadershipLost | Error::LeaderUnreachable);
+            matches!(error, Error::NoLeader | Error::NoServers | Error::LeadershipLost | Error::LeaderUnreachable)
+                || *error == Error::NoAnswer && call.call.request.read_options().is_some();
         if !names_the_disks && !is_unavailable || involves_other_datacenters(world, call) {
             return Ok(());
         }

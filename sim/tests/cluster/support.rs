@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::agent::Agent;
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::{Consistency, ReadOptions, Reply, Response, event, kv};
+use lictor_core::dns::{self, Caching, Code, Kind, Lookup, Options, Question};
 use lictor_core::exec::JobEvent;
 use lictor_core::id::{Index, SessionId};
 use lictor_core::io::{Notice, PoolEvent, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Payload;
+use lictor_core::rng::Rng;
 use lictor_core::store::Command;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
@@ -49,6 +51,24 @@ pub(crate) fn value(reply: &Reply) -> Option<String> {
             read.value.first().map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
         }
         other => panic!("no entries: {other:?}"),
+    }
+}
+
+/// Resolves a name through an agent, as its DNS server would, and returns the response code.
+pub(crate) fn dns_code(cluster: &mut Cluster, host: u64, name: &str, token: &str, caching: Option<Caching>) -> Code {
+    let options = Options { datacenter: cluster.agent(host).view().config().datacenter.clone(), ..Options::default() };
+    let mut lookup = dns::look_up(&options, Question { name: name.to_owned(), kind: Kind::A, time: 0, client: None });
+    loop {
+        let query = match lookup {
+            Lookup::Ask(query) => query,
+            Lookup::Answer(answer) | Lookup::Elsewhere(answer) => return answer.code,
+        };
+        let mut call = query.call_with_token(&options, Some(token));
+        if let Some(caching) = caching {
+            call = caching.apply(call);
+        }
+        let call = cluster.call_with(host, call);
+        lookup = query.answer(&options, cluster.wait_for_reply(call), &mut Rng::seeded(0));
     }
 }
 

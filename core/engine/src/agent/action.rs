@@ -59,6 +59,8 @@ pub(crate) enum InternalCall {
     Exec(PendingRequest),
     /// A request that asks a server to resolve a token.
     Token(Question),
+    /// A request that asks the leader about the token of the call with this ticket.
+    NewToken(Ticket),
     /// The leader's token replication request. It asks the primary datacenter for all tokens or for recent changes.
     TokenList,
     /// A request for the primary datacenter's ACL index, which shows whether this server's replica is behind.

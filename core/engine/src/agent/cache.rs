@@ -282,9 +282,7 @@ impl ReadCache {
     /// Fails if no server can resolve the token and the down policy does not allow access.
     fn update_authority(&mut self, cx: &mut Context, id: u64, authority: Authority) -> Result<(), Error> {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.authority != authority) else { return Ok(()) };
-        // The token was resolved earlier, but the new permissions name no holder. That happens only when the down
-        // policy applies.
-        if authority.holder().is_none() && entry.authority.holder().is_some() {
+        if authority.is_unresolved() && !entry.authority.is_unresolved() {
             return match cx.config.acl.when_down {
                 DownPolicy::Allow => Ok(()),
                 DownPolicy::Deny | DownPolicy::ExtendCache => {
@@ -364,6 +362,11 @@ impl ReadCache {
 
     fn handle_failure(&mut self, now: Instant, id: u64, error: &Error) -> Vec<(Ticket, Outcome)> {
         let failed = || Outcome::Reply(Err(error.clone()));
+        // A prepared query fails over only if its local instances are gone, so they must not be served any longer.
+        let is_local_query = |entry: &Entry| entry.refresh == Refresh::Poll && entry.call.datacenter.is_none();
+        if matches!(error, Error::DatacenterUnreachable(_)) && self.entries.get(&id).is_some_and(is_local_query) {
+            self.drop_response(id);
+        }
         let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
         let Some(copy) = &mut entry.copy else {
             return self.remove(id).map_or_else(Vec::new, |mut entry| entry.release(failed));

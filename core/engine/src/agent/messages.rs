@@ -34,7 +34,7 @@ impl Agent {
             return;
         }
         let Envelope { from, address, body, knows, .. } = envelope;
-        self.calls.links.note_sign_of_life(from);
+        self.calls.links.note_sign_of_life(self.cx.now, from);
         if origin == Origin::Remote {
             self.membership.note_remote_contact(self.cx.now, from);
         } else if self.cx.config.server {

@@ -220,10 +220,9 @@ impl View {
             // The engine applies the rate limit.
             return None;
         }
-        if let Some(datacenter) = call.datacenter.as_ref().filter(|name| **name != self.config.datacenter) {
-            // The engine forwards the call if the datacenter is known.
-            let is_known = self.pool_view.datacenters.contains(datacenter);
-            return (!is_known).then_some(Err(Error::NoPathToDatacenter));
+        if call.datacenter.as_ref().is_some_and(|name| *name != self.config.datacenter) {
+            // The engine forwards the call, or tells why it cannot.
+            return None;
         }
         if !authorize::keeps_tokens(&self.config) && authorize::needs_token(&self.config, &call.request) {
             // The engine resolves the token.

@@ -54,6 +54,7 @@ pub(crate) fn ttl(rng: &mut Rng) -> CheckOutcome {
     let setting = (!rng.one_in(8)).then_some(setting);
     let (mut cluster, ttl) = (start(rng, setting, when_down)?, setting.unwrap_or(Duration::from_secs(30)));
     let (mut stored, mut cached, mut expires) = (Err(Error::UnknownToken), ALLOWED, cluster.now);
+    let mut has_seen_token = false;
     for _ in 0..if setting.is_some() { 40 } else { 5 } {
         let change = match rng.below(6) {
             0 => Some((acl::Request::Destroy { id: "t".to_owned() }, Err(Error::UnknownToken))),
@@ -74,9 +75,11 @@ pub(crate) fn ttl(rng: &mut Rng) -> CheckOutcome {
         }
         let left = expires.since(cluster.now);
         cluster.run(*rng.pick(&[left, left.saturating_sub(TICK), left / 2]));
-        let is_fetched = cluster.now >= expires;
+        // A token that the agent has never seen may have been created since the last lookup.
+        let is_fetched = cluster.now >= expires || !has_seen_token && cluster.now + ttl > expires;
         if is_fetched {
             (cached, expires) = (stored.clone(), cluster.now + ttl);
+            has_seen_token |= cached != Err(Error::UnknownToken);
         }
         // Token lookups are exempt from the server's rate limit.
         cluster.set_rates(0, reads_closed(rng.one_in(2)))?;

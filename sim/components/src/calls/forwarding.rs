@@ -52,7 +52,8 @@ pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
         let error = if is_write { Error::LeaderUnreachable } else { Error::ShuttingDown };
         let state = (cluster.agents[host].has_unfinished(), cluster.agents[host].shutdown_error(id));
         same!("shutdown/error", state, (is_write, error), "the state of {what}");
-        let error = if is_write { Error::LeaderUnreachable } else { Error::NoLeader };
+        // The server answers probes, so a read lacks no leader.
+        let error = if is_write { Error::LeaderUnreachable } else { Error::NoAnswer };
         same!("forward/timeout", cluster.wait(id)?, (patience, Err(error)), "the end of {what}");
         same!("metrics/operations", cluster.operations(host), [Operation::Rpc, Operation::RpcFailed], "{what}");
         let (times, servers) =

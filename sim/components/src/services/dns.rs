@@ -66,12 +66,7 @@ pub(super) fn lookups(rng: &mut Rng) -> CheckOutcome {
             let error = rng.pick(&[Error::NoLeader, Error::PermissionDenied, Error::UnknownToken]).clone();
             let failure = code_of(&query.clone().answer(&options, Err(error.clone()), rng));
             let is_failure = failure.map(|code| code == Code::Failed);
-            same!(
-                RULE,
-                is_failure,
-                Some(error != Error::PermissionDenied),
-                "whether {name} gets SERVFAIL after {error:?}"
-            );
+            same!(RULE, is_failure, Some(true), "whether {name} gets SERVFAIL after {error:?}");
             lookup = query.clone().answer(&options, reply, rng);
         }
         same!(RULE, reads, expected, "the reads for {name}");

@@ -127,9 +127,7 @@ impl Judge<'_> {
         let code = self.asked.subject.code_without_records();
         match last {
             Some(Err(Error::NoSuchQuery)) => code == Code::Found && self.accepts(&Expected::empty(code)),
-            Some(Err(Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })) => {
-                self.accepts(&Expected::empty(code))
-            }
+            Some(Err(Error::NoPathToDatacenter)) => self.accepts(&Expected::empty(code)),
             Some(Err(_)) => self.accepts(&Expected::empty(Code::Failed)),
             // A name without records requires a second read, which may observe a different state.
             _ => states.iter().any(|state| match self.first_read(state, last) {

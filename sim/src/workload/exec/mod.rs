@@ -658,6 +658,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
         Error::NoLeader
             | Error::LeadershipLost
             | Error::LeaderUnreachable
+            | Error::DatacenterUnreachable(_)
             | Error::NoServers
             | Error::DiskFull
             | Error::CannotCommit { .. }

@@ -8,6 +8,7 @@ mod cached;
 mod client_agents;
 mod commits;
 mod copies;
+mod errors;
 mod exec;
 mod expiry;
 mod failover;

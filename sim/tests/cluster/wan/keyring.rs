@@ -79,3 +79,12 @@ fn keyring_change_has_an_unknown_outcome_if_its_server_is_lost() {
         assert_eq!(primary_key(cluster.agent(CLIENT).gossip()), OLD, "no server has started the change again");
     }
 }
+
+#[test]
+fn client_agent_lists_the_keys_while_another_datacenter_is_silent() {
+    let mut cluster = joined_datacenters(3, |config| config.gossip.encryption.key = Some(parse_key(OLD).unwrap()));
+    cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
+    let reply = cluster.ask(CLIENT, Request::List);
+    let Ok(Response::Keyrings(rings)) = &reply else { panic!("{reply:?}") };
+    assert!(rings.iter().any(|ring| ring.datacenter == "dc2" && ring.error().is_some()), "{rings:?}");
+}

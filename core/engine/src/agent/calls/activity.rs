@@ -113,6 +113,7 @@ const fn failure(error: &Error) -> Option<Operation> {
         Error::Busy { .. } => Some(Operation::RpcExceeded),
         Error::NoLeader
         | Error::NoServers
+        | Error::NoAnswer
         | Error::LeadershipLost
         | Error::LeaderUnreachable
         | Error::DatacenterUnreachable(_)

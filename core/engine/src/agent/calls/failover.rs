@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::api::prepared::{ExecutedQuery, Query, Request};
-use crate::api::{Read, ReadOptions, Reply, Request as AnyRequest, Response};
+use crate::api::{Error, Read, ReadOptions, Reply, Request as AnyRequest, Response};
 use crate::state::prepared;
 use crate::state::store::Store;
 use crate::time::Duration;
@@ -25,6 +25,8 @@ pub(crate) struct Failover {
     open: usize,
     /// The result to return if no datacenter has any instances.
     nothing: Read<ExecutedQuery>,
+    /// The error of the first datacenter that could not say whether it has instances.
+    failure: Option<Error>,
 }
 
 impl Failover {
@@ -48,6 +50,7 @@ impl Failover {
             asked: 0,
             open: 0,
             nothing: nothing.clone(),
+            failure: None,
         })
     }
 
@@ -68,14 +71,19 @@ impl Failover {
     /// Handles a datacenter's reply. Returns the response if it contains instances.
     pub(crate) fn handle_reply(&mut self, reply: Reply) -> Option<Response> {
         self.open = self.open.saturating_sub(1);
+        if let Err(error @ (Error::DatacenterUnreachable(_) | Error::NoLeader | Error::NoAnswer | Error::Busy { .. })) =
+            &reply
+        {
+            self.failure.get_or_insert_with(|| error.clone());
+        }
         let Ok(Response::Executed(mut read)) = reply else { return None };
         read.value.failovers = self.asked;
         (!read.value.instances.is_empty()).then_some(Response::Executed(read))
     }
 
-    /// Returns the response to use if no datacenter has found any instances.
-    pub(crate) fn nothing(mut self) -> Response {
+    /// Returns the reply to use if no datacenter has found any instances. It is an error if one of them may have some.
+    pub(crate) fn nothing(mut self) -> Reply {
         self.nothing.value.failovers = self.asked;
-        Response::Executed(self.nothing)
+        self.failure.map_or(Ok(Response::Executed(self.nothing)), Err)
     }
 }

@@ -37,6 +37,11 @@ impl InternalCalls {
         matches!(self.open.get(&id), Some(InternalCall::Cache(_)))
     }
 
+    /// Returns whether a call asks this datacenter's leader about a token that may be new.
+    pub(crate) fn is_for_new_token(&self, id: InternalCallId) -> bool {
+        matches!(self.open.get(&id), Some(InternalCall::NewToken(_)))
+    }
+
     /// Queues a reply until the end of the batch.
     pub(crate) fn handle_reply(&mut self, id: InternalCallId, reply: Reply) {
         self.answered.push((id, reply));

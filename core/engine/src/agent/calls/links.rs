@@ -29,6 +29,8 @@ pub(crate) struct Link {
     pub(crate) searching_since: Option<Instant>,
     /// The arrival time of the last chunk on the current connection.
     pub(crate) last_chunk: Option<Instant>,
+    /// The arrival time of the server's last message.
+    pub(crate) last_heard: Option<Instant>,
     address: Option<SocketAddr>,
 }
 
@@ -77,6 +79,7 @@ impl Links {
             idle_since: None,
             searching_since: None,
             last_chunk: None,
+            last_heard: None,
             address,
         };
         let link = self.links.entry(to).or_insert(new);
@@ -101,8 +104,9 @@ impl Links {
         self.calls.range((server, Ticket(0))..=(server, Ticket(u64::MAX))).map(|((_, ticket), ())| *ticket)
     }
 
-    pub(crate) fn note_sign_of_life(&mut self, from: PeerId) {
+    pub(crate) fn note_sign_of_life(&mut self, now: Instant, from: PeerId) {
         if let Some(link) = self.links.get_mut(&from) {
+            link.last_heard = Some(now);
             link.silence = Duration::ZERO;
             link.searching_since = None;
         }

@@ -188,6 +188,7 @@ impl Calls {
             is_outdated: false,
             authority: None,
             asked_in,
+            token_created: None,
             reset_index: None,
             charge: None,
             write,

@@ -127,6 +127,9 @@ pub(crate) struct OpenCall {
     /// For a call that was forwarded to the leader, the term in which the sender expects the call to be handled. `None`
     /// if the call was not forwarded, or if any server may handle it.
     pub(crate) asked_in: Option<Term>,
+    /// The visible index at which the leader has created the call's token. It is `None` unless this agent has asked
+    /// whether the token is new, and 0 if no index is known.
+    pub(crate) token_created: Option<Index>,
     /// The index in the ACL reset file, once the file has been read for this call.
     pub(crate) reset_index: Option<Index>,
     /// The memory that is charged for a large read until the call is closed.

@@ -32,6 +32,8 @@ pub(crate) struct Attempt {
     pub(crate) term: Option<Term>,
     /// The time at which the call fails.
     pub(crate) give_up: Instant,
+    /// The time at which the call was first sent.
+    pub(crate) began: Instant,
     /// The time at which the call was last sent.
     pub(crate) sent: Instant,
     /// The time after which the call is resent, if the server does not report lost calls.

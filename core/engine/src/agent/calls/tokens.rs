@@ -192,6 +192,13 @@ impl KnownTokens {
         self.cached(id).map(|answer| answer.authority.clone())
     }
 
+    /// Returns whether a token that has never been seen was found missing before `time`, and a new lookup is possible.
+    pub(crate) fn was_unknown_before(&self, sources: Sources<'_>, id: &str, time: Instant) -> bool {
+        self.unknown.get(id).is_some_and(|answer| answer.received_at < time && answer.is_current(sources))
+            && self.outage.is_none()
+            && !self.is_unreachable(sources, id)
+    }
+
     /// Returns the cached result of a token lookup, but only if that result was received exactly at `now`.
     pub(crate) fn just_learned(&self, now: Instant, id: &str) -> Option<&Answer> {
         self.cached(id).filter(|answer| answer.received_at == now)

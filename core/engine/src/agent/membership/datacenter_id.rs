@@ -223,6 +223,11 @@ impl Membership {
         self.own_datacenter.agreed()
     }
 
+    /// Returns the names of all datacenters that exist as far as this agent knows, reachable or not.
+    pub(in crate::agent) fn known_datacenters(&self, config: &Config) -> Vec<String> {
+        self.wan.as_ref().map_or_else(|| vec![config.datacenter.clone()], |wan| wan.known_datacenters(config))
+    }
+
     /// Returns the known remote datacenters that have no live server.
     pub(in crate::agent) fn unreachable_datacenters(&self, cx: &Context) -> Vec<&str> {
         self.wan.iter().flat_map(|wan| wan.unreachable(cx)).collect()

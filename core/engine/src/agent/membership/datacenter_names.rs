@@ -195,15 +195,20 @@ impl DatacenterNames {
         claimed_datacenter(member).filter(|_| !self.outsiders.contains(&member.name))
     }
 
+    /// Returns the previously known datacenters that have not been seen since the restart.
+    pub(super) fn unmet(&self) -> impl Iterator<Item = &str> {
+        self.unmet.iter().filter(|name| self.bound.contains_key(*name)).map(String::as_str)
+    }
+
     /// Returns whether any previously known datacenter has not been seen since the restart.
     pub(super) fn has_unmet(&self) -> bool {
-        self.unmet.iter().any(|name| self.bound.contains_key(name))
+        self.unmet().next().is_some()
     }
 
     /// Returns the previously known datacenters that have not been seen since a restart at least `time` ago.
     pub(super) fn unmet_for(&self, now: Instant, time: Duration) -> impl Iterator<Item = &str> {
         let is_late = now.since(self.started) >= time;
-        self.unmet.iter().filter(move |name| is_late && self.bound.contains_key(*name)).map(String::as_str)
+        self.unmet().filter(move |_| is_late)
     }
 
     /// Returns whether a member has been reported for wrongly claiming a datacenter's name.

@@ -257,7 +257,7 @@ impl Membership {
                 }
                 Response::Done(true)
             }
-            Catalog(api::catalog::Request::Datacenters) => Response::Datacenters(self.datacenters(&cx.config)),
+            Catalog(api::catalog::Request::Datacenters) => Response::Datacenters(self.known_datacenters(&cx.config)),
             Coordinate(api::coordinate::Request::Datacenters) => Response::DatacenterCoordinates(match &self.wan {
                 Some(wan) => wan.places(),
                 None => vec![own_datacenter(&cx.config)],

@@ -55,7 +55,7 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>, parsed: 
         live_servers,
         lan: statistics.section(),
         wan: config.server.then(|| wan.map_or(alone, |wan| Statistics::of(&wan.gossip)).section()),
-        datacenters: wan.map_or_else(|| vec![config.datacenter.clone()], |wan| wan.datacenters(config)),
+        datacenters: wan.map_or_else(|| vec![config.datacenter.clone()], |wan| wan.known_datacenters(config)),
         identity: Identity::default(),
     }
 }

@@ -383,6 +383,21 @@ impl Wan {
         sorted.into_iter().map(|(_, _, name)| name.to_owned()).collect()
     }
 
+    /// Returns the [datacenters in the pool](Self::datacenters), followed by those that this server knew before its
+    /// restart and may still meet.
+    pub(super) fn known_datacenters(&self, config: &Config) -> Vec<String> {
+        let mut names = self.datacenters(config);
+        // Once this server has joined the pool and has no address left to try, a missing datacenter is gone.
+        if self.routes.is_empty() || !self.former.is_empty() {
+            for name in self.names.unmet() {
+                if names.iter().all(|known| known != name) {
+                    names.push(name.to_owned());
+                }
+            }
+        }
+        names
+    }
+
     /// Returns the remote datacenters whose servers have all failed, or have not answered since this server restarted.
     pub(super) fn unreachable(&self, cx: &Context) -> BTreeSet<&str> {
         let failed = self.pool().filter(|member| member.status() == Status::Failed);

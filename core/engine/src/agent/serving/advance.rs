@@ -2,12 +2,14 @@
 //! without side effects, and `advance` carries it out.
 
 use super::local_tokens::Elsewhere;
+use super::new_tokens::Inquiry;
 use super::resolution::{Relay, is_about_one_token};
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::tracked::Tracked;
 use crate::agent::calls::{Caller, OpenCall, Stage, check_copies};
+use crate::agent::membership::router::ServerRouter;
 use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
@@ -39,6 +41,8 @@ enum Step {
     AwaitApplied(Index, Option<Instant>),
     /// Wait until a server has resolved the call's token.
     AwaitToken,
+    /// Find out whether the call's token has just been created.
+    Inquire(Inquiry),
     /// Handle a request about a token on behalf of the primary datacenter.
     Token(Relay),
     /// Redirect the call to the primary datacenter. The call refers to a token that this secondary datacenter does not
@@ -132,6 +136,9 @@ impl Agent {
     /// Advances a call as far as possible. This runs when the call is admitted and every time it is woken.
     pub(super) fn advance(&mut self, ticket: Ticket) {
         self.calls.unblock(ticket);
+        if self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Blocked | Stage::Queued(_))) {
+            self.exclude_blocking_time(ticket);
+        }
         let Some(open) = self.calls.get(ticket) else { return };
         let step = self.next_step(ticket, open);
         if self.calls.is_audited(ticket) {
@@ -168,6 +175,7 @@ impl Agent {
                 self.ask_for_caller(ticket);
                 self.limit_patience(ticket);
             }
+            Step::Inquire(inquiry) => self.inquire(ticket, inquiry),
             Step::Token(Relay::Resolve(id)) => self.ask_for_token(ticket, id),
             Step::Token(Relay::Answer(reply)) => self.calls.reply(ticket, reply),
             Step::ToPrimary => {
@@ -201,6 +209,11 @@ impl Agent {
         // 1. Does the call run on this agent?
         let remote = self.remote_datacenter(call);
         let target = if remote.is_some() { Target::AnyServer } else { Target::of(config, &call.request) };
+        if target == Target::Here
+            && let Some(inquiry) = self.inquiry_for(open)
+        {
+            return Step::Inquire(inquiry);
+        }
         if let Request::Cached(_) = call.request {
             return self.authorize_cached(call).map_or(Step::AwaitToken, Step::Cached);
         }
@@ -260,7 +273,13 @@ impl Agent {
         }
 
         // 5. Is the call allowed? If so, it is answered, blocked or proposed.
-        Step::if_allowed(self.authorize(call), if is_write { Step::Write } else { Step::Read })
+        if let Some(inquiry) = self.inquiry_for(open) {
+            return Step::Inquire(inquiry);
+        }
+        let authorization = self
+            .authorize(call)
+            .map(|result| result.and_then(|authority| authorize::unless_blinded(config, &call.request, authority)));
+        Step::if_allowed(authorization, if is_write { Step::Write } else { Step::Read })
     }
 
     /// Returns the next step of a call on a client agent.
@@ -282,12 +301,18 @@ impl Agent {
 
     /// Returns the next step of a call that this server has received for a remote datacenter.
     fn route_to_datacenter(&self, datacenter: &str) -> Step {
-        let Some(router) = self.membership.remote_router(datacenter) else {
-            return Step::Fail(Error::NoPathToDatacenter);
-        };
-        match router.first() {
+        match self.membership.remote_router(datacenter).and_then(ServerRouter::first) {
             Some(to) => Step::Forward(to, None),
-            None => Step::Fail(Error::DatacenterUnreachable(datacenter.to_owned())),
+            None => Step::Fail(self.no_route(datacenter)),
+        }
+    }
+
+    /// Returns the error for a remote datacenter in which this server knows no live server.
+    fn no_route(&self, datacenter: &str) -> Error {
+        if self.membership.known_datacenters(&self.cx.config).iter().any(|name| name == datacenter) {
+            Error::DatacenterUnreachable(datacenter.to_owned())
+        } else {
+            Error::NoPathToDatacenter
         }
     }
 
@@ -433,7 +458,7 @@ impl Agent {
             // about a single token from its replica.
             let is_lost = stays
                 || config.server && self.membership.remote_router(datacenter).is_none() && !is_about_one_token(call);
-            return is_lost.then_some(Err(Error::NoPathToDatacenter));
+            return is_lost.then(|| Err(if stays { Error::NoPathToDatacenter } else { self.no_route(datacenter) }));
         }
         if let Request::Acl(request) = &call.request
             && !self.considers_locally(request)

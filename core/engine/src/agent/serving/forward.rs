@@ -24,18 +24,27 @@ impl Agent {
             return;
         }
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
+        self.forward_until(ticket, to, term, blocks_until + self.forward_wait(call));
+    }
+
+    /// Returns how long this agent waits for the reply to a forwarded call, apart from the time that the call blocks.
+    ///
+    /// If the receiver may wait for another datacenter in turn, this agent waits longer than the receiver, whose reply
+    /// says more than a timeout.
+    fn forward_wait(&self, call: &Call) -> Duration {
         let config = &self.cx.config;
-        let wait = match (call.request.changes_keyring(), config.server) {
-            (false, _) => config.limits.forward_wait,
+        let is_relayed = match self.remote_datacenter(call) {
+            Some(_) => !config.server,
+            None => may_fail_over(&call.request),
+        };
+        let wait = match &call.request {
+            Request::Keyring(_) if !config.server => key_operations::LONGEST,
             // A server uses a shorter wait, which leaves time to roll back the change if another datacenter does not
             // confirm it.
-            (true, true) => key_operations::LONGEST / 3,
-            (true, false) => key_operations::LONGEST,
+            request if request.changes_keyring() => key_operations::LONGEST / 3,
+            _ => config.limits.forward_wait,
         };
-        // A client agent waits longer than its server, because the server can return a more precise error about the
-        // remote datacenter.
-        let is_relayed = !config.server && self.remote_datacenter(call).is_some();
-        self.forward_until(ticket, to, term, blocks_until + if is_relayed { wait * 5 / 4 } else { wait });
+        if is_relayed { wait * 5 / 4 } else { wait }
     }
 
     /// Starts an attempt to forward a call. The attempt times out at `give_up`.
@@ -54,7 +63,8 @@ impl Agent {
                 open.settle_until.get_or_insert(give_up);
             }
         }
-        let attempt = Attempt { to, term, give_up, sent, resend, is_inquiry: false, run: 0, address: None };
+        let attempt =
+            Attempt { to, term, give_up, began: sent, sent, resend, is_inquiry: false, run: 0, address: None };
         self.calls.enter(ticket, Stage::Forwarded(attempt), Some(give_up));
         self.send_forward(ticket);
     }
@@ -158,8 +168,7 @@ impl Agent {
         let is_relayed = !config.server
             && attempt.term.is_none()
             && (self.remote_datacenter(call).is_some() || Target::of(config, request) == Target::Leader);
-        let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
-        is_relayed || may_fail_over || request.is_blocking() || request.changes_keyring()
+        is_relayed || may_fail_over(request) || request.is_blocking() || request.changes_keyring()
     }
 
     /// Returns the deadline of a blocking query, or `None` for any other call. The deadline is computed on first use
@@ -261,4 +270,9 @@ impl Agent {
             None => Error::LeaderUnreachable,
         }
     }
+}
+
+/// Returns whether a server may pass a request on to other datacenters if it has no result of its own.
+const fn may_fail_over(request: &Request) -> bool {
+    matches!(request, Request::Prepared(prepared::Request::Execute { .. }))
 }

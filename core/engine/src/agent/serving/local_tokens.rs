@@ -34,7 +34,7 @@ fn subject_of(call: &Call) -> Option<Subject<'_>> {
 impl Agent {
     /// Returns whether this secondary datacenter may have local tokens. This is the case if it stores ACL records of
     /// its own, or has replicated the primary datacenter's policies.
-    fn may_store_tokens(&self) -> bool {
+    pub(super) fn may_store_tokens(&self) -> bool {
         self.store.has_own_acl_records() || self.store.has_replicated_policies()
     }
 
@@ -48,7 +48,9 @@ impl Agent {
     /// that the caller omitted.
     pub(super) fn locate_token(&self, caller: Caller, call: &mut Call, is_settling: bool) {
         let config = &self.cx.config;
-        if !matches!(call.request, Request::Acl(_)) || caller.is_remote() {
+        let is_located =
+            caller.is_remote() || matches!(caller, Caller::Internal(id) if self.calls.internal.is_for_new_token(id));
+        if !matches!(call.request, Request::Acl(_)) || is_located {
             return;
         }
         if !caller.is_agent() {
@@ -100,7 +102,12 @@ impl Agent {
         match found {
             Some(token) => token.is_stored_locally(),
             // Resolving a global token must work even if this datacenter has no leader.
-            None if call.request.is_idempotent() => self.store.has_own_acl_records() && self.raft.leader().is_some(),
+            None if call.request.is_idempotent() => {
+                // The token may be this datacenter's first, which only a stale read may miss.
+                let is_stale = call.request.read_options().is_none_or(|read| read.consistency == Consistency::Stale);
+                let may_exist = if is_stale { self.store.has_own_acl_records() } else { self.may_store_tokens() };
+                may_exist && self.raft.leader().is_some()
+            }
             None => self.may_store_tokens(),
         }
     }

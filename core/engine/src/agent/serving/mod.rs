@@ -24,6 +24,7 @@
 //! | `revocation.rs` | applies token changes to waiting calls |
 //! | `audit.rs` | records which token an audited call was checked against |
 //! | `authorization.rs` | determines a caller's permissions |
+//! | `new_tokens.rs` | asks the leader before a token counts as unknown |
 //! | `local_tokens.rs` | chooses the datacenter that serves a request about a token |
 //! | `resolution.rs` | resolves tokens through another agent or datacenter |
 //! | `stale_replica.rs` | refuses local tokens while the replicated policies are stale |
@@ -40,6 +41,7 @@ mod forward;
 mod load;
 mod local;
 mod local_tokens;
+mod new_tokens;
 mod offload;
 mod outdated;
 mod probes;

@@ -188,6 +188,7 @@ impl Agent {
         let token = queries::own_token(&self.store, &call.request);
         let token = token.unwrap_or_else(|| caller_token(&self.cx.config, call).to_owned());
         let Some(authority) = self.authority_of(&token) else { return self.ask_for_token(ticket, token) };
+        let authority = authority.and_then(|it| authorize::unless_blinded(&self.cx.config, &call.request, it));
         let meta = ReadMeta { index: queries::index_of(&self.store), ..self.read_meta() };
         let reply = queries::execute(&self.cx.config, &self.store, &mut self.rng, call, meta, authority);
         let known = if open.caller.is_remote() { &[][..] } else { &self.membership.view().datacenters };
@@ -207,7 +208,7 @@ impl Agent {
         } else if failover.is_open() {
             self.calls.enter(ticket, Stage::FailingOver(failover), None);
         } else {
-            self.calls.reply(ticket, Ok(failover.nothing()));
+            self.calls.reply(ticket, failover.nothing());
         }
     }
 

@@ -10,13 +10,14 @@ use std::net::SocketAddr;
 
 use crate::agent::Agent;
 use crate::agent::calls::resend::{Attempt, CONGESTION};
+use crate::agent::calls::target::Target;
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
 use crate::api::{Error, Response};
 use crate::id::{CallId, PeerId, Ticket};
 use crate::peers::link::{Standing, Verdict};
 use crate::peers::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
 use crate::protocol::Protocol;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 
 impl Agent {
     /// Handles the answer to one of this run's forwarded calls.
@@ -137,21 +138,19 @@ impl Agent {
     /// Retries a call on another server after a "not the leader" reply. The server that sent the reply has not executed
     /// the call.
     fn handle_refusal(&mut self, ticket: Ticket, Attempt { to, term, .. }: Attempt, leader: Option<LeaderInfo>) {
+        self.exclude_blocking_time(ticket);
         if self.cx.config.server && term.is_none() {
             let datacenter = self.calls.get(ticket).and_then(|open| open.call.datacenter.as_deref());
             if let Some(router) = self.membership.router_for(&self.cx.config, datacenter) {
                 router.deprioritize(to);
             }
-            self.renew_leader_deadline(ticket);
             self.hold(ticket);
         } else if self.cx.config.server {
-            self.renew_leader_deadline(ticket);
             self.hold(ticket);
             if self.raft.leader() != Some(to) {
                 self.advance(ticket);
             }
         } else if let Some(term) = term {
-            self.renew_leader_deadline(ticket);
             self.membership.router.handle_not_leader(to, term);
             self.learn_leader(to, leader, None);
             self.advance(ticket);
@@ -172,8 +171,26 @@ impl Agent {
         if let Some(give_up) = give_up.filter(|_| open.download.is_some() || may_be_queued) {
             return self.calls.enter(ticket, Stage::Forwarded(Attempt { give_up, ..attempt }), Some(give_up));
         }
-        let error = if attempt.is_inquiry { self.unreached(&open.call) } else { self.lost_contact(&open.call) };
+        let error = if open.call.request.is_harmless() && self.is_merely_slow(open, attempt) {
+            Error::NoAnswer
+        } else if attempt.is_inquiry {
+            self.unreached(&open.call)
+        } else {
+            self.lost_contact(&open.call)
+        };
         self.fail_forwarded(ticket, attempt.to, error);
+    }
+
+    /// Returns whether an overdue call lacks neither a leader nor a route. Its server or link is then overloaded.
+    fn is_merely_slow(&self, open: &OpenCall, attempt: Attempt) -> bool {
+        let Some(link) = self.calls.links.get(attempt.to) else { return false };
+        let config = &self.cx.config;
+        let is_recent =
+            |at: Option<Instant>| at.is_some_and(|at| self.cx.now.since(at) < config.limits.forward_wait / 2);
+        // A server that relays the call may itself be waiting for a leader. Any other would have refused it.
+        let is_relayed = self.remote_datacenter(&open.call).is_some()
+            || attempt.term.is_none() && Target::of(config, &open.call.request) == Target::Leader;
+        is_recent(if is_relayed { link.last_chunk } else { link.last_heard })
     }
 
     /// Looks for another route for a call whose server does not answer probes.
@@ -227,12 +244,21 @@ impl Agent {
         self.calls.reply(ticket, Err(error));
     }
 
-    /// Gives a blocking query more time to find a new leader. The query may have been blocked for so long that its
-    /// original deadline passed before the leader was lost.
-    fn renew_leader_deadline(&mut self, ticket: Ticket) {
-        let (now, deadline) = (self.cx.now, self.leader_deadline());
-        let blocks = |open: &OpenCall| open.call.request.is_blocking();
-        if let Some(open) = self.calls.get_mut(ticket).filter(|open| open.leader_deadline <= now && blocks(open)) {
+    /// Moves the deadline for finding a leader when a query stops blocking, here or on another server. The query has
+    /// not been waiting for a leader meanwhile.
+    pub(super) fn exclude_blocking_time(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let (now, renewed) = (self.cx.now, self.leader_deadline());
+        let deadline = match open.stage {
+            Stage::Blocked | Stage::Queued(_) => renewed,
+            Stage::Forwarded(Attempt { began, .. }) if open.block_until.is_some_and(|until| began < until) => {
+                // A server may refuse at once. Renewing the deadline then would let the query wait forever.
+                let has_blocked = now.since(began) >= self.first_resend(&open.call);
+                if has_blocked { renewed } else { renewed.min(open.leader_deadline + now.since(began)) }
+            }
+            _ => return,
+        };
+        if let Some(open) = self.calls.get_mut(ticket) {
             open.leader_deadline = deadline;
         }
     }

@@ -255,6 +255,8 @@ impl Agent {
             // A leader holds a call only during a membership change or a leadership transfer.
             (Stage::Held, _) if self.serves_as_leader() => Err(Error::ChangeUnderWay),
             (Stage::Held, _) if !self.cx.config.server && self.membership.router.is_empty() => Err(Error::NoServers),
+            // This follower is too slow to catch up with its leader.
+            (Stage::CatchingUp(_), _) if !self.raft.is_leader() && self.raft.leader().is_some() => Err(Error::NoAnswer),
             (Stage::Held | Stage::Confirming(_) | Stage::CatchingUp(_) | Stage::Queued(_), _) => Err(Error::NoLeader),
             (Stage::Proposed(_), _) => Err(Error::LeadershipLost),
             (Stage::Transferring, _) => Err(Error::NoSuccessor),

@@ -13,6 +13,8 @@ use crate::time::Duration;
 pub struct Authority {
     kind: Kind,
     holder: Option<Arc<Holder>>,
+    /// Whether the permissions come from the down policy, because no server could resolve the token.
+    is_unresolved: bool,
 }
 
 /// The token that grants a caller's permissions.
@@ -58,7 +60,7 @@ impl Authority {
     /// control is disabled.
     #[must_use]
     pub const fn everything() -> Self {
-        Self { kind: Kind::Everything, holder: None }
+        Self { kind: Kind::Everything, holder: None, is_unresolved: false }
     }
 
     /// Returns the permissions that `policy` grants under the rules of Consul 0.7. Where no rule matches, access is
@@ -71,7 +73,11 @@ impl Authority {
     /// Returns the permissions that several policies grant together (see [`Policy::merge`]).
     pub(crate) fn combined(policies: Vec<Arc<Policy>>, allow_by_default: bool) -> Self {
         let default = if allow_by_default { Access::Write } else { Access::Deny };
-        Self { kind: Kind::Limited { policies, default, enforced: Enforced::default() }, holder: None }
+        Self {
+            kind: Kind::Limited { policies, default, enforced: Enforced::default() },
+            holder: None,
+            is_unresolved: false,
+        }
     }
 
     /// Attaches the token that these permissions come from.
@@ -82,6 +88,16 @@ impl Authority {
     /// Returns the token that these permissions come from, if any.
     pub(crate) fn holder(&self) -> Option<&Holder> {
         self.holder.as_deref()
+    }
+
+    /// Marks the permissions as those of the down policy.
+    pub(crate) fn unresolved(self) -> Self {
+        Self { is_unresolved: true, ..self }
+    }
+
+    /// Returns whether the permissions are those of the down policy.
+    pub(crate) const fn is_unresolved(&self) -> bool {
+        self.is_unresolved
     }
 
     /// Sets which additional rules are enforced.

@@ -482,10 +482,10 @@ pub fn is_large(reply: &Reply) -> bool {
     rows >= LARGE_REPLY_ROWS
 }
 
-/// Returns whether a failed lookup means that the name does not exist, or that the token may not see it. An unknown
-/// token says nothing about the name, and resolvers would cache `NXDOMAIN`.
+/// Returns whether a failed lookup means that the name does not exist. A token that is refused or cannot be
+/// resolved says nothing about the name, and resolvers would cache `NXDOMAIN`.
 const fn means_no_such_name(error: &Error) -> bool {
-    matches!(error, Error::NoSuchQuery | Error::NoPathToDatacenter | Error::PermissionDenied | Error::Lacks { .. })
+    matches!(error, Error::NoSuchQuery | Error::NoPathToDatacenter)
 }
 
 fn meta_of(response: &Response) -> Option<&ReadMeta> {

@@ -600,7 +600,8 @@ fn invalid_dns_names_are_detected() {
 
 #[test]
 fn outage_is_not_reported_as_a_missing_name() {
-    for error in [Error::NoLeader, Error::NoServers, Error::DatacenterUnreachable("dc2".to_owned())] {
+    let unreachable = Error::DatacenterUnreachable("dc2".to_owned());
+    for error in [Error::NoLeader, Error::NoServers, unreachable, Error::PermissionDenied] {
         assert_eq!(answer("n1.node.dc2.consul", Kind::A, Err(error)).code, Code::Failed);
     }
 }

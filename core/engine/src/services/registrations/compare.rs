@@ -56,6 +56,8 @@ impl Registrations {
                 Ok(Response::NodeServices(read)) => ReadAnswer::Services(read.value),
                 Ok(Response::Checks(read)) => ReadAnswer::Checks(read.value),
                 Ok(_) => return self.fail(now, Error::NoAnswer),
+                // The primary datacenter cannot resolve the agent's token, but a service's own token may still work.
+                Err(Error::DatacenterUnreachable(_)) => self.sync.hidden_answer(number),
                 Err(error) => return self.fail(now, error),
             };
             if let Some(catalog_state) = self.sync.read(number, read) {

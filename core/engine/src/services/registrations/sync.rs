@@ -411,6 +411,12 @@ impl Sync {
         self.comparison.as_ref().is_some_and(|comparison| comparison.numbers.contains(&number))
     }
 
+    /// Returns the answer that the read `number` gets if its token may not see the node.
+    pub(super) fn hidden_answer(&self, number: u64) -> ReadAnswer {
+        let reads_services = self.comparison.as_ref().is_some_and(|comparison| comparison.numbers[0] == number);
+        if reads_services { ReadAnswer::Services(None) } else { ReadAnswer::Checks(Vec::new()) }
+    }
+
     /// Removes and returns a write that has been answered.
     pub(super) fn finish_write(&mut self, number: u64) -> Option<Write> {
         self.writes.remove(&number)

@@ -10,6 +10,7 @@
 
 pub(crate) mod attribution;
 mod catalog;
+mod discovery;
 mod exec;
 mod filter;
 mod history;
@@ -20,6 +21,7 @@ mod txn;
 
 use std::sync::Arc;
 
+pub(crate) use discovery::unless_blinded;
 pub(crate) use exec::{check_lock, stores_command_rules};
 pub(crate) use filter::{
     filter, filter_local, fingerprint, hash_reply, may_read_instance, may_read_target, redact_outcome, rules_index,
@@ -173,7 +175,7 @@ pub(crate) fn while_down(config: &Acl) -> Authority {
         // The token has no cache entry to extend.
         DownPolicy::Deny | DownPolicy::ExtendCache => false,
     };
-    Authority::limited(Arc::default(), allows).enforcing(config.enforced)
+    Authority::limited(Arc::default(), allows).enforcing(config.enforced).unresolved()
 }
 
 /// Returns whether a request needs a permission, and therefore depends on the caller's token.

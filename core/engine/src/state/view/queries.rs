@@ -27,8 +27,8 @@ impl View {
         {
             return None;
         }
-        if self.config.limits.rates.reads.is_some() {
-            // The engine applies the rate limit.
+        if self.config.limits.rates.reads.is_some() || !self.has_state {
+            // The engine applies the rate limit, and waits for the cluster's state.
             return None;
         }
         let mut call = call.clone();
