@@ -26,8 +26,7 @@
 //!   Key history ages on the expiry clock, and a reply reports if a deletion has discarded history.
 //!   Forwarded writes have IDs, under which log entries and snapshots record their results. Agents probe their servers
 //!   instead of resending calls, and large replies travel in chunks.
-//! - Version 12 adds the leader's real commit index to heartbeats, from which a follower knows how stale it is.
-//!   The first command of a term carries a random ID, which snapshots and the cursors of change streams record.
+//! - Version 12 adds a random ID to the first command of a term. Snapshots and the cursors of change streams record it.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -63,7 +62,7 @@ impl Protocol {
     pub const V10: Self = Self(10);
     /// Adds the identity of clusters, and probation for servers that have lost their state.
     pub const V11: Self = Self(11);
-    /// Adds the leader's real commit index to heartbeats.
+    /// Adds IDs that distinguish a term from its repetition after a disk was rolled back.
     pub const V12: Self = Self(12);
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V12;

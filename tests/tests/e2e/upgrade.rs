@@ -22,7 +22,7 @@ use super::acl::{ROOT, ask, configured, wait_for_tokens};
 use super::releases::{FIRST, FOURTH, Release, SECOND, THIRD, unpack};
 
 /// The protocol version that is active once all servers have been upgraded.
-const PROTOCOL: &str = "11";
+const PROTOCOL: &str = "12";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 /// The names of three servers and two client agents. The agent `stays` remains a member when it is stopped. The agent
 /// `leaves` leaves the pool, which is the default behavior.
