@@ -110,6 +110,8 @@ impl Propagation {
         for (host, agent) in world.agents() {
             // The servers refuse an agent whose token is missing, or whose service needs a newer protocol.
             self.excuse(agent.local().sync_failure().map(|_| host), now + AFTER_FAILURE);
+            // A restarted agent writes a check only once the check has a status of its own.
+            self.excuse(agent.local().is_syncing_after_start().then_some(host), now + REGISTRATION);
             // A server that has moved waits until gossip accepts its new address.
             self.excuse(
                 world.leader().filter(|leader| !world.belongs_to_cluster(host, *leader)).map(|_| host),

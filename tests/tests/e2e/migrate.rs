@@ -114,7 +114,9 @@ fn client_agent_rejoins_and_its_checks_never_turn_critical() {
             &format!("-data-dir={}", directory.path().display()),
             &acl.replace("master=\"root\"", &format!("agent=\"{secret}\"")),
         ]);
-        until("the first comparison", || (!directory.path().join("agent/inherit").exists()).then_some(()));
+        // The agent writes its node right after the first comparison.
+        let node = || server.get("/v1/catalog/node/moved").json()["Node"].clone();
+        until("the first comparison", || node()["TaggedAddresses"]["lan"].is_string().then_some(()));
         if token == "node" {
             serve(target, vec![("", 200, Vec::new())]);
         }

@@ -32,7 +32,6 @@ impl<F: Files<Error: Display>> Importer<'_, F> {
         let proxies = self.services()?;
         self.checks(&proxies)?;
         self.states();
-        self.store(imported::first_start());
         self.tokens()?;
         self.keyrings()?;
         self.members()
@@ -93,9 +92,13 @@ impl<F: Files<Error: Display>> Importer<'_, F> {
 
     /// Imports the states of TTL checks. Damage is tolerated, because the next update of a check replaces its state.
     fn states(&mut self) {
+        let now = self.config.local.time_of_day;
         for file in self.listing.records(STATES) {
             match self.parse::<StateFile>(file) {
                 Ok(state) if !is_default_scope(&state.namespace, &state.partition) => {}
+                // An update may have expired during the migration. Without a state file, the check inherits its status
+                // from the catalog.
+                Ok(state) if now.is_some_and(|now| Duration::from_secs(state.expires) <= now) => {}
                 Ok(StateFile { id, status, output, expires, .. }) => {
                     let what = format!("the state of the check {id:?}");
                     match imported::state(id, status, output, Duration::from_secs(expires)) {

@@ -4,6 +4,7 @@
 //!
 //! - A check runs when it is due, no earlier, and against the target in its definition.
 //! - A check's status follows from its results.
+//! - After a start, a check may have any earlier status until its own results determine one.
 //! - A TTL expires on time.
 //! - An alias check has the health of its target.
 //! - A service is deregistered if and only if one of its checks has been critical for too long.
@@ -86,6 +87,7 @@ impl Host {
         let wakes_at = agent.poll_timeout().unwrap_or(Instant::NEVER);
         for (id, model) in &mut self.checks {
             let check = agent.local().check(id).expect("models of removed checks were dropped");
+            model.follow_inheritance(check, now);
             model.follow_ttl(check, step.renewed.contains(id), now);
             follow_runs(model, check, &step, now)
                 .and_then(|()| is_on_time(model, has_free_slot, now, wakes_at))
@@ -102,6 +104,15 @@ impl Host {
             has_status(agent, id, expected, model)?;
         }
         Ok(())
+    }
+
+    /// Returns the models of the checks that an agent has restored at its start.
+    fn restored(agent: &Agent, now: Instant) -> Self {
+        let checks = agent.local().checks().filter_map(|check| {
+            let spec = Spec::of(Spec::number_in(&check.notes)?);
+            Some((check.id.clone(), Model::restored(spec, check, now)))
+        });
+        Self { checks: checks.collect(), ..Self::default() }
     }
 
     /// Replaces the models of checks whose definition has changed.
@@ -182,7 +193,11 @@ fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step
 /// Verifies that a health check's next run or TTL expiry is not overdue. Also verifies that the agent will wake up in
 /// time for that deadline.
 fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instant) -> CheckOutcome {
-    let waits = matches!(model.spec.source, Source::Run { .. }) && (model.run.is_some() || !has_free_slot);
+    let waits = match model.spec.source {
+        Source::Run { .. } => model.run.is_some() || !has_free_slot,
+        // The stored deadline may have passed already.
+        _ => model.is_resuming && model.status == CRITICAL,
+    };
     let due = model.due.1;
     require!(
         waits || now < due,
@@ -203,6 +218,7 @@ fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instan
 fn is_reaped_on_time(model: &Model, service: &str, config: &Config, now: Instant) -> CheckOutcome {
     let after = model.deregister_after(config.local.min_deregister_after).filter(|_| !service.is_empty());
     let Some((since, after)) = model.critical_since.zip(after) else { return Ok(()) };
+    let since = since.max(model.resumed_at);
     require!(
         now.since(since) <= after + config.local.reap_interval,
         "checks/reaped-on-time",
@@ -229,13 +245,10 @@ fn has_status(agent: &Agent, id: &str, expected: Option<&str>, model: &Model) ->
 
 impl Checker for HealthChecks {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
-        self.hosts.insert(host, Host::default());
         let (agent, now) =
             (world.agent(host).expect("it has just started"), world.hosts[host].clock.local(world.now()));
-        let checks = self.hosts.entry(host).or_default();
-        checks
-            .adopt_definitions(agent, &Step::default(), now)
-            .map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
+        self.hosts.insert(host, Host::restored(agent, now));
+        Ok(())
     }
 
     /// Records each call that updates a TTL check. The checker cannot infer these calls from the check's state, because

@@ -20,6 +20,9 @@ pub(crate) const REPORT: &str = "reported ";
 const OUTPUT_BYTES: u64 = 4096;
 const ADDED_BYTES: u64 = 160;
 
+/// The time after an agent's start within which its checks must be due.
+const FIRST_RUN: Duration = Duration::from_secs(1);
+
 /// The expected state of a check. All times are on its agent's clock.
 #[derive(Debug)]
 pub(super) struct Model {
@@ -34,6 +37,10 @@ pub(super) struct Model {
     pub(super) due: (Instant, Instant),
     /// The check's results so far, oldest first. `true` means a failure.
     failures: Vec<bool>,
+    /// Whether the status may still depend on the time before the agent's start.
+    pub(super) is_resuming: bool,
+    /// The time of the last step in which the check may have inherited a status.
+    pub(super) resumed_at: Instant,
 }
 
 impl Model {
@@ -46,7 +53,35 @@ impl Model {
         };
         let critical_since = (check.status == CRITICAL).then_some(now);
         let (status, output) = (check.status.clone(), check.output.clone());
-        Self { spec, status, output, critical_since, run: None, due, failures: Vec::new() }
+        Self {
+            spec,
+            status,
+            output,
+            critical_since,
+            run: None,
+            due,
+            failures: Vec::new(),
+            is_resuming: false,
+            resumed_at: Instant::ZERO,
+        }
+    }
+
+    /// Returns the model of a check that an agent has restored at its start. A periodic check must run immediately.
+    pub(super) fn restored(spec: Spec, check: &Check, now: Instant) -> Self {
+        let mut model = Self::new(spec, check, now);
+        model.is_resuming = !matches!(model.spec.source, Source::Alias { .. });
+        if matches!(model.spec.source, Source::Run { .. }) {
+            model.due = (now, model.due.1.min(now + FIRST_RUN));
+        }
+        model
+    }
+
+    /// Adopts the agent's status while that status may come from the catalog or from a stored deadline.
+    pub(super) fn follow_inheritance(&mut self, check: &Check, now: Instant) {
+        if self.is_resuming {
+            self.set_status(&check.status, now);
+            self.resumed_at = now;
+        }
     }
 
     pub(super) fn set_status(&mut self, status: &str, now: Instant) {
@@ -65,6 +100,14 @@ impl Model {
         // If all results so far agree, the status takes effect immediately, regardless of the thresholds.
         let streak = self.failures.iter().rev().position(|failed| *failed != is_failure).map_or(u64::MAX, |n| n as u64);
         let options = self.spec.definition.options();
+        if self.is_resuming {
+            // The results from before the restart are unknown, so only a full streak determines the status.
+            let needed = if is_failure { options.failures_before_critical } else { options.success_before_passing };
+            if streak.min(self.failures.len() as u64) < needed {
+                return Ok(());
+            }
+            self.is_resuming = false;
+        }
         let status = match is_failure {
             false if streak >= options.success_before_passing => status,
             true if streak >= options.failures_before_critical => CRITICAL,
@@ -89,10 +132,13 @@ impl Model {
         let Source::Ttl(ttl) = self.spec.source else { return };
         if now >= self.due.1 {
             self.due = (Instant::NEVER, Instant::NEVER);
+            self.is_resuming = false;
             self.set_status(CRITICAL, now);
         }
         let reported = check.output.strip_prefix(REPORT).and_then(|rest| rest.split(' ').next());
         if let Some(status) = reported.filter(|_| is_renewed || check.output != self.output) {
+            // The first report after a start may be inherited from the catalog, with an earlier deadline.
+            self.is_resuming &= !is_renewed && !self.output.starts_with(REPORT);
             self.due = (now + ttl, now + ttl);
             self.set_status(status, now);
         }

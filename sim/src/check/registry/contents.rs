@@ -1,6 +1,6 @@
 //! The services and TTL checks of one agent, and the effect of each request on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
@@ -17,6 +17,8 @@ const MAINTENANCE: &str = "maintenance";
 pub(super) struct Contents {
     pub(super) services: BTreeMap<String, Service>,
     pub(super) checks: BTreeMap<String, Check>,
+    /// The IDs of the checks that have had no update since the agent started.
+    pub(super) restored: BTreeSet<String>,
 }
 
 /// The result of a request that succeeds.
@@ -60,9 +62,10 @@ impl Contents {
         self.services.insert(service.id.clone(), service);
     }
 
-    /// Returns whether a check's TTL is short enough to expire during a run.
-    pub(super) fn may_expire(&self, id: &str) -> bool {
-        self.checks.get(id).is_some_and(|check| check.notes.starts_with(SHORT_TTL))
+    /// Returns whether a check's status may change without a request. A short TTL can expire during a run, and a
+    /// restored check can inherit its status from the catalog.
+    pub(super) fn may_change(&self, id: &str) -> bool {
+        self.restored.contains(id) || self.checks.get(id).is_some_and(|check| check.notes.starts_with(SHORT_TTL))
     }
 
     /// Returns the effect of a request, or `None` if the request needs a service or check that does not exist.

@@ -4,7 +4,7 @@
 //! - A request fails for a missing service or check if and only if that object is missing.
 //! - A read returns the registered services and checks.
 //! - After a restart, each service and check has its last acknowledged definition or a later one.
-//! - After a restart, a check is critical, or has a status that was reported for it.
+//! - After a restart, a check is critical for lack of an update, or has a status that it had before.
 //!
 //! [`health_checks`](super::health_checks) covers the expiry of TTLs, and the other kinds of check.
 
@@ -42,8 +42,10 @@ pub(crate) struct Registry {
     before: Option<Contents>,
     services: Versions<Service>,
     checks: Versions<Check>,
-    /// The statuses and outputs that were reported for each check since its last acknowledged removal.
+    /// The statuses and outputs that each check may have had since its last acknowledged removal.
     reports: BTreeMap<String, BTreeSet<(String, String)>>,
+    /// The IDs of the checks that have had no acknowledged update since the agent started.
+    restored: BTreeSet<String>,
 }
 
 /// The definitions that each ID may have on the agent's disk. `None` stands for an absent object.
@@ -68,8 +70,8 @@ fn definition(check: &Check) -> Check {
     Check { status: String::new(), output: String::new(), service_name: String::new(), ..check.clone() }
 }
 
-/// Describes the first difference between two contents. Ignores the status of a check that may have expired since
-/// `before`.
+/// Describes the first difference between two contents. Ignores the status of a check that may have changed by
+/// itself since `before`.
 fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Option<String> {
     for id in actual.services.keys().chain(expected.services.keys()) {
         let [actual, expected] = [actual, expected].map(|contents| contents.services.get(id));
@@ -78,8 +80,8 @@ fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Opti
         }
     }
     for id in actual.checks.keys().chain(expected.checks.keys()) {
-        let may_expire = before.may_expire(id) || expected.may_expire(id);
-        let comparable = |check: &Check| match may_expire {
+        let may_change = before.may_change(id) || expected.may_change(id);
+        let comparable = |check: &Check| match may_change {
             true => Check { service_name: check.service_name.clone(), ..definition(check) },
             false => check.clone(),
         };
@@ -94,7 +96,10 @@ fn difference(actual: &Contents, expected: &Contents, before: &Contents) -> Opti
 impl Registry {
     /// Records that the client sends a request. Earlier requests must no longer be able to take effect.
     pub(crate) fn send(&mut self, local: &Registrations, request: &Request) {
-        let before = Contents::new(local.services(), local.checks());
+        let before = Contents { restored: self.restored.clone(), ..Contents::new(local.services(), local.checks()) };
+        for check in before.checks.values().filter(|check| before.restored.contains(&check.id)) {
+            self.note_status(check);
+        }
         if let Some(effect) = before.after(request) {
             self.write(&effect, false);
         }
@@ -104,6 +109,10 @@ impl Registry {
         self.before = Some(before);
     }
 
+    fn note_status(&mut self, check: &Check) {
+        self.reports.entry(check.id.clone()).or_default().insert((check.status.clone(), check.output.clone()));
+    }
+
     fn write(&mut self, effect: &Effect, is_acknowledged: bool) {
         for id in &effect.services {
             self.services.write(id, effect.contents.services.get(id).cloned(), is_acknowledged);
@@ -111,8 +120,11 @@ impl Registry {
         for id in &effect.checks {
             let check = effect.contents.checks.get(id);
             self.checks.write(id, check.map(definition), is_acknowledged);
-            if is_acknowledged && check.is_none() {
+            if let Some(check) = check {
+                self.note_status(check);
+            } else if is_acknowledged {
                 self.reports.remove(id);
+                self.restored.remove(id);
             }
         }
     }
@@ -138,6 +150,9 @@ impl Registry {
         );
         if let (Some(effect), Ok(_)) = (&effect, reply) {
             self.write(effect, true);
+        }
+        if let (Request::UpdateCheck { id, .. }, Ok(_)) = (request, reply) {
+            self.restored.remove(id);
         }
         if let (Ok(response), true) = (reply, request.is_read()) {
             check_read(&before, request, response, may_hide)?;
@@ -199,14 +214,17 @@ impl Registry {
     /// Checks the services and checks that an agent has restored from its disk.
     pub(crate) fn check_start(&mut self, local: &Registrations) -> CheckOutcome {
         self.check_definitions(local)?;
-        for (id, Check { status, output, .. }) in Contents::new([], local.checks()).checks {
-            let is_unknown = status == CRITICAL && output.is_empty();
+        let checks = Contents::new([], local.checks()).checks;
+        // These checks may have inherited any status from the catalog before this restart.
+        let inherited = std::mem::replace(&mut self.restored, checks.keys().cloned().collect());
+        for (id, Check { status, output, .. }) in checks.into_iter().filter(|(id, _)| !inherited.contains(id)) {
+            let is_unknown = status == CRITICAL && (output.is_empty() || output.starts_with("TTL expired"));
             let state = (status, output);
             require!(
                 is_unknown || self.reports.get(&id).is_some_and(|reports| reports.contains(&state)),
                 "registration/restored-status",
                 [Subject::name(&id)],
-                "restored the check {id} as {state:?}, which was not reported for that check"
+                "restored the check {id} as {state:?}, which that check never had"
             );
         }
         Ok(())

@@ -3,6 +3,7 @@
 mod agent;
 mod guarded;
 mod permissions;
+mod restarts;
 mod tokens;
 
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};

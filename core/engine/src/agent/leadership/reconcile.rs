@@ -22,6 +22,7 @@ use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
 use crate::raft::Change;
+use crate::services::registrations::SYNCING_TAG;
 use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
@@ -411,7 +412,7 @@ fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     let node = node(member, known);
     let is_known = known.is_some_and(|known| (&known.address, &known.id) == (&node.address, &node.id));
     let check = check(name, true);
-    let passes = has_check(store, &check);
+    let passes = has_check(store, &check) || stays_failed(member, store);
     let service =
         ServerInfo::of(member, &config.datacenter).map(|server| Service::of_server(name, server.address.port()));
     let service = service.filter(|service| {
@@ -423,6 +424,13 @@ fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     }
     let checks = if passes { Vec::new() } else { vec![check] };
     Some(Command::Register(Box::new(Registration { node, service, checks })))
+}
+
+/// Returns whether a live member's node must stay failed, because its other checks still have their results from
+/// before the failure.
+fn stays_failed(member: &Member, store: &Store) -> bool {
+    member.tags.contains_key(SYNCING_TAG)
+        && serf_check(store, member.name.as_str()).is_some_and(|serf| serf.status == CRITICAL)
 }
 
 /// Returns the command that sets a failed member's check to critical, or `None` if it is already critical.

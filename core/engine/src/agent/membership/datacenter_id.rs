@@ -26,6 +26,7 @@ use uuid::Uuid;
 use super::bootstrap::SNAPSHOT_TAG;
 use super::datacenter_names::taken_name_tag;
 use super::{Membership, notify};
+use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::raft_view::RaftView;
@@ -39,6 +40,7 @@ use crate::io::PoolEvent;
 use crate::peers::server_info::ServerInfo;
 use crate::raft::Configuration;
 use crate::rng::Rng;
+use crate::services::registrations::SYNCING_TAG;
 use crate::time::{Duration, Instant};
 
 /// The state file that holds this datacenter's ID.
@@ -255,6 +257,18 @@ impl Membership {
         self.update_tags(cx);
     }
 
+    /// Advertises whether this agent's checks in the catalog may be older than its start.
+    pub(in crate::agent) fn show_syncing(&mut self, cx: &mut Context, is_syncing: bool) {
+        if std::mem::replace(&mut self.is_syncing, is_syncing) == is_syncing {
+            return;
+        }
+        self.update_tags(cx);
+        // Gossip has no event for its own member, and this agent may be the leader that must revive the node.
+        if !is_syncing && let Some(own) = self.gossip.member(&cx.config.name) {
+            cx.act(Action::MemberChanged(own.clone()));
+        }
+    }
+
     /// Updates this server's gossip tags in both pools. The WAN tags include this datacenter's ID only once the servers
     /// have agreed on it.
     ///
@@ -268,6 +282,12 @@ impl Membership {
         }
         identity.tags.extend(self.affiliation.tags.clone());
         identity.tags.extend(self.bootstrapper.snapshot.map(|id| (SNAPSHOT_TAG.to_owned(), id.to_string())));
+        if self.is_syncing {
+            identity.tags.insert(SYNCING_TAG.to_owned(), "1".to_owned());
+            if identity.check().is_err() {
+                identity.tags.remove(SYNCING_TAG);
+            }
+        }
         for (name, id) in self.wan.iter().flat_map(|wan| wan.names.taken()) {
             let tag = taken_name_tag(name);
             identity.tags.insert(tag.clone(), id.to_string());

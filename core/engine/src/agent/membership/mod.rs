@@ -152,6 +152,8 @@ pub(super) struct Membership {
     backups: Option<crate::backup::Report>,
     /// The problems that this agent advertises in its gossip tags, most important first.
     pub(super) conditions: Vec<crate::status::Condition>,
+    /// Whether this agent advertises that it has not written its checks since it started.
+    is_syncing: bool,
 }
 
 /// Creates the gossip state for the LAN pool, with this agent as the only member.
@@ -205,6 +207,7 @@ impl Membership {
             sent_coordinate: None,
             backups: None,
             conditions: Vec::new(),
+            is_syncing: false,
             gossip,
         }
     }

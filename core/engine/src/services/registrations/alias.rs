@@ -30,26 +30,51 @@ impl Registrations {
         if self.registry.counts().aliases == 0 || !self.are_aliases_stale {
             return;
         }
-        let aliases = self.registry.checks().iter().filter_map(|(id, check)| match &check.source {
-            StatusSource::Alias(alias) => Some((id.clone(), self.health_of(check, alias, &mut BTreeSet::new()))),
-            _ => None,
-        });
-        for (id, (status, output)) in aliases.collect::<Vec<_>>() {
+        let mut updates = Vec::new();
+        for (id, check) in self.registry.checks() {
+            let StatusSource::Alias(alias) = &check.source else { continue };
+            if self.awaits_other_node(check) {
+                continue;
+            }
+            let health = |assumed| self.health_of(check, alias, assumed, &mut BTreeSet::new());
+            let is_decided = self.startup.is_held(id) && health(Some(PASSING)).0 == health(Some(CRITICAL)).0;
+            updates.push((id.clone(), health(None), is_decided));
+        }
+        for (id, (status, output), is_decided) in updates {
+            if is_decided {
+                self.release(&id);
+            }
             self.set_state(now, &id, status, output);
         }
         self.are_aliases_stale = false;
     }
 
+    /// Returns whether a check is an alias that has been waiting since the agent's start for another node's health.
+    pub(super) fn awaits_other_node(&self, check: &registry::Check) -> bool {
+        let StatusSource::Alias(Alias { node, .. }) = &check.source else { return false };
+        let token = self.tokens.of_alias(&check.token, check.origin);
+        self.startup.is_held(&check.entry.id)
+            && self.is_other_node(node)
+            && !self.other_nodes.get(node, token).is_some_and(|known| known.is_answered)
+    }
+
+    fn is_other_node(&self, node: &str) -> bool {
+        !node.is_empty() && !is_same_id(node, &self.node.name)
+    }
+
     /// Returns the status and output of an alias check. `reader` is the check, and `alias` is its target. The output
     /// uses Consul's wording. Aliases of aliases are resolved recursively, and `seen` prevents cycles.
+    ///
+    /// If `assumed` is given, it replaces the status of each check that has had none since the agent started.
     fn health_of<'a>(
         &'a self,
         reader: &registry::Check,
         alias: &'a Alias,
+        assumed: Option<&'static str>,
         seen: &mut BTreeSet<&'a Alias>,
     ) -> (&'static str, String) {
         let Alias { service, node } = alias;
-        if !node.is_empty() && !is_same_id(node, &self.node.name) {
+        if self.is_other_node(node) {
             return self.health_on_other_node(service, node, self.tokens.of_alias(&reader.token, reader.origin));
         }
         if !service.is_empty() && self.registry.service(service).is_none() {
@@ -61,8 +86,13 @@ impl Registrations {
         worst(checks.filter_map(|check| {
             let (status, output) = match &check.source {
                 StatusSource::Alias(other) if seen.contains(other) => return None,
-                StatusSource::Alias(other) => self.health_of(check, other, seen),
-                _ => (known(&check.entry.status), check.entry.output.clone()),
+                StatusSource::Alias(other) if !self.awaits_other_node(check) => {
+                    self.health_of(check, other, assumed, seen)
+                }
+                _ => {
+                    let assumed = assumed.filter(|_| self.startup.is_unknown(&check.entry.id));
+                    (assumed.unwrap_or_else(|| known(&check.entry.status)), check.entry.output.clone())
+                }
             };
             // No ACL token guards this read. If a client registered the alias, it therefore sees only the status of
             // checks outside its own service, and not their names or output.

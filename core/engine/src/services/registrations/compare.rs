@@ -86,8 +86,15 @@ impl Registrations {
     }
 
     fn fail(&mut self, now: Instant, error: Error) {
+        if !is_transient(&error) {
+            self.startup.give_up_syncing();
+        }
         if let Some(error) = self.sync.fail(now, error, &mut self.rng) {
             self.notify(RegistrationEvent::ServersUnreachable { error });
+        }
+        // A failed node stays out of discovery until this sync succeeds, so skip the usual backoff.
+        if self.is_syncing_after_start() {
+            self.sync.handle_new_leader(now, &mut self.rng);
         }
     }
 
@@ -164,7 +171,7 @@ impl Registrations {
             let Some(check) = self.registry.check(id) else { continue };
             let is_ready =
                 self.sync.is_dirty(&item) && !self.sync.is_busy("", Some(&item)) && !self.sync.is_displaced(&item);
-            if !is_ready || self.tokens.of(&check.token, check.origin) != token {
+            if !is_ready || self.delays_check(id, service) || self.tokens.of(&check.token, check.origin) != token {
                 continue;
             }
             bytes += wire::size(&check.entry);
@@ -180,7 +187,7 @@ impl Registrations {
     /// written first.
     fn may_write(&self, item: &Item) -> bool {
         let check = match item {
-            Item::Service(id) => return !self.sync.is_busy(id, None) && !self.awaits_first_run(id),
+            Item::Service(id) => return !self.sync.is_busy(id, None) && !self.delays_service(id),
             Item::Check(id) => id,
         };
         let service = match self.sync.deregistered(item) {
@@ -191,7 +198,7 @@ impl Registrations {
             },
         };
         let after = !service.is_empty() && self.sync.is_dirty(&Item::Service(service.clone()));
-        !after && !self.sync.is_busy(service, Some(item)) && !self.awaits_first_run(service)
+        !after && !self.sync.is_busy(service, Some(item)) && !self.delays_check(check, service)
     }
 
     /// Returns a write that registers a service, checks, or both. The write also includes the node.
@@ -286,7 +293,7 @@ impl Registrations {
                 _ => self.sync.settle(&item),
             }
         }
-        self.inherit_statuses(now, &checks);
+        self.inherit_statuses(now, &services, &checks);
         self.compare_services(&services);
         self.compare_checks(&checks);
         self.find_displaced(refused, &services, &checks);

@@ -24,6 +24,7 @@
 //! | `evidence.rs` | the times at which passing results were observed |
 //! | `reload.rs` | reloading the definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
+//! | `startup.rs` | the status of checks between a restart and their first results |
 //! | `imported.rs` | registrations from a Consul agent |
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
 //! | `alias.rs`, `other_nodes.rs` | alias checks, which mirror the health of a service or node |
@@ -48,6 +49,7 @@ mod reload;
 mod repeats;
 mod restore;
 mod schedule;
+mod startup;
 mod state;
 mod sync;
 mod tokens;
@@ -77,6 +79,8 @@ use crate::time::{Duration, Instant};
 use other_nodes::OtherNodes;
 use registry::Registry;
 use schedule::{Due, Schedule};
+pub(crate) use startup::SYNCING_TAG;
+use startup::Startup;
 use sync::Sync;
 pub(crate) use sync::is_same_id;
 use tokens::Tokens;
@@ -131,10 +135,7 @@ pub struct Registrations {
     other_nodes: OtherNodes,
     /// Whether anti-entropy is paused.
     is_sync_paused: bool,
-    /// Whether checks without a result take their status from the next comparison with the catalog.
-    inherits_statuses: bool,
-    /// The IDs of the checks that have had no status since an import from Consul, and are about to get one from a run.
-    first_runs: BTreeSet<String>,
+    startup: Startup,
     outputs: VecDeque<RegistrationsOutput>,
 }
 
@@ -160,13 +161,12 @@ impl Registrations {
             are_aliases_stale: true,
             other_nodes: OtherNodes::default(),
             is_sync_paused: config.local.sync_interval.is_zero(),
-            inherits_statuses: false,
-            first_runs: BTreeSet::new(),
+            startup: Startup::new(&config.acl, now),
             outputs: VecDeque::new(),
         };
         local.tokens.update(&config.acl);
-        local.restore(now, &definitions, files);
-        local.resume_imported(now, files);
+        let stored = local.restore(now, &definitions, files);
+        local.resume_checks(now, &stored);
         local
     }
 
@@ -273,6 +273,7 @@ impl Registrations {
                 Due::Output(check) => self.sync.touch(sync::Item::Check(check)),
                 Due::RunTimeout(run) => self.time_out_run(now, run),
                 Due::Reap => self.reap(now),
+                Due::RemoteAliases => self.release_remote_aliases(),
             }
         }
     }
@@ -286,6 +287,7 @@ impl Registrations {
         if !self.is_sync_paused {
             self.sync_catalog(now);
             self.query_other_nodes(now);
+            self.note_synced_checks();
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Registrations;
 use super::alias::Alias;
 use super::definition::StatusSource;
+use super::sync::is_transient;
 use crate::api::catalog::{self, Check, NodeServices};
 use crate::api::{Consistency, Error, ReadOptions, Reply, Response, health};
 use crate::id::Index;
@@ -26,6 +27,8 @@ const TIMEOUT: Duration = WAIT.saturating_mul(2);
 pub(super) struct OtherNode {
     /// The node's checks and services, or the error that prevented reading them.
     pub(super) health: Result<(Vec<Arc<Check>>, Option<NodeServices>), Error>,
+    /// Whether the servers have answered or refused a query about the node.
+    pub(super) is_answered: bool,
     /// The index returned by the last read of the checks. The next query blocks on this index.
     index: Index,
     /// The checks that have been read. They are held here until the query for the services returns.
@@ -66,8 +69,14 @@ impl Registrations {
         });
         let mut known = std::mem::take(&mut self.other_nodes.0);
         for key in aliases.filter(|(name, _)| !name.is_empty() && *name != own) {
-            let new =
-                || OtherNode { health: Err(Error::NoAnswer), index: Index(0), checks: None, asked: None, due: now };
+            let new = || OtherNode {
+                health: Err(Error::NoAnswer),
+                is_answered: false,
+                index: Index(0),
+                checks: None,
+                asked: None,
+                due: now,
+            };
             let node = known.remove(&key).unwrap_or_else(new);
             self.other_nodes.0.entry(key).or_insert(node);
         }
@@ -103,6 +112,7 @@ impl Registrations {
             }
             Ok(Response::NodeServices(read)) => {
                 node.health = Ok((node.checks.take().unwrap_or_default(), read.value));
+                node.is_answered = true;
                 node.due = now + PAUSE;
                 self.are_aliases_stale = true;
                 return None;
@@ -110,7 +120,12 @@ impl Registrations {
             Ok(_) => Error::NoAnswer,
             Err(error) => error.without_cause(),
         };
-        (node.health, node.index, node.due) = (Err(failure), Index(0), now + PAUSE_AFTER_FAILURE);
+        node.is_answered |= !is_transient(&failure);
+        // An agent that has just started may not know a server yet.
+        let is_starting = !node.is_answered && self.startup.holds_any();
+        node.health = Err(failure);
+        node.index = Index(0);
+        node.due = now + if is_starting { PAUSE } else { PAUSE_AFTER_FAILURE };
         self.are_aliases_stale = true;
         None
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `services/<hash of the ID>` | a service |
 //! | `checks/<hash of the ID>` | a check, or maintenance mode |
-//! | `states/<hash of the ID>` | the latest update of a TTL check |
+//! | `states/<hash of the ID>` | the status and deadline of a TTL check |
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -16,6 +16,9 @@ use crate::time::Duration;
 pub(super) const SERVICES: &str = "services/";
 pub(super) const CHECKS: &str = "checks/";
 pub(super) const STATES: &str = "states/";
+
+/// The deadline in the state file of a TTL check that is critical for lack of an update. It has passed on every clock.
+pub(super) const EXPIRED: Duration = Duration::ZERO;
 
 /// A write or deletion of a state file.
 #[derive(Clone, Debug, PartialEq, Eq)]

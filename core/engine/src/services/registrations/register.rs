@@ -202,9 +202,10 @@ impl Registrations {
         {
             check.entry.status.clone_from(&old.entry.status);
             check.entry.output.clone_from(&old.entry.output);
-            (check.has_result, check.persisted_at, check.is_persisted) =
-                (old.has_result, old.persisted_at, old.is_persisted);
+            check.has_result = old.has_result;
+            check.persisted_at = old.persisted_at;
         }
+        check.is_persisted = old.as_ref().is_some_and(|old| old.is_persisted);
         if check.entry.status == CRITICAL {
             check.critical_since = Some(now);
         }
@@ -216,6 +217,18 @@ impl Registrations {
         check.awaits_first_result = !is_same_source || old.as_ref().is_none_or(|old| old.awaits_first_result);
         if old.is_some() && (!is_same_source || !matches!(check.source, StatusSource::Run(_))) {
             self.cancel_check(&id);
+        }
+        if !is_same_source || matches!(check.source, StatusSource::Ttl(_)) {
+            self.release(&id);
+        }
+        if let StatusSource::Ttl(ttl) = check.source {
+            // A registration restarts the TTL, and a restart of the agent must find the new deadline.
+            let is_recent = is_same_source && check.persisted_at.is_some_and(|at| now.since(at) < ttl / 4);
+            if !is_recent && (check.is_persisted || check.entry.status != CRITICAL) {
+                check.persisted_at = Some(now);
+                check.is_persisted = true;
+                self.unsaved_states.insert(id.clone());
+            }
         }
         match &check.source {
             // Keep the existing schedule. Otherwise a client that keeps re-registering a service would prevent its
@@ -239,7 +252,6 @@ impl Registrations {
 
     /// Cancels a check's scheduled events and any run in progress.
     pub(super) fn cancel_check(&mut self, check: &str) {
-        self.first_runs.remove(check);
         if let Some(run) = self.schedule.cancel(check) {
             self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
         }
@@ -267,6 +279,7 @@ impl Registrations {
 
     pub(super) fn remove_check(&mut self, id: &str) -> Vec<StateFileChange> {
         let check = self.registry.remove_check(id);
+        self.release(id);
         if check.is_none() && is_same_id(id, SERF_CHECK_ID) {
             return Vec::new();
         }

@@ -3,8 +3,7 @@
 use crate::api::agent::CheckOptions;
 use crate::api::health::{CRITICAL, WARNING};
 
-/// A check's thresholds and counters for consecutive results. The first result of a check always takes effect
-/// immediately.
+/// A check's thresholds and counters for consecutive results. The first result of a new check takes effect immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Thresholds {
     /// The number of consecutive successes required before the status changes. Both passing and warning results count
@@ -40,6 +39,27 @@ impl Thresholds {
         let wanted = |it: &Self| [it.before_passing, it.before_warning, it.before_critical];
         if wanted(self) == wanted(earlier) {
             *self = *earlier;
+        }
+    }
+
+    /// Makes the next result take effect immediately, as for a new check.
+    pub(super) const fn reset(&mut self) {
+        self.successes = self.before_passing;
+        self.failures = self.before_critical;
+    }
+
+    /// Makes results count from zero, for a check whose status before a restart is not known yet.
+    pub(super) const fn forget_status(&mut self) {
+        self.successes = 0;
+        self.failures = 0;
+    }
+
+    /// Continues from the status that the check had before a restart, unless the latest result contradicts it.
+    pub(super) fn assume_status(&mut self, status: &str) {
+        if status == CRITICAL && self.successes == 0 {
+            self.failures = self.failures.max(self.before_critical);
+        } else if status != CRITICAL && self.failures == 0 {
+            self.successes = self.successes.max(self.before_passing);
         }
     }
 

@@ -1,27 +1,39 @@
 //! Restores registrations when an agent starts. Definitions in the configuration files take precedence over state
 //! files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::definition::{StatusSource, ValidService, status_source, validate_check, validate_service};
-use super::persisted::{CHECKS, PersistedCheck, PersistedState, SERVICES, STATES, StateFileChange, delete};
+use super::persisted::{CHECKS, EXPIRED, PersistedCheck, PersistedState, SERVICES, STATES, StateFileChange, delete};
 use super::register::InitialStatus;
 use super::registry::Origin;
 use super::schedule::Due;
-use super::{RegistrationEvent, Registrations, RegistrationsOutput, maintenance};
+use super::{RegistrationEvent, Registrations, RegistrationsOutput, check_status, maintenance};
 use crate::api::Error;
 use crate::api::agent::{CheckDefinition, Definitions, LaterKinds, ServiceDefinition};
 use crate::api::health::CRITICAL;
 use crate::disk::file::FileName;
 use crate::disk::state_file;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
+
+/// A state file that release 0.4 wrote during an import from Consul. It no longer has a meaning.
+const IMPORT_MARKER: &str = "inherit";
 
 impl Registrations {
-    pub(super) fn restore(&mut self, now: Instant, defined: &Definitions, files: &BTreeMap<FileName, Bytes>) {
+    /// Restores all registrations. Returns the IDs of the TTL checks that have a stored status.
+    pub(super) fn restore(
+        &mut self,
+        now: Instant,
+        defined: &Definitions,
+        files: &BTreeMap<FileName, Bytes>,
+    ) -> BTreeSet<String> {
         let mut obsolete = Vec::new();
+        if files.contains_key(&format!("{}{IMPORT_MARKER}", state_file::FOLDER)) {
+            obsolete.push(StateFileChange { name: IMPORT_MARKER.to_owned(), content: None });
+        }
         for definition in &defined.services {
             match validate_service(definition, &self.options, Origin::File) {
                 Ok(valid) => self.put_service(now, valid, Origin::File),
@@ -47,12 +59,19 @@ impl Registrations {
         for check in self.read::<PersistedCheck>(files, CHECKS) {
             obsolete.extend(self.restore_check(now, check));
         }
+        let mut stored = BTreeSet::new();
         for state in self.read::<PersistedState>(files, STATES) {
-            obsolete.extend(self.restore_state(now, state));
+            let id = state.id.clone();
+            if self.restore_state(now, state) {
+                stored.insert(id);
+            } else {
+                obsolete.push(delete(STATES, &id));
+            }
         }
         if !obsolete.is_empty() {
             self.outputs.push_back(RegistrationsOutput::Persist(obsolete));
         }
+        stored
     }
 
     /// Returns the contents of all state files in a folder. Unreadable files are skipped but not deleted, so that an
@@ -105,8 +124,7 @@ impl Registrations {
             PersistedCheck::Defined(check) => (check, LaterKinds::default()),
             PersistedCheck::OfLaterKind(check, later) => (check, later),
         };
-        // The service's health is unknown after a restart. Start the check as critical, so that the service gets no
-        // traffic until the check passes.
+        // The definition's initial status applied to the registration. `startup.rs` finds the current one.
         let check = CheckDefinition { status: CRITICAL.to_owned(), later, ..*check };
         if status_source(&check, &self.options).is_none() {
             return Some(delete(CHECKS, &id));
@@ -119,24 +137,38 @@ impl Registrations {
         None
     }
 
-    /// Restores the latest update of a TTL check. If the update has expired or the check is gone, returns the change
-    /// that deletes the state file.
-    fn restore_state(&mut self, now: Instant, state: PersistedState) -> Option<StateFileChange> {
+    /// Restores the status and the deadline of a TTL check. Returns `false` if the check is gone.
+    fn restore_state(&mut self, now: Instant, state: PersistedState) -> bool {
         let time = self.time_of_day(now);
-        let expired = matches!((time, state.until), (Some(time), Some(until)) if until <= time);
-        let check = self.registry.check_mut(&state.id).filter(|check| matches!(check.source, StatusSource::Ttl(_)));
-        let (Some(check), false) = (check, expired) else {
-            return Some(delete(STATES, &state.id));
+        let Some(check) = self.registry.check_mut(&state.id) else { return false };
+        let StatusSource::Ttl(ttl) = check.source else { return false };
+        let remaining = match (time, state.until) {
+            // The clock may have been set back, or the TTL shortened.
+            (Some(time), Some(until)) => until.saturating_sub(time).min(ttl),
+            (None, Some(EXPIRED)) => Duration::ZERO,
+            _ => ttl,
         };
-        check.critical_since = (state.status == CRITICAL).then_some(now);
-        check.entry.status = state.status;
-        check.entry.output = state.output;
-        check.has_result = true;
+
+        check.has_result = !remaining.is_zero();
+        if check.has_result || state.until == Some(EXPIRED) {
+            check.entry.status = state.status;
+            check.entry.output = state.output;
+        } else {
+            CRITICAL.clone_into(&mut check.entry.status);
+            check.entry.output = check_status::ttl_expired(&state.output);
+        }
+        check.critical_since = (check.entry.status == CRITICAL).then_some(now);
         check.awaits_first_result = false;
         check.is_persisted = true;
-        if let StatusSource::Ttl(ttl) = check.source {
-            self.schedule.set(Due::Expiry(state.id), now + ttl);
+        // The state file takes precedence over the initial status in a configuration file.
+        check.persisted_at = None;
+        self.unsaved_states.remove(&state.id);
+
+        if check.has_result {
+            self.schedule.set(Due::Expiry(state.id), now + remaining);
+        } else {
+            self.schedule.clear(&Due::Expiry(state.id));
         }
-        None
+        true
     }
 }

@@ -1,6 +1,8 @@
 //! The schedule of check runs, TTL expiries and other timers for the registrations.
 //!
-//! A check first runs after a random fraction of its interval, which spreads out checks that were registered together.
+//! A new check first runs after a random fraction of its interval, which spreads out checks that were registered
+//! together. A restored check runs immediately.
+//!
 //! Each later run starts one interval after the previous run ended, so runs of a check never overlap. The number of
 //! concurrent runs is limited. Other checks wait for a free slot, in the order in which they became due.
 
@@ -26,6 +28,8 @@ pub(super) enum Due {
     RunTimeout(CheckRunId),
     /// Services that have been critical for too long should be deregistered.
     Reap,
+    /// The alias checks stop waiting for their first answer about another node.
+    RemoteAliases,
 }
 
 #[derive(Debug, Default)]

@@ -2,8 +2,9 @@
 //! that stay critical.
 
 use super::definition::{StatusSource, is_state};
-use super::persisted::{PersistedState, STATES, delete, persist_state};
+use super::persisted::{EXPIRED, PersistedState, persist_state};
 use super::schedule::Due;
+use super::startup::RunResult;
 use super::sync::Item;
 use super::{RegistrationEvent, Registrations, RegistrationsOutput, check_status};
 use crate::api::Error;
@@ -43,6 +44,7 @@ impl Registrations {
             self.unsaved_states.insert(id.to_owned());
         }
         self.schedule.set(Due::Expiry(id.to_owned()), now + ttl);
+        self.release(id);
         self.set_state(now, id, status, output);
         Ok(())
     }
@@ -56,6 +58,9 @@ impl Registrations {
         check.evidence.record(status, check.evidence.run_started);
         let (counts, interval) = (check.repeats.count(status), plan.interval);
         self.schedule.set(Due::Run(id.clone()), now + interval);
+        if self.startup.is_held(&id) {
+            return self.handle_held_result(now, &id, RunResult { status, counted: counts, output });
+        }
         let Some(status) = counts else { return };
         check.has_result = true;
         self.set_state(now, &id, status, output);
@@ -71,9 +76,11 @@ impl Registrations {
     pub(super) fn expire(&mut self, now: Instant, id: &str) {
         let Some(check) = self.registry.check_mut(id) else { return };
         let last = if check.has_result { check.entry.output.clone() } else { String::new() };
-        if std::mem::take(&mut check.has_result) {
+        check.has_result = false;
+        if check.is_persisted {
             self.unsaved_states.insert(id.to_owned());
         }
+        self.release(id);
         self.set_state(now, id, CRITICAL, check_status::ttl_expired(&last));
     }
 
@@ -109,6 +116,7 @@ impl Registrations {
         if let Some(check) = self.registry.check_mut(id) {
             check.evidence.record(CRITICAL, Some(now));
         }
+        self.release(id);
         self.set_state(now, id, CRITICAL, error.to_string());
     }
 
@@ -116,7 +124,6 @@ impl Registrations {
     /// immediately. If only the output changed, the sync is deferred. Without that delay, a check whose output keeps
     /// changing would cause a write on every run.
     pub(super) fn set_state(&mut self, now: Instant, id: &str, status: &str, output: String) {
-        self.first_runs.remove(id);
         let interval = self.options.output_interval;
         let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };
         let Some(check) = self.registry.check_mut(id) else { return };
@@ -193,14 +200,13 @@ impl Registrations {
         {
             let Some(check) = self.registry.check(&id) else { continue };
             let StatusSource::Ttl(ttl) = check.source else { continue };
-            if check.has_result {
-                let reported_at = check.persisted_at.unwrap_or_default();
-                let until = self.time_of_day(reported_at).map(|time| time + ttl);
-                let (status, output) = (check.entry.status.clone(), check.entry.output.clone());
-                changes.push(persist_state(&PersistedState { id, status, output, until }));
+            let until = if check.has_result || check.entry.status != CRITICAL {
+                self.time_of_day(check.persisted_at.unwrap_or_default()).map(|time| time + ttl)
             } else {
-                changes.push(delete(STATES, &id));
-            }
+                Some(EXPIRED)
+            };
+            let (status, output) = (check.entry.status.clone(), check.entry.output.clone());
+            changes.push(persist_state(&PersistedState { id, status, output, until }));
         }
         if !changes.is_empty() {
             self.is_persisting = true;

@@ -354,7 +354,7 @@ fn registrations_survive_a_restart() {
     assert_eq!(bench.status("service:web"), is("passing", "fine"));
     assert_eq!(bench.status("told"), is("warning", "hm"));
     assert_eq!(bench.status("untold").0, "critical");
-    assert_eq!(bench.status("probed").0, "critical", "a probed check is critical until it passes");
+    assert_eq!(bench.status("probed").0, "passing", "a probed check keeps the status in the catalog");
     bench.assert_agreement();
     bench.wait(seconds(10));
     assert_eq!(bench.check_runs.len(), 1);
@@ -372,7 +372,8 @@ fn expired_status_is_not_restored() {
     assert_eq!(bench.files.len(), 2, "one file for the check and one for its status");
     bench.config.local.time_of_day = Some(seconds(1_000_010));
     bench.restart();
-    assert_eq!(bench.status("a"), is("critical", ""), "a restart does not extend the TTL");
+    let expired = is("critical", "TTL expired (last output before timeout follows): fine");
+    assert_eq!(bench.status("a"), expired, "a restart does not extend the TTL");
     bench.call(|local, _| local.deregister_check("a")).unwrap();
     assert_eq!(bench.files.len(), 0);
     // A status that expired while the agent was running is not restored either. This holds even if the agent does not
@@ -382,7 +383,7 @@ fn expired_status_is_not_restored() {
     bench.update_check("a", "passing", "fine").unwrap();
     bench.wait(seconds(10));
     bench.restart();
-    assert_eq!(bench.status("a"), is("critical", ""));
+    assert_eq!(bench.status("a"), expired);
 }
 
 #[test]

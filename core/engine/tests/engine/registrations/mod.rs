@@ -3,3 +3,4 @@
 mod anti_entropy;
 mod bench;
 mod checks;
+mod restarts;
