@@ -11,8 +11,8 @@ use rustix::process::{Resource, getrlimit};
 /// checks and commands.
 const RESERVE: usize = 96;
 
-/// The maximum number of file descriptors that are reserved for uses other than connections. This is enough for all
-/// checks and commands that can run concurrently. A process with a low descriptor limit reserves fewer.
+/// The maximum number of file descriptors that are reserved for uses other than connections. A process with a low
+/// descriptor limit reserves fewer.
 const MAX_RESERVE: usize = 768;
 
 /// The number of equal parts into which the descriptor budget is divided. [`TAKEN`] of these parts are assigned to
@@ -101,6 +101,14 @@ pub fn http_connections(asks_recursors: bool) -> usize {
 fn http_connections_of(limit: usize, asks_recursors: bool) -> usize {
     let unused = if asks_recursors { 0 } else { Share::Recursors.of(limit) };
     (Share::Http.of(limit) + unused).min(MAX_HTTP)
+}
+
+/// Returns the maximum number of health checks that run concurrently.
+///
+/// Checks have no share, because they hold descriptors only while their targets hang. A network check needs one
+/// descriptor and a script three, so checks alone use less than half of the limit.
+pub(crate) fn concurrent_checks() -> usize {
+    (limit() / 8).max(1)
 }
 
 /// Returns the process's descriptor limit divided by `parts`. The result is at least 1 and does not exceed `most`.

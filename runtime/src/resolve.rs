@@ -1,21 +1,24 @@
 //! Host name resolution. The system resolver blocks its thread, possibly for a long time.
 //!
+//! Each name has at most one lookup at a time, on a thread of its own. A silent name server therefore delays only the
+//! callers that need its names, and never occupies the blocking threads of tokio.
+//!
 //! IP addresses are parsed here by Go's rules, because the system resolver also accepts forms such as `127.1` and octal
 //! numbers.
 
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, ToSocketAddrs};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The maximum number of concurrent lookups. Each lookup occupies a thread.
-const MAX_CONCURRENT: usize = 8;
+use crate::descriptors::concurrent_checks;
 
-/// The maximum number of lookups that are running or queued.
-const MAX_PENDING: usize = 256;
+/// The maximum number of names that are remembered as resolvable.
+const MAX_RESOLVED: usize = 65_536;
 
 /// The timeout for a lookup.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,16 +62,30 @@ fn is_number(part: &str) -> bool {
     }
 }
 
-/// A resolver that uses the system's host name lookup. Clones are cheap and share their limits.
+/// The outcome of a lookup, or `None` while the lookup is running.
+type Outcome = Option<io::Result<Vec<SocketAddr>>>;
+
+/// A resolver that uses the system's host name lookup. Clones are cheap and share their lookups.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolver {
-    threads: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
+    lookups: Arc<Mutex<Lookups>>,
+    /// The number of running lookups at which other names are refused. A lookup cannot be cancelled, so it can outlast
+    /// the check that started it. Names that resolved last time may use twice this number.
+    limit: usize,
+    /// The blocking lookup function.
+    system: fn(&str) -> io::Result<Vec<SocketAddr>>,
+}
+
+#[derive(Debug, Default)]
+struct Lookups {
+    running: HashMap<String, watch::Receiver<Outcome>>,
+    /// The names whose last lookup succeeded.
+    resolved: HashSet<String>,
 }
 
 impl Resolver {
     pub(crate) fn new() -> Self {
-        Self { threads: Arc::new(Semaphore::new(MAX_CONCURRENT)), waiting: Arc::new(Semaphore::new(MAX_PENDING)) }
+        Self { lookups: Arc::default(), limit: concurrent_checks(), system: system_lookup }
     }
 
     /// Returns the addresses of a host in the system's order, without duplicates. The result is never empty.
@@ -106,38 +123,71 @@ impl Resolver {
     }
 
     async fn look_up(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
-        let Ok(_waiting) = self.waiting.try_acquire() else {
-            return Err(io::Error::other("too many concurrent DNS lookups"));
+        let mut lookup = self.join_or_start(name)?;
+        let Ok(outcome) = timeout(TIMEOUT, lookup.wait_for(Option::is_some)).await else {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out"));
         };
-        let found = match timeout(TIMEOUT, self.system_lookup(name.to_owned())).await {
-            Ok(found) => found?,
-            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
-        };
-        if found.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "no such host"));
+        match outcome.as_deref() {
+            Ok(Some(Ok(found))) if found.is_empty() => Err(io::Error::new(io::ErrorKind::NotFound, "no such host")),
+            Ok(Some(Ok(found))) => Ok(found.clone()),
+            Ok(Some(Err(error))) => Err(io::Error::new(error.kind(), error.to_string())),
+            Ok(None) | Err(_) => Err(io::Error::other("internal error: the DNS lookup ended without a result")),
         }
-        Ok(found)
     }
 
-    /// Runs the system's lookup on a blocking thread. If the caller stops waiting, the lookup continues to run. It
-    /// counts towards the concurrency limit until it finishes.
-    async fn system_lookup(&self, name: String) -> io::Result<Vec<SocketAddr>> {
-        let thread = self.threads.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let asking = tokio::task::spawn_blocking(move || {
-            let _thread = thread;
-            let mut found = Vec::new();
-            for mut endpoint in (name.as_str(), 0).to_socket_addrs()? {
-                if let IpAddr::V4(ip) = endpoint.ip().to_canonical() {
-                    endpoint.set_ip(ip.into());
-                }
-                if !found.contains(&endpoint) {
-                    found.push(endpoint);
-                }
-            }
-            Ok(found)
-        });
-        asking.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    /// Returns the running lookup of a name, or starts one. The lookup continues if its callers stop waiting.
+    fn join_or_start(&self, name: &str) -> io::Result<watch::Receiver<Outcome>> {
+        let mut lookups = self.lookups();
+        if let Some(running) = lookups.running.get(name) {
+            return Ok(running.clone());
+        }
+        let limit = if lookups.resolved.contains(name) { self.limit.saturating_mul(2) } else { self.limit };
+        if lookups.running.len() >= limit {
+            return Err(io::Error::other(format!(
+                "{limit} other DNS lookups have not finished: check the name servers, or raise the limit on open files"
+            )));
+        }
+
+        let (sender, receiver) = watch::channel(None);
+        let (resolver, own_name) = (self.clone(), name.to_owned());
+        std::thread::Builder::new().name("lictor-lookup".to_owned()).spawn(move || {
+            let found = (resolver.system)(&own_name);
+            resolver.finish(own_name, found.is_ok());
+            sender.send_replace(Some(found));
+        })?;
+        lookups.running.insert(name.to_owned(), receiver.clone());
+        Ok(receiver)
     }
+
+    fn finish(&self, name: String, has_resolved: bool) {
+        let mut lookups = self.lookups();
+        lookups.running.remove(&name);
+        lookups.resolved.remove(&name);
+        if has_resolved {
+            if lookups.resolved.len() >= MAX_RESOLVED {
+                lookups.resolved.clear();
+            }
+            lookups.resolved.insert(name);
+        }
+    }
+
+    fn lookups(&self) -> MutexGuard<'_, Lookups> {
+        self.lookups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Asks the system for the addresses of a name. Blocks until the system answers or gives up.
+fn system_lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
+    let mut found = Vec::new();
+    for mut endpoint in (name, 0).to_socket_addrs()? {
+        if let IpAddr::V4(ip) = endpoint.ip().to_canonical() {
+            endpoint.set_ip(ip.into());
+        }
+        if !found.contains(&endpoint) {
+            found.push(endpoint);
+        }
+    }
+    Ok(found)
 }
 
 #[cfg(test)]
@@ -183,13 +233,37 @@ mod tests {
         assert_eq!(error.to_string(), "unknown network interface \"no-such\"");
     }
 
+    /// Returns a resolver whose lookups of names below `silent.test` never end.
+    fn with_silent_name_server(limit: usize) -> Resolver {
+        let system = |name: &str| {
+            while name.ends_with(".silent.test") {
+                std::thread::park();
+            }
+            Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))])
+        };
+        Resolver { limit, system, ..Resolver::new() }
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn lookup_without_thread_times_out() {
-        let resolver = Resolver::new();
-        let _all = resolver.threads.acquire_many(MAX_CONCURRENT as u32).await.unwrap();
-        let error = resolver.addresses("localhost").await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        let _none = resolver.waiting.acquire_many(MAX_PENDING as u32).await.unwrap();
-        assert!(resolver.addresses("localhost").await.unwrap_err().to_string().contains("too many"));
+    async fn callers_share_a_lookup_and_time_out() {
+        let resolver = with_silent_name_server(1);
+        for _ in 0..3 {
+            assert_eq!(resolver.addresses("db.silent.test").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        }
+        assert_eq!(resolver.lookups().running.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn silent_names_do_not_affect_others() {
+        let resolver = with_silent_name_server(20);
+        for number in 0..19 {
+            resolver.join_or_start(&format!("db{number}.silent.test")).unwrap();
+        }
+        resolver.addresses("near.test").await.unwrap();
+
+        resolver.join_or_start("last.silent.test").unwrap();
+        let error = resolver.addresses("excess.silent.test").await.unwrap_err();
+        assert!(error.to_string().contains("20 other DNS lookups"), "{error}");
+        resolver.addresses("near.test").await.expect("a name that has resolved is served beyond the limit");
     }
 }

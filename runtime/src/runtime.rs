@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::auto_encrypt;
 use crate::clock::{self, Clock};
 use crate::data_dir::DataDir;
-use crate::descriptors::Share;
+use crate::descriptors::{Share, concurrent_checks};
 use crate::disk::{DiskLink, DiskThreads, Quota};
 use crate::driver::{Driver, stop};
 use crate::error::StartError;
@@ -151,6 +151,7 @@ impl Runtime {
 
         let clock = Clock::start();
         config.local.time_of_day = clock::time_of_day();
+        config.local.probes = config.local.probes.min(concurrent_checks());
         config.gossip.encryption.entropy = random_bytes();
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
         let agent = Agent::start_within(config, networks, seed, recovered, clock.now());

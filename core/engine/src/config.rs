@@ -253,7 +253,7 @@ pub struct Local {
     /// The instant on the agent's monotonic clock that corresponds to [`time_of_day`](Self::time_of_day). The agent
     /// sets this field.
     pub time_of_day_at: Instant,
-    /// The maximum number of checks that run concurrently.
+    /// The maximum number of checks that run concurrently. A driver lowers it to fit its limit on open files.
     pub probes: usize,
     /// The maximum number of registered services.
     pub services: usize,
@@ -276,7 +276,7 @@ impl Default for Local {
             wan_address: None,
             time_of_day: None,
             time_of_day_at: Instant::ZERO,
-            probes: 128,
+            probes: 65_536,
             services: 65_536,
             checks: 65_536,
         }

@@ -119,7 +119,6 @@ mod tests {
             ("blocking queries on one agent", count(limits.blocked_queries)),
             ("writes that a leader has not committed yet", size(limits.uncommitted_bytes)),
             ("services and checks registered with one agent", format!("{} each", count(local.services))),
-            ("checks that one agent runs at the same time", local.probes.to_string()),
             ("TTL of a session", format!("from {} s", limits.session_ttl_min.as_secs())),
             ("time that a request waits for a leader", format!("{} s", limits.leader_wait.as_secs())),
             ("pause while a client sends a body", format!("{} s", http.body_stall.as_secs())),

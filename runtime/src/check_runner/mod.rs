@@ -30,9 +30,6 @@ use docker::Docker;
 pub(crate) use http::Client as HttpClient;
 use http::{Client, Request};
 
-/// The maximum number of concurrent checks. The engine's own limits are much lower.
-const MAX_CONCURRENT_CHECKS: usize = 4096;
-
 /// The maximum timeout for a check.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -62,15 +59,6 @@ impl CheckRunner {
     /// Starts a check. The result is sent to the agent as `Input::CheckDone`.
     pub(crate) fn start(&mut self, check: CheckRun) {
         let (id, tools) = (check.id, self.tools.clone());
-        if self.running.len() >= MAX_CONCURRENT_CHECKS {
-            tracing::warn!(
-                "skipped a health check: the limit of {MAX_CONCURRENT_CHECKS} concurrent checks has been reached"
-            );
-            let reason = format!(
-                "the check was not run: the limit of {MAX_CONCURRENT_CHECKS} concurrent checks has been reached"
-            );
-            return self.tools.tasks.send(Input::CheckDone { id, finding: CheckResult::Failed { reason } });
-        }
         let handle = self.tools.tasks.spawn(async move {
             let finding = tools.ask(check).await;
             tools.tasks.send(Input::CheckDone { id, finding });

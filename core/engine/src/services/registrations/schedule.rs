@@ -4,15 +4,22 @@
 //! together. A restored check runs immediately.
 //!
 //! Each later run starts one interval after the previous run ended, so runs of a check never overlap. The number of
-//! concurrent runs is limited. Other checks wait for a free slot, in the order in which they became due.
+//! concurrent runs is limited. Other checks wait for a free slot, in the order in which they became due. Some slots are
+//! reserved for checks whose last run was quick, so that hanging targets cannot delay them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::CheckRunId;
 use crate::time::{Deadlines, Duration, Instant};
 
 /// The grace period after a run's timeout. The driver must stop the run and report the result within this period.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
+
+/// The duration below which a run counts as quick.
+const QUICK_RUN: Duration = Duration::from_secs(1);
+
+/// One in this many slots is reserved for quick checks.
+const RESERVED_ONE_IN: usize = 8;
 
 /// A scheduled event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,8 +42,14 @@ pub(super) enum Due {
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     deadlines: Deadlines<Due>,
-    /// The checks that are waiting for a free slot, ordered by the time at which they became due.
-    ready: Deadlines<String>,
+    /// The quick checks that are waiting for a free slot, ordered by the time at which they became due.
+    ready_quick: Deadlines<String>,
+    /// The other checks that are waiting for a free slot, in the same order.
+    ready_slow: Deadlines<String>,
+    /// The IDs of the checks whose last run was quick.
+    quick: BTreeSet<String>,
+    /// The runs in progress that may not use a reserved slot.
+    slow_runs: BTreeSet<CheckRunId>,
     /// The check ID of each run in progress.
     running: BTreeMap<CheckRunId, String>,
     /// The runs in progress, keyed by check ID. This map is the inverse of `running`.
@@ -67,7 +80,17 @@ impl Schedule {
 
     /// Queues a check to run as soon as a slot is free.
     pub(super) fn ready(&mut self, check: String, now: Instant) {
-        self.ready.set(check, now);
+        let queue = if self.quick.contains(&check) { &mut self.ready_quick } else { &mut self.ready_slow };
+        queue.set(check, now);
+    }
+
+    /// Records how long a check's latest run took.
+    pub(super) fn note_duration(&mut self, check: &str, duration: Duration) {
+        if duration >= QUICK_RUN {
+            self.quick.remove(check);
+        } else if !self.quick.contains(check) {
+            self.quick.insert(check.to_owned());
+        }
     }
 
     /// Starts a run of the next queued check, if fewer than `limit` runs are in progress.
@@ -75,8 +98,15 @@ impl Schedule {
         if self.running.len() >= limit {
             return None;
         }
-        let check = self.ready.pop_due(now)?;
+        let has_slow_slot = self.slow_runs.len() < limit - limit / RESERVED_ONE_IN;
+        let next_slow = self.ready_slow.next().filter(|_| has_slow_slot);
+        let is_slow = next_slow.is_some_and(|slow| self.ready_quick.next().is_none_or(|quick| slow < quick));
+        let check = if is_slow { self.ready_slow.pop_due(now)? } else { self.ready_quick.pop_due(now)? };
+
         self.last_run = self.last_run.next();
+        if is_slow {
+            self.slow_runs.insert(self.last_run);
+        }
         self.running.insert(self.last_run, check.clone());
         self.run_of_check.insert(check.clone(), self.last_run);
         Some((self.last_run, check))
@@ -92,6 +122,7 @@ impl Schedule {
     pub(super) fn finish(&mut self, run: CheckRunId) -> Option<String> {
         let check = self.running.remove(&run)?;
         self.run_of_check.remove(&check);
+        self.slow_runs.remove(&run);
         self.deadlines.clear(&Due::RunTimeout(run));
         Some(check)
     }
@@ -101,7 +132,9 @@ impl Schedule {
         for due in [Due::Expiry(check.to_owned()), Due::Run(check.to_owned()), Due::Output(check.to_owned())] {
             self.deadlines.clear(&due);
         }
-        self.ready.clear(&check.to_owned());
+        self.ready_quick.clear(&check.to_owned());
+        self.ready_slow.clear(&check.to_owned());
+        self.quick.remove(check);
         let run = *self.run_of_check.get(check)?;
         self.finish(run);
         Some(run)

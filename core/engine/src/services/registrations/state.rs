@@ -54,6 +54,13 @@ impl Registrations {
         let Some(id) = self.schedule.finish(run) else { return };
         let Some(check) = self.registry.check_mut(&id) else { return };
         let StatusSource::Run(plan) = &check.source else { return };
+        // A run that has timed out is never quick, however short its timeout.
+        let took = match check.evidence.run_started {
+            Some(started) if result != CheckResult::TimedOut => now.since(started),
+            _ => Duration::MAX,
+        };
+        self.schedule.note_duration(&id, took);
+
         let (status, output) = check_status::of(&plan.kind, plan.timeout, check.output_bytes, result);
         check.evidence.record(status, check.evidence.run_started);
         let (counts, interval) = (check.repeats.count(status), plan.interval);

@@ -131,6 +131,24 @@ fn concurrent_check_runs_are_limited() {
 }
 
 #[test]
+fn hanging_checks_leave_slots_for_a_quick_one() {
+    let mut bench = with_options(|options| options.probes = 8);
+    bench.register_check(&CheckDefinition { tcp: "quick:1".into(), ..tcp("quick", 1) }).unwrap();
+    let answer_quick = |bench: &mut Bench| {
+        bench.wait(seconds(1));
+        let run = bench.check_runs.iter().position(|run| format!("{:?}", run.question).contains("quick"));
+        let run = bench.check_runs.remove(run.expect("the quick check runs on time"));
+        bench.finish_run(run.id, CheckResult::Connected);
+    };
+    answer_quick(&mut bench);
+    for n in 0..40 {
+        bench.register_check(&CheckDefinition { timeout: seconds(10), ..tcp(&format!("c{n}"), 1) }).unwrap();
+    }
+    (0..120).for_each(|_| answer_quick(&mut bench));
+    assert!(bench.check_ids().iter().all(|id| !bench.status(id).1.is_empty()), "every check gets its turn");
+}
+
+#[test]
 fn unanswered_check_run_times_out() {
     let mut bench = Bench::new();
     bench.register_check(&CheckDefinition { timeout: seconds(2), status: "passing".into(), ..tcp("c", 10) }).unwrap();
