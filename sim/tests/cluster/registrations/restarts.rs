@@ -49,6 +49,7 @@ fn start_again(cluster: &mut Cluster, token: &str) {
     let mut config = client_config();
     config.acl.agent_token = Some(token.into());
     cluster.start(config);
+    cluster.join(ME, 1);
 }
 
 #[test]

@@ -194,13 +194,14 @@ impl Registrations {
             let may_be_hidden = !sees_owner && (self.startup.has_acl || !check.token.is_empty());
             // The next update of a TTL check may be hours away, so its service cannot wait for it.
             let can_wait = !matches!(check.source, StatusSource::Ttl(_));
-            let is_run = matches!(check.source, StatusSource::Run(_));
+            // A configuration file can give a periodic check a better initial status.
+            let is_optimistic = matches!(check.source, StatusSource::Run(_)) && check.entry.status != CRITICAL;
 
             let result = self.startup.held.get_mut(&id).and_then(|hold| hold.result.take());
             let has_succeeded = result.as_ref().is_some_and(|result| result.status != CRITICAL);
             match row {
                 _ if has_failed => {
-                    if is_run && result.is_none() {
+                    if is_optimistic && result.is_none() {
                         self.set_state(now, &id, CRITICAL, String::new());
                     }
                     self.start_as_new(now, &id, result);
@@ -230,6 +231,10 @@ impl Registrations {
                 match result.filter(|_| row.status != CRITICAL) {
                     Some(RunResult { counted: Some(status), output, .. }) => self.adopt_status(now, id, status, output),
                     _ => self.adopt_status(now, id, &row.status, row.output.clone()),
+                }
+                // The output of the next result is written immediately, because the inherited one may be old.
+                if let Some(check) = self.registry.check_mut(id) {
+                    check.awaits_first_result = true;
                 }
             }
             StatusSource::Ttl(_) => {

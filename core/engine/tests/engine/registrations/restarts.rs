@@ -188,6 +188,8 @@ fn failed_node_inherits_nothing() {
     compare(&mut bench);
     assert_eq!(in_catalog(&bench, "a"), "critical");
     assert!(!bench.local.is_syncing_after_start());
+    finish(&mut bench, "a", FAIL);
+    bench.assert_agreement();
 }
 
 #[test]
