@@ -131,6 +131,24 @@ fn concurrent_check_runs_are_limited() {
 }
 
 #[test]
+fn hanging_checks_leave_slots_for_a_quick_one() {
+    let mut bench = with_options(|options| options.probes = 8);
+    bench.register_check(&CheckDefinition { tcp: "quick:1".into(), ..tcp("quick", 1) }).unwrap();
+    let answer_quick = |bench: &mut Bench| {
+        bench.wait(seconds(1));
+        let run = bench.check_runs.iter().position(|run| format!("{:?}", run.question).contains("quick"));
+        let run = bench.check_runs.remove(run.expect("the quick check runs on time"));
+        bench.finish_run(run.id, CheckResult::Connected);
+    };
+    answer_quick(&mut bench);
+    for n in 0..40 {
+        bench.register_check(&CheckDefinition { timeout: seconds(10), ..tcp(&format!("c{n}"), 1) }).unwrap();
+    }
+    (0..120).for_each(|_| answer_quick(&mut bench));
+    assert!(bench.check_ids().iter().all(|id| !bench.status(id).1.is_empty()), "every check gets its turn");
+}
+
+#[test]
 fn unanswered_check_run_times_out() {
     let mut bench = Bench::new();
     bench.register_check(&CheckDefinition { timeout: seconds(2), status: "passing".into(), ..tcp("c", 10) }).unwrap();
@@ -354,7 +372,7 @@ fn registrations_survive_a_restart() {
     assert_eq!(bench.status("service:web"), is("passing", "fine"));
     assert_eq!(bench.status("told"), is("warning", "hm"));
     assert_eq!(bench.status("untold").0, "critical");
-    assert_eq!(bench.status("probed").0, "critical", "a probed check is critical until it passes");
+    assert_eq!(bench.status("probed").0, "passing", "a probed check keeps the status in the catalog");
     bench.assert_agreement();
     bench.wait(seconds(10));
     assert_eq!(bench.check_runs.len(), 1);
@@ -372,7 +390,8 @@ fn expired_status_is_not_restored() {
     assert_eq!(bench.files.len(), 2, "one file for the check and one for its status");
     bench.config.local.time_of_day = Some(seconds(1_000_010));
     bench.restart();
-    assert_eq!(bench.status("a"), is("critical", ""), "a restart does not extend the TTL");
+    let expired = is("critical", "TTL expired (last output before timeout follows): fine");
+    assert_eq!(bench.status("a"), expired, "a restart does not extend the TTL");
     bench.call(|local, _| local.deregister_check("a")).unwrap();
     assert_eq!(bench.files.len(), 0);
     // A status that expired while the agent was running is not restored either. This holds even if the agent does not
@@ -382,7 +401,7 @@ fn expired_status_is_not_restored() {
     bench.update_check("a", "passing", "fine").unwrap();
     bench.wait(seconds(10));
     bench.restart();
-    assert_eq!(bench.status("a"), is("critical", ""));
+    assert_eq!(bench.status("a"), expired);
 }
 
 #[test]
