@@ -14,6 +14,9 @@ use crate::plan::Plan;
 /// The time in which the cluster recovers from the earlier faults, and its agents become bystanders.
 const RECOVERY_MS: u64 = 7_000;
 
+/// The reconnect interval of gossip in production.
+const RECONNECT_MS: u64 = 30_000;
+
 /// Extends the fault phase with a long fault of one machine, and makes the network reliable.
 pub(crate) fn append(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     let at_ms = plan.fault_ms + RECOVERY_MS;
@@ -36,7 +39,8 @@ pub(crate) fn append(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
         }
         _ => {
             // The partition outlasts gossip's suspicion, and the server leads before gossip reconnects.
-            let ms = rng.between(8_000, 20_000);
+            let ms = rng.between(12_000, 25_000);
+            plan.pool.iter_mut().for_each(|pool| pool.reconnect_ms = RECONNECT_MS);
             plan.faults.push(ScheduledFault::new(at_ms, Partition { cut: Cut::Alone(server), ms }));
             plan.faults.push(ScheduledFault::new(at_ms + ms, Handover { target: server, ms: frame.election_ms * 3 }));
             ms + frame.election_ms * 3 + 1_000

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
 use lictor_core::api::health::PASSING;
 use lictor_core::check_run::CheckKind;
+use lictor_core::config::Config;
 use lictor_core::id::CheckRunId;
 use lictor_core::io::{CheckResult, CheckRun, Input};
 use lictor_core::time::Duration;
@@ -66,6 +67,11 @@ impl Traffic for HealthyServices {
 impl Workload for HealthyServices {
     fn name(&self) -> &'static str {
         KEY
+    }
+
+    /// Shortens the time for which members gossip to a failed one, so that a partition of affordable length outlasts it.
+    fn configure(&self, _host: usize, config: &mut Config) {
+        config.gossip.options.gossip_to_dead = Duration::from_secs(3);
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {

@@ -14,7 +14,7 @@ mod status;
 
 use std::collections::BTreeMap;
 
-use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID};
+use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERF_FAILED};
 use lictor_core::api::{Call, Consistency, ReadOptions, Request, agent, kv};
 use lictor_core::gossip::Status;
 use lictor_core::id::{CallId, Index, Term};
@@ -133,21 +133,25 @@ impl Bystanders {
         let (before, after) = (model.at(index.prev()), model.at(index));
         let node = &world.hosts[host].config.name;
         let is_recent = |at: Instant| world.now().since(at) < AFTERMATH;
-        let is_changed_by_client = self.written.get(&node.to_lowercase()).copied().is_some_and(is_recent)
-            || matches!(model.step(index).command, Some(Command::Txn(_)))
-            || model.restores().last().is_some_and(|restore| is_recent(world.record.committed_at(*restore)));
+        let command = &model.step(index).command;
+        let is_verdict = matches!(command, Some(Command::Register(registration))
+            if registration.checks.iter().any(|check| check.output == SERF_FAILED));
+        let may_be_by_client = !is_verdict
+            && (self.written.get(&node.to_lowercase()).copied().is_some_and(is_recent)
+                || matches!(command, Some(Command::Txn(_)))
+                || model.restores().last().is_some_and(|restore| is_recent(world.record.committed_at(*restore))));
         let rules = match world.is_calm_since(world.now()) {
             true => ["bystander/node-stays", "bystander/service-stays"],
             false => ["bystander/node-stays-during-faults", "bystander/service-stays-during-faults"],
         };
         for (rule, check) in rules.into_iter().zip([SERF_CHECK_ID, CHECK]) {
-            if !is_passing(before, node, check) || exempts(rule, is_changed_by_client) {
+            // A client may remove the service at its agent.
+            let stays = is_passing(after, node, check) || check == CHECK && after.check(node, check).is_none();
+            if !is_passing(before, node, check) || exempts(rule, !stays && may_be_by_client) {
                 continue;
             }
-            // A client may remove the service at its agent.
-            let is_removed = check == CHECK && after.check(node, check).is_none();
             require!(
-                is_passing(after, node, check) || is_removed,
+                stays,
                 rule,
                 [Host(host), Entry(index)],
                 "entry {index} fails or removes the check {check} of {}, which is healthy and has been connected to the \
