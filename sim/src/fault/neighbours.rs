@@ -39,7 +39,7 @@ pub(crate) fn append(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
         }
         _ => {
             // The partition outlasts gossip's suspicion, and the server leads before gossip reconnects.
-            let ms = rng.between(12_000, 25_000);
+            let ms = rng.between(25_000, 33_000);
             plan.pool.iter_mut().for_each(|pool| pool.reconnect_ms = RECONNECT_MS);
             plan.faults.push(ScheduledFault::new(at_ms, Partition { cut: Cut::Alone(server), ms }));
             plan.faults.push(ScheduledFault::new(at_ms + ms, Handover { target: server, ms: frame.election_ms * 3 }));

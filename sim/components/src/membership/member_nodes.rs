@@ -4,14 +4,18 @@ use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration,
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED};
 use lictor_core::api::{Error, Request, agent};
 use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
 
 use super::leader_timers::{config, must, set_space, start, writes_after, writes_within};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, millis};
 use crate::harness::peers::{self, US, ip, peer, secs};
 use crate::harness::pool::START;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const RULE: &str = "leader/member-nodes";
+
+/// The time for which a leader pings a silent member before it acts on gossip's verdict.
+pub(super) const CONFIRMATION: Duration = Duration::from_millis(750);
 
 /// Returns the registration of a node with the ID and the address of the agent `number`.
 pub(super) fn registration(name: &str, number: usize) -> Registration {
@@ -48,6 +52,9 @@ pub(super) fn registrations(rng: &mut Rng) -> CheckOutcome {
     let (is_live, has_same_id) = (*rng.pick(&[Some(true), Some(false), None]), rng.one_in(2));
     if is_live != Some(true) {
         cluster.gossip(10, false, &[if is_live.is_some() { peers::dead("n10", 1) } else { peers::left("n10", 1) }]);
+    }
+    if is_live == Some(false) {
+        cluster.run(CONFIRMATION);
     }
     check_status(&cluster, "n10", is_live)?;
     let removal = Deregistration { node: "n10".to_owned(), ..Deregistration::default() };
@@ -109,12 +116,16 @@ pub(super) fn namesakes(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = start(&config(), rng);
     cluster.gossip(10, false, &[peers::alive(peers::client(10).identity(), 1)]);
     cluster.gossip(10, false, &[peers::dead("n10", 1)]);
+    cluster.run(CONFIRMATION);
     let mut successor = peers::client(*rng.pick(&[10, 11])).identity();
     "N10".clone_into(&mut successor.name);
     cluster.gossip(11, false, &[peers::alive(successor, 2)]);
     check_status(&cluster, "N10", Some(true))?;
     writes_within(&mut cluster, "a live member's node", secs(60), 0)?;
     cluster.gossip(11, false, &[peers::dead("N10", 2)]);
+    cluster.run(CONFIRMATION.saturating_sub(millis(1)));
+    check_status(&cluster, "N10", Some(true))?;
+    cluster.run(millis(1));
     check_status(&cluster, "N10", Some(false))?;
     cluster.try_call(US, agent::Request::ForceLeave { node: "n10".to_owned(), prune: rng.one_in(2) });
     check_status(&cluster, "N10", None)

@@ -10,6 +10,7 @@ use lictor_core::io::{Notice, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 
+use super::member_nodes::CONFIRMATION;
 use crate::harness::cluster::{Cluster, millis};
 use crate::harness::peers::{self, US, ip, peer, secs};
 use crate::harness::{CheckOutcome, RngExt as _};
@@ -51,6 +52,7 @@ pub(super) fn members(rng: &mut Rng) -> CheckOutcome {
         match (rng.below(6), model.get_mut(&name)) {
             (0 | 1, Some((_, status))) => {
                 cluster.gossip(number, false, &[peers::dead(&name, incarnation)]);
+                cluster.run(CONFIRMATION);
                 CRITICAL.clone_into(status);
             }
             (2, _) => {

@@ -66,7 +66,7 @@ pub(super) fn answers(rng: &mut Rng) -> CheckOutcome {
         (REMOTE, Call::new(key()), !has_acl),
         (SERVER, to("dc1", key()), true),
         (SERVER, to("dc2", key()), false),
-        (SERVER, to("dc9", key()), true),
+        (SERVER, to("dc9", key()), false),
         (SERVER, with("", key()), true),
         (SERVER, with("unknown", key()), true),
         (SERVER, Call::new(blocking(key(), Index(index.0 - 1), None)), true),
