@@ -20,10 +20,12 @@ impl State {
     pub(super) fn register(&mut self, registration: &Registration, keeps_node: bool) -> Result<(), Error> {
         let mut next = self.clone();
         next.catalog_writer().register(registration, keeps_node)?;
-        // A session that has outlived its node under an old protocol ends only if one of its checks fails.
+        // A session that has outlived its node under an old protocol ends only if one of its checks fails, or if a
+        // later node with that name is renamed.
         next.end_invalid_sessions(|next, session| {
             let mut checks = session.checks.iter().filter_map(|id| next.check(&session.node, id));
-            self.supports(session).is_ok() || checks.any(|check| check.status == "critical")
+            let is_renamed = self.node(&session.node).is_some() && next.node(&session.node).is_none();
+            self.supports(session).is_ok() || is_renamed || checks.any(|check| check.status == "critical")
         });
         *self = next;
         Ok(())
