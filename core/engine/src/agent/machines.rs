@@ -86,7 +86,7 @@ impl Agent {
         self.services.registrations.close_batch(now);
         self.services.poll_registrations(&mut self.cx);
         self.poll_tokens();
-        self.membership.show_syncing(&mut self.cx, self.services.registrations.is_syncing_after_start());
+        self.membership.show_syncing(&mut self.cx, self.services.registrations.advertises_syncing());
         if let Some(call) = self.leadership.poll_replication(&mut self.cx, &self.store) {
             // A request from an earlier term may still be pending.
             self.cx.act(Action::Cancel(InternalCall::TokenList));

@@ -261,7 +261,7 @@ impl Agent {
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.calls.replica_lag.restore(&mut agent.cx, &recovered.files);
         agent.membership.allow_networks(networks);
-        agent.membership.show_syncing(&mut agent.cx, agent.services.registrations.is_syncing_after_start());
+        agent.membership.show_syncing(&mut agent.cx, agent.services.registrations.advertises_syncing());
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
         if recovered.files.contains_key(bootstrap::FILE) {
             agent.restore_bootstrap_file(initial);

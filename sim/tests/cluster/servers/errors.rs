@@ -90,10 +90,10 @@ fn dns_cache_fails_while_its_token_cannot_be_resolved() {
 #[test]
 fn overloaded_link_is_not_reported_as_a_missing_leader() {
     let mut cluster = with_client(1);
-    cluster.put("big", &"x".repeat(200 << 10)).unwrap();
+    cluster.put("big", &"x".repeat(10 << 10)).unwrap();
     cluster.run(SECOND);
-    cluster.limit_bandwidth(ME, Some(200_000));
-    let calls: Vec<_> = (0..40).map(|_| cluster.call(ME, get("big", Consistency::Default))).collect();
+    cluster.limit_bandwidth(ME, Some(100_000));
+    let calls: Vec<_> = (0..100).map(|_| cluster.call(ME, get("big", Consistency::Default))).collect();
     cluster.run(SECOND * 90);
 
     let errors: Vec<_> = calls.into_iter().filter_map(|call| cluster.take_reply(call).unwrap().1.err()).collect();

@@ -95,7 +95,7 @@ impl Registrations {
             self.notify(RegistrationEvent::ServersUnreachable { error });
         }
         // A failed node stays out of discovery until this sync succeeds, so skip the usual backoff.
-        if self.is_syncing_after_start() {
+        if self.advertises_syncing() {
             self.sync.handle_new_leader(now, &mut self.rng);
         }
     }

@@ -131,6 +131,11 @@ impl Registrations {
     /// Returns whether the catalog may still have the status that a check had before the agent started.
     #[must_use]
     pub fn is_syncing_after_start(&self) -> bool {
+        self.advertises_syncing() || self.startup.holds_any()
+    }
+
+    /// Returns whether the agent advertises [`SYNCING_TAG`]. An agent that the servers have refused no longer does.
+    pub(crate) fn advertises_syncing(&self) -> bool {
         !self.startup.unsynced.is_empty()
     }
 
