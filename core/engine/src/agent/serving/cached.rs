@@ -4,13 +4,15 @@ use super::authorization::caller_token;
 use crate::agent::Agent;
 use crate::agent::cache::{Lookup, Outcome};
 use crate::agent::calls::Stage;
+use crate::agent::calls::links::IDLE_INTERVAL;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Request};
 use crate::config::DownPolicy;
 use crate::id::Ticket;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
-use crate::state::view::queries;
+use crate::state::view::{queries, staleness_limit};
+use crate::time::Instant;
 
 impl Agent {
     /// Returns the permissions for a cached read, or `None` if a server must resolve the token first.
@@ -74,6 +76,21 @@ impl Agent {
             }
             outcome => self.settle_cached(ticket, outcome),
         }
+    }
+
+    /// Returns when this agent last had contact with current data of a datacenter. Returns `None` while the contact
+    /// lasts, as far as the probes of its pending calls can tell.
+    pub(super) fn contact_lost_at(&self, datacenter: Option<&str>) -> Option<Instant> {
+        let (now, config) = (self.cx.now, &self.cx.config);
+        let router = match datacenter.filter(|name| *name != config.datacenter) {
+            _ if !config.server => &self.membership.router,
+            Some(remote) => self.membership.remote_router(remote)?,
+            None => {
+                let staleness = self.raft.staleness(now);
+                return (staleness > staleness_limit(config)).then(|| now - staleness);
+            }
+        };
+        Some(router.current_at()).filter(|at| now.since(*at) > IDLE_INTERVAL + self.timeout_of_routed() * 2)
     }
 
     /// Carries out the read cache's decision for a call. Returns `true` if the call must bypass the cache. The caller

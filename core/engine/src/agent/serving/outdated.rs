@@ -4,7 +4,6 @@
 //! is current, the agent stays, and stale reads continue to work.
 
 use crate::agent::Agent;
-use crate::agent::calls::links::IDLE_INTERVAL;
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::membership::router::Freshness;
 use crate::api::{Kind, Reply, Request, Response, Source};
@@ -99,21 +98,6 @@ impl Agent {
         if let Some(router) = self.membership.router_of(&self.cx.config, server) {
             router.note_stale_since(server, stale_since);
         }
-    }
-
-    /// Returns when this agent last had contact with current data of a datacenter. Returns `None` while the contact
-    /// lasts, as far as the probes of its pending calls can tell.
-    pub(in crate::agent) fn contact_lost_at(&self, datacenter: Option<&str>) -> Option<Instant> {
-        let (now, config) = (self.cx.now, &self.cx.config);
-        let router = match datacenter.filter(|name| *name != config.datacenter) {
-            _ if !config.server => &self.membership.router,
-            Some(remote) => self.membership.remote_router(remote)?,
-            None => {
-                let staleness = self.raft.staleness(now);
-                return (staleness > staleness_limit(config)).then(|| now - staleness);
-            }
-        };
-        Some(router.current_at()).filter(|at| now.since(*at) > IDLE_INTERVAL + self.timeout_of_routed() * 2)
     }
 
     fn dependent_calls(&self, server: PeerId) -> impl Iterator<Item = Ticket> {
