@@ -300,8 +300,10 @@ impl Registrations {
         self.has_hidden_check(service) && !self.registry.checks_of(service).any(is_ready)
     }
 
+    /// Returns whether a service or its node has a check that may be missing from the catalog.
     fn has_hidden_check(&self, service: &str) -> bool {
         let is_hidden = |id: &String| self.startup.held.get(id).is_some_and(|hold| hold.row == Row::Hidden);
-        self.startup.holds_any() && !service.is_empty() && self.registry.checks_of(service).any(is_hidden)
+        let checks = || self.registry.checks_of(service).chain(self.registry.checks_of(""));
+        self.startup.holds_any() && !service.is_empty() && checks().any(is_hidden)
     }
 }

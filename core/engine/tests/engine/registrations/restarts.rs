@@ -179,6 +179,21 @@ fn new_service_does_not_look_healthy_before_all_its_checks_have_run() {
 }
 
 #[test]
+fn new_service_does_not_look_healthy_before_its_nodes_checks_have_run() {
+    let mut bench = Bench::new();
+    let definitions = &mut bench.config.local.definitions;
+    definitions.services.push(checked("web", vec![probe("port")]));
+    definitions.checks.push(CheckDefinition { name: "disk".into(), token: "narrow".into(), ..probe("disk") });
+    bench.deregister_foreign("", "");
+    restart(&mut bench);
+    compare(&mut bench);
+    finish(&mut bench, "port", PASS);
+    assert_eq!(bench.catalog_services().len(), 0);
+    finish(&mut bench, "disk", FAIL);
+    bench.assert_agreement();
+}
+
+#[test]
 fn failed_node_inherits_nothing() {
     let mut bench = passing(vec![probe("a")]);
     let serf = Check { id: "serfHealth".into(), status: "critical".into(), ..Check::default() };
