@@ -138,13 +138,22 @@ struct CachedResponse {
     confirmed: Option<Instant>,
     /// When the agent lost contact with current data, as of the last lookup or reply.
     contact_lost_at: Option<Instant>,
+    /// The arrival time of the response.
+    received: Instant,
+    /// The staleness of the server that sent the response, or zero if that server was current.
+    staleness: Duration,
     /// Whether refreshing was stopped because the entry was unused.
     was_idle: bool,
 }
 
 impl CachedResponse {
     fn age(&self, now: Instant) -> Duration {
-        now.since(self.current_at(now))
+        let age = now.since(self.current_at(now));
+        // A stale server's data may predate this agent's start, which no instant can express.
+        if age.is_zero() && self.confirmed.is_none() || self.staleness.is_zero() {
+            return age;
+        }
+        age.max(self.staleness + now.since(self.received))
     }
 
     /// Returns the last time at which the response is known to have been current. A pending blocking query proves that
@@ -379,9 +388,18 @@ impl ReadCache {
         }
         let (confirmed, next) = match entry.refresh {
             Refresh::Watch => (None, entry.asked + WATCH_PAUSE),
-            Refresh::Poll => (Some(cx.now - staleness), cx.now + poll_period(&cx.config.acl)),
+            Refresh::Poll => (Some(cx.now), cx.now + poll_period(&cx.config.acl)),
         };
-        entry.copy = Some(CachedResponse { response, index, bytes, confirmed, contact_lost_at: None, was_idle: false });
+        entry.copy = Some(CachedResponse {
+            response,
+            index,
+            bytes,
+            confirmed,
+            contact_lost_at: None,
+            received: cx.now,
+            staleness,
+            was_idle: false,
+        });
         (entry.is_fetching, entry.is_failing) = (false, false);
         (self.bytes, self.copies) = (self.bytes + bytes, self.copies + 1);
         self.due.set(id, next);
