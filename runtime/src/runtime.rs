@@ -140,7 +140,10 @@ impl Runtime {
                     return Err(StartError::OtherNodeId { path, found, wanted: config.id });
                 }
                 let (recovered, files, id) = directory.restore(quota, &config)?;
-                config.id = id;
+                if id != config.id {
+                    config.id = id;
+                    config.settings.node_id = id.0.to_string();
+                }
                 let refuse = |why| StartError::Refused { path: path.clone().unwrap_or_default(), why };
                 recovered.check_config(&config).map_err(refuse)?;
                 let (link, disk) = DiskThreads::start(files, events.clone(), Some(shared_driver.clone()))
