@@ -10,6 +10,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use lictor_api::audit::{Accessors, Entry};
 use lictor_api::{Api, Options, Peer, Question, Translation};
+use lictor_core::api::acl::Token;
 use lictor_core::api::{Reply, Response};
 use lictor_core::id::CallId;
 
@@ -222,7 +223,12 @@ fn is_management_accessor(world: &World, host: usize, accessor: &Value) -> bool 
     let (acl, local) = (&world.hosts[host].config.acl, Window::local(world, Instant::ZERO));
     let has_it = |state: &State| {
         let token = acl.master_token.as_ref().and_then(|secret| state.acl.token(secret));
-        token.is_some_and(|token| json!(token.accessor()) == *accessor)
+        token.is_some_and(|token| {
+            // An agent of an old protocol receives the token without its details, and derives an accessor.
+            let derived = Token { details: None, ..token.clone() }.accessor();
+            json!(token.accessor()) == *accessor
+                || world.plan.has(super::upgrade::KIND.key) && json!(derived) == *accessor
+        })
     };
     has_it(world.record.model.latest())
         || Window { datacenter: &datacenter_name(0), ..local }.states().iter().any(|state| has_it(state))
