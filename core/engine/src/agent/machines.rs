@@ -192,7 +192,11 @@ impl Agent {
                 }
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
                 InternalCall::Token(question) => self.handle_token_reply(question, &reply),
-                InternalCall::NewToken(ticket) => self.handle_inquiry(ticket, reply),
+                InternalCall::NewToken(ticket) => {
+                    if self.handle_inquiry(ticket, reply) {
+                        self.restart(ticket);
+                    }
+                }
                 InternalCall::TokenList => self.leadership.handle_replication(self.cx.now, &self.store, reply),
                 InternalCall::AclIndex => self.handle_primary_index(&reply),
                 InternalCall::Keys { operation, datacenter } => {

@@ -6,6 +6,7 @@ use super::new_tokens::Inquiry;
 use super::resolution::{Relay, is_about_one_token};
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
+use crate::agent::calls::resend::Attempt;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::tracked::Tracked;
 use crate::agent::calls::{Caller, OpenCall, Stage, check_copies};
@@ -475,6 +476,25 @@ impl Agent {
             return self.view.answer(self.cx.now, call);
         }
         config.limits.check_request(&call.request).err().map(Err)
+    }
+
+    /// Moves the deadline for finding a leader when a query stops blocking, here or on another server. The query has
+    /// not been waiting for a leader meanwhile.
+    pub(super) fn exclude_blocking_time(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let (now, renewed) = (self.cx.now, self.leader_deadline());
+        let deadline = match open.stage {
+            Stage::Blocked | Stage::Queued(_) => renewed,
+            Stage::Forwarded(Attempt { began, .. }) if open.block_until.is_some_and(|until| began < until) => {
+                // A server may refuse at once. Renewing the deadline then would let the query wait forever.
+                let has_blocked = now.since(began) >= self.first_resend(&open.call);
+                if has_blocked { renewed } else { renewed.min(open.leader_deadline + now.since(began)) }
+            }
+            _ => return,
+        };
+        if let Some(open) = self.calls.get_mut(ticket) {
+            open.leader_deadline = deadline;
+        }
     }
 
     /// Returns the deadline for a call that starts waiting for a leader now.

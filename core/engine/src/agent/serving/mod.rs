@@ -9,7 +9,7 @@
 //! | `chunks.rs` | sends and receives large replies |
 //! | `settle.rs` | applies forwarded writes exactly once |
 //! | `retry.rs` | handles the outcome of a forwarded call: an answer, a timeout or a lost server |
-//! | `outdated.rs` | leaves a server that has lost its leader |
+//! | `outdated.rs` | leaves a server that is stale or has lost its leader |
 //! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
 //! | `budget.rs` | charges large reads to a memory budget |
 //! | `cached.rs` | serves cached reads |

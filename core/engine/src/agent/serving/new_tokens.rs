@@ -101,20 +101,21 @@ impl Agent {
         }
     }
 
-    /// Handles the leader's answer about the token of a call.
-    pub(in crate::agent) fn handle_inquiry(&mut self, ticket: Ticket, reply: Reply) {
-        let Some(open) = self.calls.get_mut(ticket) else { return };
+    /// Handles the leader's answer about the token of a call. Returns whether the caller must restart that call.
+    pub(in crate::agent) fn handle_inquiry(&mut self, ticket: Ticket, reply: Reply) -> bool {
+        let Some(open) = self.calls.get_mut(ticket) else { return false };
         let is_missing = self.store.token(caller_token(&self.cx.config, &open.call)).is_none();
         match reply {
             Ok(Response::Tokens(read)) => {
                 open.token_created = Some(read.value.first().map_or(Index(0), |token| token.create_index));
             }
             Err(error) if is_missing && authorize::keeps_tokens(&self.cx.config) => {
-                return self.calls.reply(ticket, Err(error));
+                self.calls.reply(ticket, Err(error));
+                return false;
             }
             // A secondary datacenter that does not store the token resolves it in the primary.
             _ => {}
         }
-        self.restart(ticket);
+        true
     }
 }

@@ -244,25 +244,6 @@ impl Agent {
         self.calls.reply(ticket, Err(error));
     }
 
-    /// Moves the deadline for finding a leader when a query stops blocking, here or on another server. The query has
-    /// not been waiting for a leader meanwhile.
-    pub(super) fn exclude_blocking_time(&mut self, ticket: Ticket) {
-        let Some(open) = self.calls.get(ticket) else { return };
-        let (now, renewed) = (self.cx.now, self.leader_deadline());
-        let deadline = match open.stage {
-            Stage::Blocked | Stage::Queued(_) => renewed,
-            Stage::Forwarded(Attempt { began, .. }) if open.block_until.is_some_and(|until| began < until) => {
-                // A server may refuse at once. Renewing the deadline then would let the query wait forever.
-                let has_blocked = now.since(began) >= self.first_resend(&open.call);
-                if has_blocked { renewed } else { renewed.min(open.leader_deadline + now.since(began)) }
-            }
-            _ => return,
-        };
-        if let Some(open) = self.calls.get_mut(ticket) {
-            open.leader_deadline = deadline;
-        }
-    }
-
     /// Records the leader that a server has reported, if any, and advances the calls that were waiting for it.
     pub(in crate::agent) fn learn_leader(
         &mut self,
