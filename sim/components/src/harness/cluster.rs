@@ -134,6 +134,8 @@ pub(crate) struct Cluster {
     pub(crate) cut_off: Option<usize>,
     /// Whether the test answers for the servers of other datacenters, even for those that have an agent.
     pub(crate) mocks_remote_servers: bool,
+    /// Whether mock peers leave pings unanswered.
+    pub(crate) ignores_pings: bool,
     /// Whether file tasks fail for lack of space.
     pub(crate) is_full: bool,
     /// The state files of the host [`US`]. A restart keeps these files, but not the log.

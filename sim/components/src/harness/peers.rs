@@ -112,6 +112,9 @@ impl Cluster {
             self.packets.push((to, message));
             return None;
         };
+        if self.ignores_pings {
+            return None;
+        }
         let coordinate = Coordinate { height: host_at(to) as f64 / 1_000.0, ..Coordinate::default() };
         let ack = Message::Ack { seq, coordinate: Some(Box::new(coordinate)) };
         Some(received(wan, Received::Datagram { from: to, bytes: pack(wan, &[ack]) }))

@@ -48,6 +48,7 @@ fn check_status(cluster: &Cluster, node: &str, is_live: Option<bool>) -> CheckOu
 /// Registers a node under the name or the ID of a member that is alive, has failed or has left.
 pub(super) fn registrations(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = start(&config(), rng);
+    cluster.ignores_pings = true;
     cluster.gossip(10, false, &[peers::alive(peers::client(10).identity(), 1)]);
     let (is_live, has_same_id) = (*rng.pick(&[Some(true), Some(false), None]), rng.one_in(2));
     if is_live != Some(true) {
@@ -114,6 +115,7 @@ pub(super) fn repairs(rng: &mut Rng) -> CheckOutcome {
 /// Replaces a failed member with one whose name differs only in case. Their shared node must follow the live member.
 pub(super) fn namesakes(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = start(&config(), rng);
+    cluster.ignores_pings = true;
     cluster.gossip(10, false, &[peers::alive(peers::client(10).identity(), 1)]);
     cluster.gossip(10, false, &[peers::dead("n10", 1)]);
     cluster.run(CONFIRMATION);
@@ -122,7 +124,13 @@ pub(super) fn namesakes(rng: &mut Rng) -> CheckOutcome {
     cluster.gossip(11, false, &[peers::alive(successor, 2)]);
     check_status(&cluster, "N10", Some(true))?;
     writes_within(&mut cluster, "a live member's node", secs(60), 0)?;
+
+    // A member that answers the leader's pings keeps its check. The silence counts from the next round of pings.
+    cluster.ignores_pings = false;
     cluster.gossip(11, false, &[peers::dead("N10", 2)]);
+    writes_within(&mut cluster, "a member that answers", CONFIRMATION * 4, 0)?;
+    cluster.ignores_pings = true;
+    cluster.run(millis(150));
     cluster.run(CONFIRMATION.saturating_sub(millis(1)));
     check_status(&cluster, "N10", Some(true))?;
     cluster.run(millis(1));

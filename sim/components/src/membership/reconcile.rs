@@ -43,6 +43,7 @@ fn nodes(cluster: &Cluster) -> BTreeMap<String, (String, String)> {
 /// Makes random membership changes in the gossip pool, and checks after each change that the catalog matches the pool.
 pub(super) fn members(rng: &mut Rng) -> CheckOutcome {
     let mut cluster = elect(&leader(), rng)?;
+    cluster.ignores_pings = true;
     let mut model: BTreeMap<String, (String, String)> = BTreeMap::new();
     for incarnation in 1..16 {
         let number = rng.between(10, 12) as usize;
