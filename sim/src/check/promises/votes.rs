@@ -38,8 +38,9 @@ pub(super) struct Votes {
     requests: BTreeMap<Ballot, Requested>,
     /// The requests of the current step, each with the end of the candidate's log.
     fresh: Vec<(Ballot, Position)>,
-    /// The arrival of the last heartbeat.
-    heard: Instant,
+    /// The first arrival of each round of heartbeats, from the last answered one on. An answer may wait for the disk while
+    /// later heartbeats arrive.
+    heard: BTreeMap<(Term, Round), Instant>,
     /// The term of the last answered heartbeat, and the end of the vote block that the answer has promised.
     block: (Term, Instant),
 }
@@ -54,8 +55,8 @@ impl Votes {
         let (last, is_pre_vote, is_transfer) = match message.kind {
             MessageKind::PreVote { last } => (last, true, false),
             MessageKind::Vote { last, transfer } => (last, false, transfer),
-            MessageKind::Heartbeat { .. } => {
-                self.heard = world.hosts[host].clock.local(world.now());
+            MessageKind::Heartbeat { round, .. } => {
+                self.heard.entry((message.term, round)).or_insert(world.hosts[host].clock.local(world.now()));
                 return;
             }
             _ => return,
@@ -81,7 +82,10 @@ impl Votes {
             MessageKind::VoteReply { granted: true } => false,
             MessageKind::Vote { transfer: false, .. } => return self.check_block(world, host, term, "campaigned"),
             MessageKind::HeartbeatReply { round, .. } if round > Round(0) => {
-                self.block = (term, self.heard + world.hosts[host].config.raft.election_timeout);
+                if let Some(heard) = self.heard.get(&(term, round)).copied() {
+                    self.block = (term, heard + world.hosts[host].config.raft.election_timeout);
+                    self.heard.retain(|later, _| *later >= (term, round));
+                }
                 return Ok(());
             }
             _ => return Ok(()),
@@ -107,6 +111,7 @@ impl Votes {
         if term == Term(0) {
             // The disk is new, so this is another server.
             self.block = (Term(0), Instant::ZERO);
+            self.heard.clear();
         }
         let Some(candidate) = raft.members().others(world.hosts[host].config.id).next() else { return Ok(()) };
 
