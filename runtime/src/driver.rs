@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use lictor_core::agent::{Agent, View};
-use lictor_core::api::audit::Attribution;
+use lictor_core::api::Extensions;
 use lictor_core::api::{Error, Reply};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
@@ -15,11 +15,10 @@ use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::{BackgroundTask, Incoming, Input, Outgoing, Output};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
-use tokio::sync::oneshot;
 
 use crate::clock;
 use crate::disk::{DiskLink, Task};
-use crate::event::Event;
+use crate::event::{Event, ReplySender};
 use crate::handle::Shared;
 use crate::io::Io;
 use crate::notices::NoticeLog;
@@ -50,12 +49,12 @@ pub(crate) struct Driver {
     /// The number of inputs that the agent has received from the log writer thread.
     log_inputs: u64,
     io: Io,
-    callers: HashMap<CallId, oneshot::Sender<Reply>, BuildHasherDefault<CounterHasher>>,
-    /// The channels for the attributions of the audited calls.
-    auditors: HashMap<CallId, oneshot::Sender<Attribution>, BuildHasherDefault<CounterHasher>>,
+    callers: HashMap<CallId, ReplySender, BuildHasherDefault<CounterHasher>>,
+    /// The extensions of the reply that the agent emits next.
+    extensions: Extensions,
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
     /// agent's thread.
-    replies: Vec<(oneshot::Sender<Reply>, Reply)>,
+    replies: Vec<(ReplySender, (Reply, Extensions))>,
     /// Outdated views that are waiting to be dropped. They are dropped after the replies are sent, so that no caller
     /// has to wait while the memory is freed.
     old_views: Vec<Arc<View>>,
@@ -111,7 +110,7 @@ impl Driver {
             log_inputs: 0,
             io,
             callers: HashMap::default(),
-            auditors: HashMap::default(),
+            extensions: Extensions::default(),
             replies: Vec::new(),
             old_views: Vec::new(),
             written: WriteSeq::default(),
@@ -185,24 +184,23 @@ impl Driver {
     /// write may have been applied.
     pub(crate) fn finish(mut self) {
         for (id, caller) in self.callers.drain() {
-            let _ = caller.send(Err(self.agent.shutdown_error(id)));
+            let _ = caller.send((Err(self.agent.shutdown_error(id)), Extensions::default()));
         }
     }
 
     /// Feeds one event to the agent. Returns `false` if the agent must stop immediately.
     fn feed(&mut self, now: Instant, event: Event) -> bool {
         match event {
-            Event::Call { caller, .. } | Event::AuditedCall { caller, .. } if self.stopping.is_some() => {
-                let _ = caller.send(Err(Error::ShuttingDown));
+            Event::Call { caller, .. } if self.stopping.is_some() => {
+                let _ = caller.send((Err(Error::ShuttingDown), Extensions::default()));
             }
-            Event::Call { id, call, caller } => {
+            Event::Call { id, call, extensions, caller } => {
                 self.callers.insert(id, caller);
-                self.agent.handle_input(now, Input::Call { id, call });
-            }
-            Event::AuditedCall { id, call, caller, auditor } => {
-                self.callers.insert(id, caller);
-                self.auditors.insert(id, auditor);
-                self.agent.handle(now, Incoming::AuditedCall(id, call));
+                if extensions.is_empty() {
+                    self.agent.handle_input(now, Input::Call { id, call });
+                } else {
+                    self.agent.handle(now, Incoming::ExtendedCall(id, Box::new(call), extensions));
+                }
             }
             Event::Message(input, share) => {
                 if let Input::Message(envelope) = &input {
@@ -227,10 +225,7 @@ impl Driver {
                 self.log_inputs +=
                     u64::from(matches!(input, Input::Persisted(_) | Input::Reserved { .. } | Input::DiskSpace { .. }));
                 match &input {
-                    Input::Hangup { id } => {
-                        self.callers.remove(id);
-                        self.auditors.remove(id);
-                    }
+                    Input::Hangup { id } => drop(self.callers.remove(id)),
                     Input::Persisted(seq) => self.durable = *seq,
                     Input::Child { id, event: child::Event::Ended(_) } => self.io.children.remove(*id),
                     // The check was cancelled after it had already finished.
@@ -268,11 +263,9 @@ impl Driver {
                     Outgoing::RemotePacket(to, datacenter, packet) => {
                         self.io.peers.send_remote(to, &datacenter, *packet);
                     }
-                    Outgoing::Attribution(id, attribution) => {
-                        if let Some(auditor) = self.auditors.remove(&id) {
-                            // The caller may have just disconnected.
-                            let _ = auditor.send(attribution);
-                        }
+                    Outgoing::Extensions(_, extensions) => self.extensions = extensions,
+                    Outgoing::Attribution(_, attribution) => {
+                        self.extensions = std::mem::take(&mut self.extensions).with_attribution(attribution);
                     }
                     Outgoing::HistoryDiscarded(prefix, index) => tracing::warn!(
                         "kv: discarded the history of the prefix {:?}, because the write at index {index} changed too \
@@ -304,7 +297,7 @@ impl Driver {
         self.io.peers.flush();
         for (caller, reply) in self.replies.drain(..) {
             // If the caller has just disconnected, it has already sent `Input::Hangup`.
-            if let Err(Ok(response)) = caller.send(reply)
+            if let Err((Ok(response), _)) = caller.send(reply)
                 && response.is_long()
             {
                 self.io.run_in_background(BackgroundTask::free(response));
@@ -321,7 +314,12 @@ impl Driver {
                 self.notices.log_tokens(&view);
                 self.old_views.push(self.shared.view.swap(view));
             }
-            Output::Reply { id, reply } => self.replies.extend(self.callers.remove(&id).map(|caller| (caller, reply))),
+            Output::Reply { id, reply } => {
+                let extensions = std::mem::take(&mut self.extensions);
+                if let Some(caller) = self.callers.remove(&id) {
+                    self.replies.push((caller, (reply, extensions)));
+                }
+            }
             Output::Authenticate(encryption) => self.io.peers.authenticate(encryption),
             Output::Message { to, envelope } => {
                 self.observer.activity.observe_sent(|| self.shared.clock.now(), &envelope);

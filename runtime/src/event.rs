@@ -3,14 +3,16 @@
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
-use lictor_core::api::audit::Attribution;
-use lictor_core::api::{Call, Reply};
+use lictor_core::api::{Call, Extensions, Reply};
 use lictor_core::id::{CallId, WriteSeq};
 use lictor_core::io::{Incoming, Input, Packet};
 use lictor_core::status::{Condition, Inspection};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::statistics::Statistics;
+
+/// The channel for a call's reply and the reply's extensions.
+pub(crate) type ReplySender = oneshot::Sender<(Reply, Extensions)>;
 
 /// An event for the agent's thread.
 #[derive(Debug)]
@@ -20,11 +22,9 @@ pub(crate) enum Event {
         /// An ID that is unique among the open calls.
         id: CallId,
         call: Call,
-        /// The channel for the reply.
-        caller: oneshot::Sender<Reply>,
+        extensions: Extensions,
+        caller: ReplySender,
     },
-    /// A call that the audit log records, with the channels for its reply and its attribution.
-    AuditedCall { id: CallId, call: Box<Call>, caller: oneshot::Sender<Reply>, auditor: oneshot::Sender<Attribution> },
     /// A message from a peer. The permit counts the message towards the memory limit for unprocessed messages, and is
     /// released once the agent has processed the message.
     Message(Input, OwnedSemaphorePermit),

@@ -11,7 +11,7 @@ use std::thread::available_parallelism;
 use arc_swap::ArcSwap;
 use lictor_core::agent::View;
 use lictor_core::api::audit::Attribution;
-use lictor_core::api::{Call, Error, Reply, Request, kv};
+use lictor_core::api::{Call, Error, Extensions, Reply, Request, kv};
 use lictor_core::id::CallId;
 use lictor_core::io::{Input, Notice};
 use lictor_core::status::{Condition, Inspection};
@@ -52,13 +52,21 @@ impl Shared {
 
     /// Answers a call from a view if possible, and counts it.
     #[inline]
-    fn answer(&self, view: &View, now: Instant, call: &Call) -> Option<Reply> {
-        let reply = view.answer(now, call);
-        if let Some(reply) = &reply {
-            self.samples.note(now, call, reply);
+    fn answer(&self, view: &View, now: Instant, call: &Call, asked: &Extensions) -> Option<(Reply, Extensions)> {
+        let reply = view.answer(now, call)?;
+        self.samples.note(now, call, &reply);
+
+        let mut extensions = Extensions::default();
+        if asked.is_audited() {
+            extensions = extensions.with_attribution(view.attribution(call));
         }
-        reply
+        Some((reply, extensions))
     }
+}
+
+/// Returns the answer of an agent that has stopped.
+fn shutting_down() -> (Reply, Extensions) {
+    (Err(Error::ShuttingDown), Extensions::default())
 }
 
 /// A handle for calling a running agent from any thread. Cloning is cheap.
@@ -80,61 +88,50 @@ impl Handle {
     /// thread if the read is expensive. All other calls go to the agent's thread. Dropping the future cancels a blocked
     /// query, but a write may still be applied. A stopped agent answers with [`Error::ShuttingDown`].
     pub async fn call(&self, call: Call) -> Reply {
+        self.call_with(call, Extensions::default()).await.0
+    }
+
+    /// Calls the agent like [`call`](Self::call), and also returns which token the call was checked against.
+    pub async fn call_audited(&self, call: Call) -> (Reply, Attribution) {
+        let (reply, extensions) = self.call_with(call, Extensions::default().audited()).await;
+        (reply, extensions.attribution().unwrap_or_default())
+    }
+
+    /// Calls the agent like [`call`](Self::call), with extensions beside the call and beside its reply.
+    pub async fn call_with(&self, call: Call, extensions: Extensions) -> (Reply, Extensions) {
         if self.shared.closed.load(Ordering::Acquire) {
-            return Err(Error::ShuttingDown);
+            return shutting_down();
         }
+
         // Release the view before waiting for the agent. Otherwise the call would keep an old store in memory.
         let takes_long = {
             // Read the clock after loading the view, because the lease must be valid at some moment after the call
             // arrived.
             let view = self.shared.view.load();
             let takes_long = view.takes_long(&call.request);
-            if !takes_long && let Some(reply) = self.shared.answer(&view, self.shared.clock.now(), &call) {
-                return reply;
+            if !takes_long && let Some(answer) = self.shared.answer(&view, self.shared.clock.now(), &call, &extensions)
+            {
+                return answer;
             }
             takes_long
         };
+
         if takes_long {
             // Boxing keeps the future of other calls small.
-            return Box::pin(self.call_long(call)).await;
+            return Box::pin(self.call_long(call, extensions)).await;
         }
-        self.submit(call, None).await
-    }
-
-    /// Calls the agent like [`call`](Self::call), and also returns which token the call was checked against.
-    pub async fn call_audited(&self, call: Call) -> (Reply, Attribution) {
-        let stopped = || (Err(Error::ShuttingDown), Attribution::default());
-        if self.shared.closed.load(Ordering::Acquire) {
-            return stopped();
-        }
-        let read = |shared: &Shared, view: &View, now, call: &Call| {
-            Some((shared.answer(view, now, call)?, view.attribution(call)))
-        };
-        let (answer, call) = if self.view().takes_long(&call.request) {
-            let Some(result) = self.read_long(call, read).await else { return stopped() };
-            result
-        } else {
-            (read(&self.shared, &self.view(), self.shared.clock.now(), &call), call)
-        };
-        if let Some(answer) = answer {
-            return answer;
-        }
-        let (auditor, mut attribution) = oneshot::channel();
-        let reply = self.submit(call, Some(auditor)).await;
-        (reply, attribution.try_recv().unwrap_or_default())
+        self.submit(call, extensions).await
     }
 
     /// Passes a call to the agent, and returns the future of its reply.
     #[inline]
-    fn submit(&self, call: Call, auditor: Option<oneshot::Sender<Attribution>>) -> OpenCall<'_> {
+    fn submit(&self, call: Call, extensions: Extensions) -> OpenCall<'_> {
         let id = CallId(self.shared.next_call.fetch_add(1, Ordering::Relaxed));
         let (caller, reply) = oneshot::channel();
         // Proposing a write of one key takes little time, so it may run on this thread.
         let is_short = matches!(call.request, Request::Kv(kv::Request::Put { .. }));
-        let event = match auditor {
-            None => Event::Call { id, call, caller },
-            Some(auditor) => Event::AuditedCall { id, call: Box::new(call), caller, auditor },
-        };
+        let event = Event::Call { id, call, extensions, caller };
+
         let queued = if is_short { self.inline.try_call(event) } else { Some(event) };
         if let Some(event) = queued {
             // If the agent has stopped, this drops `caller`, which ends the future.
@@ -145,21 +142,7 @@ impl Handle {
 
     /// Answers an expensive read from the published view, using a blocking thread. If that is not possible, passes the
     /// call to the agent.
-    async fn call_long(&self, call: Call) -> Reply {
-        match self.read_long(call, Shared::answer).await {
-            Some((Some(reply), _)) => reply,
-            Some((None, call)) => self.submit(call, None).await,
-            None => Err(Error::ShuttingDown),
-        }
-    }
-
-    /// Applies `read` to the published view on a blocking thread. Returns the result together with the call, or `None`
-    /// if the runtime is shutting down.
-    async fn read_long<T: Send + 'static>(
-        &self,
-        call: Call,
-        read: fn(&Shared, &View, Instant, &Call) -> T,
-    ) -> Option<(T, Call)> {
+    async fn call_long(&self, call: Call, extensions: Extensions) -> (Reply, Extensions) {
         let permit = Arc::clone(&self.shared.long_reads).acquire_owned().await;
         let view = self.shared.view.load_full();
         let now = self.shared.clock.now();
@@ -167,9 +150,15 @@ impl Handle {
         let reading = spawn_blocking(move || {
             // Hold the permit here, because the read continues even if the client stops waiting.
             let _permit = permit;
-            (read(&shared, &view, now, &call), call)
+            let answer = shared.answer(&view, now, &call, &extensions);
+            (answer, call, extensions)
         });
-        reading.await.ok()
+
+        match reading.await {
+            Ok((Some(answer), ..)) => answer,
+            Ok((None, call, extensions)) => self.submit(call, extensions).await,
+            Err(_) => shutting_down(),
+        }
     }
 
     /// Returns the most recently published view.
@@ -213,17 +202,17 @@ impl Handle {
 struct OpenCall<'a> {
     events: &'a Sender<Event>,
     id: CallId,
-    reply: oneshot::Receiver<Reply>,
+    reply: oneshot::Receiver<(Reply, Extensions)>,
     open: bool,
 }
 
 impl Future for OpenCall<'_> {
-    type Output = Reply;
+    type Output = (Reply, Extensions);
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(cx));
         self.open = false;
-        Poll::Ready(reply.unwrap_or(Err(Error::ShuttingDown)))
+        Poll::Ready(reply.unwrap_or_else(|_| shutting_down()))
     }
 }
 

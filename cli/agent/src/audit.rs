@@ -333,14 +333,6 @@ impl lictor_http::AuditSink for AuditLog {
         self.settings.refuses_writes && self.health().failure.is_some()
     }
 
-    fn backend(&self) -> Option<lictor_http::AuditedBackend> {
-        let agent = self.agent.clone();
-        Some(Box::new(move |call| {
-            let agent = agent.clone();
-            Box::pin(async move { agent.call_audited(call).await })
-        }))
-    }
-
     fn append(&self, line: String) {
         self.backlog().push(SystemTime::now(), line);
         self.queued.notify_one();

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use crate::api::Extensions;
 use crate::api::audit::Attribution;
 use crate::api::{Call, Reply};
 pub use crate::disk::file::{FileName, FileOp, Job, JobOutcome, Write};
@@ -49,6 +50,9 @@ pub enum Incoming {
     Packet(Box<Packet>),
     /// A call like [`Input::Call`], whose reply is preceded by an [`Outgoing::Attribution`].
     AuditedCall(CallId, Box<Call>),
+    /// A call like [`Input::Call`], with extensions. If it is [audited](Extensions::audited), its reply is preceded by an
+    /// [`Outgoing::Attribution`].
+    ExtendedCall(CallId, Box<Call>, Extensions),
     /// The state of the driver's certificates and audit log. The agent updates and gossips its
     /// [conditions](crate::agent::Agent::conditions) only on this input, so a driver sends it about once a second.
     Inspection(Box<crate::status::Inspection>),
@@ -81,12 +85,14 @@ pub enum Outgoing {
     Packet(SocketAddr, Box<Packet>),
     /// Sends a packet to a server in the named datacenter, like [`Output::MessageAbroad`].
     RemotePacket(SocketAddr, String, Box<Packet>),
-    /// Reports the attribution of an [`Incoming::AuditedCall`]. The next output is the call's reply.
+    /// Reports the attribution of an audited call. The next output is the call's reply.
     Attribution(CallId, Attribution),
     /// Warns the operator that a prefix has lost its history, because the write at this index changed too many keys.
     HistoryDiscarded(crate::api::kv::Key, crate::id::Index),
     /// Warns the operator. No action is required.
     Identity(crate::identity::Event),
+    /// Reports the extensions of a reply, if it has any. This output comes directly before the reply and its attribution.
+    Extensions(CallId, Extensions),
 }
 
 /// An event for an agent to handle.

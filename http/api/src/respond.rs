@@ -1,7 +1,6 @@
 //! Converts the agent's replies to HTTP responses, in a single exhaustive `match`.
 
 use http::StatusCode;
-use lictor_core::api::history::Answer;
 use lictor_core::api::{ReadMeta, Reply, Response};
 
 use crate::endpoints::acl::{TokenIdJson, TokenJson};
@@ -19,14 +18,8 @@ use crate::types::{
     RaftConfigurationJson,
 };
 
-const HISTORY_DISCARDED: &str = "too many keys were deleted at once, so the whole history of their prefix was discarded: \
-                                 only a snapshot can undo the deletion";
-
 /// Converts a reply to an HTTP response.
 pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: &Options) -> HttpResponse {
-    if let Some(ordinary) = Answer::write_response(reply) {
-        return response::warn(respond(&Ok(ordinary), shape, target, options), HISTORY_DISCARDED);
-    }
     let datacenter = target.datacenter;
     if let Shape::Own(respond) = shape
         && let Some(response) = respond(reply, target)

@@ -200,6 +200,16 @@ pub(crate) fn confirm(mut response: HttpResponse, parameter: &'static str) -> Ht
     response
 }
 
+/// Adds the headers that report the extensions of a reply.
+#[inline]
+pub fn add_extensions(headers: &mut http::HeaderMap, extensions: &lictor_core::api::Extensions) {
+    const HISTORY_DISCARDED: &str = "too many keys were deleted at once, so the whole history of their prefix was \
+                                     discarded: only a snapshot can undo the deletion";
+    if extensions.has_discarded_history() {
+        headers.append(WARNING, HeaderValue::from_static(HISTORY_DISCARDED));
+    }
+}
+
 /// Adds a [`WARNING`] header to a response. `text` must be printable ASCII.
 pub(crate) fn warn(mut response: HttpResponse, text: &str) -> HttpResponse {
     response.headers_mut().extend(HeaderValue::try_from(text).ok().map(|text| (WARNING, text)));

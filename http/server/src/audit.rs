@@ -4,17 +4,18 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use lictor_api::Head;
 use lictor_api::audit::{self, Accessors, Entry, REFUSED};
 use lictor_core::api::audit::Attribution;
-use lictor_core::api::{Call, Error, Reply, Request};
+use lictor_core::api::{Call, Error, Extensions, Reply, Request};
 use lictor_core::time::Instant;
 use lictor_core::view::View;
 use tokio::time::timeout;
 use warp::http::StatusCode;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, PendingReply};
 use crate::client::Client;
 use crate::response::{HttpResponse, Reason, Refusal};
 
@@ -38,8 +39,9 @@ pub trait AuditSink: Send + Sync {
     /// Queues a line to be written to the audit log.
     fn append(&self, line: String);
 
-    /// Returns the function that makes the calls of recorded requests, in place of the server's usual function. Without
-    /// it, the accessor in a record comes from a separate lookup.
+    /// Returns the function that makes the calls of recorded requests, in place of the server's usual function. A server
+    /// from [`start_with`](crate::Server::start_with) does not need it. Other servers without it find the accessor for a
+    /// record with a separate lookup.
     fn backend(&self) -> Option<AuditedBackend> {
         None
     }
@@ -54,7 +56,8 @@ tokio::task_local! {
 pub(crate) struct Auditor {
     sink: Arc<dyn AuditSink>,
     call: Backend,
-    audited: Option<AuditedBackend>,
+    /// The function that returns attributions, if the server has one.
+    audited: Backend,
     accessors: Mutex<Accessors>,
 }
 
@@ -73,7 +76,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Auditor {
     pub(crate) fn new(sink: Arc<dyn AuditSink>, call: &Backend) -> Arc<Self> {
-        Arc::new(Self { audited: sink.backend(), sink, call: Arc::clone(call), accessors: Mutex::default() })
+        let audited = match sink.backend() {
+            Some(audited) => Backend::new(move |next, _| {
+                let extend = |(reply, attribution)| (reply, Extensions::default().with_attribution(attribution));
+                Box::pin(audited(next).map(extend))
+            }),
+            None => call.clone(),
+        };
+        Arc::new(Self { audited, sink, call: call.clone(), accessors: Mutex::default() })
     }
 
     fn begin(self: &Arc<Self>, source: String, entry: Entry) -> Pending {
@@ -98,26 +108,26 @@ impl Auditor {
     }
 
     /// Makes a call for the request that the current task is handling, if any.
-    fn call_for_request(&self, call: Call) -> BoxFuture<'static, Reply> {
+    fn call_for_request(&self, call: Call, extensions: Extensions) -> PendingReply {
         match CURRENT.try_with(Arc::clone) {
-            Ok(pending) => pending.call(call),
-            Err(_) => (self.call)(call),
+            Ok(pending) => pending.call(call, extensions),
+            Err(_) => self.call.call_with(call, extensions),
         }
     }
 
     /// Returns the backend for the requests that the HTTP server handles itself, with several calls.
     pub(crate) fn task_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Arc::new(move |next| {
+        Backend::new(move |next, extensions| {
             // A change stream may report the failure of its first call as an event, with status 200.
             let is_stream = matches!(next.request.unwrapped(), Request::Changes(_));
-            let reply = auditor.call_for_request(next);
+            let answer = auditor.call_for_request(next, extensions);
             Box::pin(async move {
-                let reply = reply.await;
+                let (reply, extensions) = answer.await;
                 if is_stream && reply.is_err() {
                     note(|entry| entry.note_reply(&reply));
                 }
-                reply
+                (reply, extensions)
             })
         })
     }
@@ -125,12 +135,12 @@ impl Auditor {
     /// Returns the backend for API requests. This backend adds each reply to the request's audit record.
     pub(crate) fn api_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Arc::new(move |next| {
-            let reply = auditor.call_for_request(next);
+        Backend::new(move |next, extensions| {
+            let answer = auditor.call_for_request(next, extensions);
             Box::pin(async move {
-                let reply = reply.await;
+                let (reply, extensions) = answer.await;
                 note(|entry| entry.note_reply(&reply));
-                reply
+                (reply, extensions)
             })
         })
     }
@@ -138,13 +148,13 @@ impl Auditor {
     /// Returns the backend for the web UI. This backend creates a separate audit record for each write.
     pub(crate) fn ui_backend(self: &Arc<Self>) -> Backend {
         let auditor = Arc::clone(self);
-        Arc::new(move |call: Call| match audit::is_write(&call.request) {
-            true => Box::pin(Arc::clone(&auditor).write_for_ui(call)),
-            false => auditor.call_for_request(call),
+        Backend::new(move |call, extensions| match audit::is_write(&call.request) {
+            true => Box::pin(Arc::clone(&auditor).write_for_ui(call, extensions)),
+            false => auditor.call_for_request(call, extensions),
         })
     }
 
-    async fn write_for_ui(self: Arc<Self>, call: Call) -> Reply {
+    async fn write_for_ui(self: Arc<Self>, call: Call, extensions: Extensions) -> (Reply, Extensions) {
         let source = CURRENT.try_with(|form| {
             *lock(&form.entry) = None;
             form.source.clone()
@@ -152,11 +162,14 @@ impl Auditor {
         let source = source.unwrap_or_default();
         let entry = Entry::of_ui_call(SystemTime::now(), source.clone(), &self.sink.view().config().acl, &call);
         let pending = Arc::new(self.begin(source, entry));
-        let reply =
-            if pending.admit().await { pending.call(call).await } else { Err(Error::Invalid(REFUSED.to_owned())) };
+        let (reply, extensions) = if pending.admit().await {
+            pending.call(call, extensions).await
+        } else {
+            (Err(Error::Invalid(REFUSED.to_owned())), Extensions::default())
+        };
         pending.update(|entry| entry.note_reply(&reply));
         pending.find_accessors().await;
-        reply
+        (reply, extensions)
     }
 }
 
@@ -170,31 +183,34 @@ impl Pending {
     }
 
     /// Makes a call, and adds its attribution to the record.
-    fn call(self: &Arc<Self>, call: Call) -> BoxFuture<'static, Reply> {
+    fn call(self: &Arc<Self>, call: Call, extensions: Extensions) -> PendingReply {
         let is_needed = self.is_recorded() && self.update(|entry| entry.needs_attribution(&call)) == Some(true);
-        let Some(audited) = self.auditor.audited.as_ref().filter(|_| is_needed) else {
-            return (self.auditor.call)(call);
-        };
-        let answer = audited(call);
+        if !is_needed {
+            return self.auditor.call.call_with(call, extensions);
+        }
+
+        let answer = self.auditor.audited.call_with(call, extensions.audited());
         // A call that outlives the response, such as the watch on a stream's token, must not delay the record.
         let pending = Arc::downgrade(self);
         Box::pin(async move {
-            let (reply, attribution) = answer.await;
-            if let Some(pending) = pending.upgrade() {
+            let (reply, extensions) = answer.await;
+            if let Some(attribution) = extensions.attribution()
+                && let Some(pending) = pending.upgrade()
+            {
                 pending.update(|entry| entry.note_attribution(attribution));
             }
-            reply
+            (reply, extensions)
         })
     }
 
     async fn find_accessors(&self) {
-        let Auditor { sink, call, accessors, .. } = &*self.auditor;
+        let Auditor { sink, call: backend, accessors, .. } = &*self.auditor;
         if !self.is_recorded() {
             return;
         }
         while let Some(lookup) = self.update(|entry| entry.poll_lookup(&lock(accessors), sink.now())).flatten() {
             let limit = self.update(|entry| entry.lookup_timeout()).unwrap_or_default();
-            let reply = timeout(limit, call(lookup)).await.ok();
+            let reply = timeout(limit, backend.call(lookup)).await.ok();
             self.update(|entry| entry.handle_lookup(&mut lock(accessors), sink.now(), reply.as_ref()));
         }
     }

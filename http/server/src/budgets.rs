@@ -67,7 +67,7 @@ impl Budgets {
         // Any server answers this lookup, and no rate limit applies.
         let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
         let lookup = Call::new(acl::Request::Resolve { id: token.to_owned(), known: None, read });
-        let is_valid = match timeout(CHECK_TIMEOUT, call(lookup)).await {
+        let is_valid = match timeout(CHECK_TIMEOUT, call.call(lookup)).await {
             Ok(Ok(Response::Tokens(found))) if found.value.is_empty() => {
                 lock(&self.verdicts).remove(&key);
                 return false;
@@ -161,7 +161,6 @@ mod tests {
     use lictor_core::api::{Error, Read, ReadMeta, Request};
 
     use super::*;
-    use crate::backend::backend;
 
     #[tokio::test(start_paused = true)]
     async fn request_bodies_are_charged_as_they_arrive() {
@@ -189,7 +188,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn valid_token_keeps_its_own_budget_through_an_outage() {
         static IS_DOWN: AtomicBool = AtomicBool::new(false);
-        let budgets = Budgets::new(Some(backend(|call: Call| {
+        let budgets = Budgets::new(Some(Backend::without_extensions(|call: Call| {
             let Request::Acl(acl::Request::Resolve { id, .. }) = call.request else { unreachable!() };
             let value = if id == "guess" { Vec::new() } else { vec![Arc::default()] };
             let found = Response::Tokens(Read { meta: ReadMeta::default(), value });

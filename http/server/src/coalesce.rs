@@ -22,7 +22,7 @@ use futures_util::{FutureExt as _, stream};
 use lictor_api::body_writer::{LongBody, Room};
 use lictor_api::{Question, ReadHeaders};
 use lictor_core::api::kv::Entries;
-use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
+use lictor_core::api::{Call, Extensions, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
 use lictor_core::id::Index;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -222,7 +222,7 @@ impl Coalescer {
             question.call.datacenter.clone_from(&call.datacenter);
             call
         };
-        let mut reply = (self.call)(call).await;
+        let (mut reply, extensions) = self.call.call_with(call, Extensions::default()).await;
         let headers = question.unwrap_reply(&mut reply);
         let mut response = match self.respond_inline(&mut question, &reply) {
             Some(response) => response,
@@ -234,6 +234,7 @@ impl Coalescer {
             }
         };
         headers.add_to(response.headers_mut());
+        lictor_api::response::add_extensions(response.headers_mut(), &extensions);
         response
     }
 
@@ -330,7 +331,7 @@ impl Coalescer {
                 Some(reply) => (arrived, reply),
                 None => {
                     let asked = Instant::now();
-                    let mut reply = (self.call)(list.question.call.clone()).await;
+                    let mut reply = self.call.call(list.question.call.clone()).await;
                     list.question.unwrap_reply(&mut reply);
                     (asked, reply)
                 }
@@ -429,7 +430,6 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::backend::backend;
     use crate::budgets::Budgets;
 
     /// A fake agent that returns a long list of nodes and counts its calls. The agent replies only while `may_answer`
@@ -453,7 +453,7 @@ mod tests {
         let rows: Vec<_> = (0..1000).map(row).collect();
         let (asked, may_answer) = (Arc::<AtomicUsize>::default(), Arc::new(Semaphore::new(1)));
         let (count, gate) = (Arc::clone(&asked), Arc::clone(&may_answer));
-        let call = backend(move |_| {
+        let call = Backend::without_extensions(move |_| {
             count.fetch_add(1, Ordering::SeqCst);
             let (value, gate) = (rows.clone(), Arc::clone(&gate));
             async move {

@@ -57,7 +57,7 @@ impl Exchange<'_> {
             return Ok(());
         }
         let call = Call { token: self.token(), ..Call::new(api::acl::Request::Permit(permission)) };
-        match (self.context.call)(call).await? {
+        match self.context.call.call(call).await? {
             Response::Done(true) => Ok(()),
             _ => Err(api::Error::PermissionDenied),
         }
@@ -65,7 +65,7 @@ impl Exchange<'_> {
 
     /// Returns a future that completes if the client's token loses `permission`.
     pub(crate) fn revoked(&self, permission: Permission) -> impl Future<Output = api::Error> + Send + use<> {
-        revocation::revoked(self.context.has_acl.then(|| Arc::clone(&self.context.call)), self.token(), permission)
+        revocation::revoked(self.context.has_acl.then(|| self.context.call.clone()), self.token(), permission)
     }
 
     /// Reads the whole request body.

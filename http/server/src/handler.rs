@@ -86,7 +86,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
 impl Handler {
     pub(crate) fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
         let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
-        let budgets = Budgets::new(options.acl_datacenter.is_some().then(|| Arc::clone(&call)));
+        let budgets = Budgets::new(options.acl_datacenter.is_some().then(|| call.clone()));
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
             let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
             if header.is_none() {
@@ -98,7 +98,7 @@ impl Handler {
         let call = auditor.as_ref().map_or(call, Auditor::task_backend);
         let (api_call, ui_call) = match &auditor {
             Some(auditor) => (auditor.api_backend(), auditor.ui_backend()),
-            None => (Arc::clone(&call), Arc::clone(&call)),
+            None => (call.clone(), call.clone()),
         };
         Self {
             auditor,

@@ -23,7 +23,7 @@ pub(crate) fn revoked(
     async move {
         let Some(backend) = backend else { return pending().await };
         loop {
-            match backend(call.clone()).await {
+            match backend.call(call.clone()).await {
                 Err(error) if !is_transient(&error) => return error,
                 _ => tokio::time::sleep(RETRY).await,
             }

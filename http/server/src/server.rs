@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use lictor_core::api::{Call, Reply};
+use lictor_core::api::{Call, Extensions, Reply};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -20,7 +20,7 @@ use tokio_util::either::Either;
 use tracing::{debug, warn};
 use warp::http::Request;
 
-use crate::backend::{self, Backend};
+use crate::backend::Backend;
 use crate::client::{Client, ClientStream};
 use crate::connection_limit::{ConnectionSlots, Connections, Refusals};
 use crate::handler::Handler;
@@ -78,7 +78,18 @@ impl Server {
         Fut: Future<Output = Reply> + Send + 'static,
     {
         let listeners = listeners.into_iter().map(Into::into).collect();
-        Self::serve(listeners, options, hooks, backend::backend(call))
+        Self::serve(listeners, options, hooks, Backend::without_extensions(call))
+    }
+
+    /// Starts serving like [`start`](Self::start), with a function that also carries the extensions of calls and
+    /// replies. Responses can then include the agent's warnings.
+    pub fn start_with<F, Fut>(listeners: Vec<impl Into<Listener>>, options: &Options, hooks: Hooks, call: F) -> Self
+    where
+        F: Fn(Call, Extensions) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = (Reply, Extensions)> + Send + 'static,
+    {
+        let listeners = listeners.into_iter().map(Into::into).collect();
+        Self::serve(listeners, options, hooks, Backend::new(move |next, extensions| Box::pin(call(next, extensions))))
     }
 
     fn serve(listeners: Vec<Listener>, options: &Options, hooks: Hooks, call: Backend) -> Self {

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod exec;
+mod extensions;
 mod gossip;
 mod harness;
 mod load;

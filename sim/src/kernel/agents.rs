@@ -132,7 +132,7 @@ impl World {
         let rest = !target.inbox.is_empty();
         for input in &inputs {
             match input {
-                Incoming::Input(Input::Call { id, .. }) | Incoming::AuditedCall(id, _) => self.call_enters(*id)?,
+                Incoming::Input(Input::Call { id, .. }) | Incoming::ExtendedCall(id, ..) => self.call_enters(*id)?,
                 Incoming::Input(Input::CheckDone { id, finding }) => {
                     let event = CheckRunEvent::Finished(*id, finding);
                     self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;

@@ -414,7 +414,10 @@ impl World {
         }
         let call = call.clone();
         if open.attribution.is_some() {
-            self.feed(host, Incoming::AuditedCall(id, Box::new(call)));
+            self.feed(
+                host,
+                Incoming::ExtendedCall(id, Box::new(call), lictor_core::api::Extensions::default().audited()),
+            );
         } else {
             self.feed(host, Input::Call { id, call });
         }

@@ -266,3 +266,23 @@ fn deletion_that_discards_history_warns_the_user_and_the_operator() {
     );
     until("the loss is logged", || agent.output().contains("discarded the history of the prefix").then_some(()));
 }
+
+#[test]
+fn deletion_that_discards_history_warns_through_a_client_agent() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = dev();
+    let agent = Agent::start(&joining(client("client", directory.path()), &server));
+
+    let numbers: Vec<u32> = (0..100_001).collect();
+    for part in numbers.chunks(128) {
+        let ops: Vec<Value> =
+            part.iter().map(|it| json!({"KV": {"Verb": "set", "Key": format!("app/{it}")}})).collect();
+        assert_eq!(server.ask("PUT", "/v1/txn", Value::from(ops).to_string().as_bytes()).status, 200);
+    }
+    enable(&agent, "app/");
+
+    let deleted = agent.ask("DELETE", "/v1/kv/app/?recurse", b"");
+    assert_eq!((deleted.status, deleted.text()), (200, "true"));
+    assert!(deleted.header("x-lictor-warning").is_some_and(|warning| warning.contains("history")));
+    assert_eq!(agent.ask("DELETE", "/v1/kv/app/?recurse", b"").header("x-lictor-warning"), None);
+}

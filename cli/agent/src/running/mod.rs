@@ -139,9 +139,9 @@ impl Running {
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
         let runtime = Runtime::start_within(options, plan.networks.clone()).map_err(|error| error.to_string())?;
         let handle = runtime.handle();
-        let call = move |call| {
+        let call = move |call, extensions| {
             let handle = handle.clone();
-            async move { handle.call(call).await }
+            async move { handle.call_with(call, extensions).await }
         };
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
@@ -175,7 +175,8 @@ impl Running {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
-        let http = lictor_http::Server::start(listeners, &http_options, with_switches(hooks, runtime.handle()), call);
+        let http =
+            lictor_http::Server::start_with(listeners, &http_options, with_switches(hooks, runtime.handle()), call);
         metrics.set_connections(http.connections());
         Ok(Self {
             runtime,

@@ -248,13 +248,8 @@ impl Agent {
             self.access.report_refusal(&mut self.cx, &reply);
             let mut cost = Cost { rows: load::rows_of(&reply), ..Cost::default() };
             let attribution = if self.calls.audited.is_empty() { None } else { self.calls.audited.remove(&caller) };
-            if let (Some(attribution), Caller::Client(id)) = (attribution, caller) {
-                self.cx.attribute(id, attribution);
-            }
             match caller {
-                Caller::Client(id) if self.cx.config.acl.refuses_openly => self.cx.output(Output::Reply { id, reply }),
-                // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
-                Caller::Client(id) => self.cx.output(Output::Reply { id, reply: reply.map_err(Error::without_cause) }),
+                Caller::Client(id) => self.cx.reply_to_client(id, reply, attribution),
                 Caller::Internal(id) => {
                     self.calls.internal.handle_reply(id, Answer::write_response(&reply).map_or(reply, Ok));
                 }

@@ -34,7 +34,10 @@ impl Agent {
                 Outgoing::Packet(..) | Outgoing::RemotePacket(..) => {
                     panic!("an agent from `Agent::start` must be polled with `Agent::poll`")
                 }
-                Outgoing::Identity(_) | Outgoing::Attribution(..) | Outgoing::HistoryDiscarded(..) => {}
+                Outgoing::Identity(_)
+                | Outgoing::Attribution(..)
+                | Outgoing::HistoryDiscarded(..)
+                | Outgoing::Extensions(..) => {}
             }
         }
     }

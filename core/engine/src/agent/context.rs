@@ -12,7 +12,9 @@ use serde::de::DeserializeOwned;
 use super::action::Action;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::api::audit::Attribution;
+use crate::api::history::Answer;
 use crate::api::kv::Key;
+use crate::api::{Error, Extensions, Reply};
 use crate::config::Config;
 use crate::disk::file::{FileName, FileOp, Job};
 use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
@@ -147,9 +149,24 @@ impl Context {
         self.outputs.push_back(Outgoing::HistoryDiscarded(prefix, index));
     }
 
-    /// Queues the attribution of a client's call.
-    pub(super) fn attribute(&mut self, id: CallId, attribution: Attribution) {
-        self.outputs.push_back(Outgoing::Attribution(id, attribution));
+    /// Queues the reply to a client's call, after the data that travels beside it.
+    #[inline]
+    pub(super) fn reply_to_client(&mut self, id: CallId, mut reply: Reply, attribution: Option<Attribution>) {
+        // Between agents, protocol 11 encodes this warning as a reply of its own.
+        if let Some(ordinary) = Answer::write_response(&reply) {
+            reply = Ok(ordinary);
+            self.outputs.push_back(Outgoing::Extensions(id, Extensions::default().with_discarded_history()));
+        }
+
+        if let Some(attribution) = attribution {
+            self.outputs.push_back(Outgoing::Attribution(id, attribution));
+        }
+
+        if !self.config.acl.refuses_openly {
+            // Clients of Consul 0.7 compare the whole error message, so omit the missing rule.
+            reply = reply.map_err(Error::without_cause);
+        }
+        self.output(Output::Reply { id, reply });
     }
 
     /// Returns the position of the next output, for [`amend`](Self::amend).

@@ -81,7 +81,7 @@ use services::Services;
 use storage::Storage;
 use uuid::Uuid;
 
-use crate::api::Error;
+use crate::api::{Error, Extensions};
 use crate::config::{AllowedNetworks, Config};
 use crate::gossip::Gossip;
 use crate::id::{CallId, PeerId, Term, WriteSeq};
@@ -106,8 +106,7 @@ pub(crate) use membership::{persisted::imported_members, wan::imported_wan};
 
 /// The deterministic state machine of one agent. See [`crate::io`] for the contract with its driver.
 ///
-/// Three invariants hold between batches. All committed entries are applied. Every open call is in exactly one stage.
-/// The published view reflects the current store.
+/// [`assert_invariants`](Self::assert_invariants) states what holds between batches.
 #[derive(Debug)]
 pub struct Agent {
     cx: Context,
@@ -285,7 +284,12 @@ impl Agent {
         match incoming {
             Incoming::Input(input) => self.dispatch(now, input, None),
             Incoming::AuditedCall(id, call) => {
-                self.calls.audited.entry(Caller::Client(id)).or_default();
+                self.handle(now, Incoming::ExtendedCall(id, call, Extensions::default().audited()));
+            }
+            Incoming::ExtendedCall(id, call, extensions) => {
+                if extensions.is_audited() {
+                    self.calls.audited.entry(Caller::Client(id)).or_default();
+                }
                 self.dispatch(now, Input::Call { id, call: *call }, None);
             }
             Incoming::Inspection(inspection) => {
@@ -408,6 +412,22 @@ impl Agent {
         next = Instant::earlier(next, self.own_log.file.poll_timeout());
         next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::of(&self.raft)));
         Instant::earlier(next, self.announces().then_some(self.next_announcement))
+    }
+
+    /// Asserts what holds between batches, for checkers. All committed entries are applied, and the published view
+    /// reflects the store. Each open call is in the tables of exactly one stage, and nothing outlives its call.
+    ///
+    /// # Panics
+    /// Panics if an invariant is broken, or if [`poll`](Self::poll) has not returned `None` since the last input.
+    pub fn assert_invariants(&self) {
+        assert!(!self.open_batch && !self.cx.has_outputs(), "the invariants hold only between batches");
+
+        let applied = self.raft.applied().index;
+        assert_eq!(applied, self.raft.log().commit(), "a committed entry has not been applied");
+        assert_eq!(self.store.index(), applied, "the store differs from raft in the last applied entry");
+        assert_eq!(self.view.store().index(), applied, "the published view is behind the store");
+
+        self.calls.assert_invariants();
     }
 
     /// Returns the view of the store that was last published.

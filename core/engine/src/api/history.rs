@@ -333,7 +333,8 @@ pub enum Answer {
         deleted: Vec<Key>,
     },
     /// The reply to a successful deletion or transaction that changed too many keys to record. The whole history of
-    /// the affected prefixes was discarded. See [`Answer::write_response`].
+    /// the affected prefixes was discarded. Only agents send this reply to each other. A client gets the ordinary
+    /// response, and [`Extensions::has_discarded_history`](super::Extensions::has_discarded_history) beside it.
     #[non_exhaustive]
     Discarded {
         /// The outcome, if the write was a transaction.
@@ -344,6 +345,7 @@ pub enum Answer {
 impl Answer {
     /// Returns the ordinary response that a [`Discarded`](Self::Discarded) replaces, or `None` for any other reply.
     #[must_use]
+    #[inline]
     pub fn write_response(reply: &super::Reply) -> Option<super::Response> {
         let Ok(super::Response::History(read)) = reply else { return None };
         let Self::Discarded { outcome } = &read.value else { return None };

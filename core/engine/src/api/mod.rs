@@ -14,6 +14,7 @@ pub mod changes;
 pub mod coordinate;
 pub mod event;
 pub mod exec;
+mod extensions;
 pub mod filter;
 mod footprint;
 pub mod health;
@@ -41,6 +42,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use footprint::footprint;
 pub(crate) use kind::{Kind, Source};
 
+pub use self::extensions::Extensions;
 pub use crate::error::{Error, EventFilter};
 use crate::id::{Index, SessionId};
 use crate::time::Duration;

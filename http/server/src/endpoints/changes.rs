@@ -4,7 +4,7 @@
 //! further calls.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,7 +50,7 @@ pub(crate) async fn serve(
 ) -> Result<HttpResponse, HttpResponse> {
     let content_type = HeaderValue::from_static(changes.content_type());
     let memory = share.memory().await.clone();
-    let driver = Driver { call: Arc::clone(&context.call), memory, _selection: share.take_parsed() };
+    let driver = Driver { call: context.call.clone(), memory, _selection: share.take_parsed() };
     let if_busy = changes.retry_event(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, BUSY));
     let (first, changes) = match (next_events(changes, &driver, WAIT).await, if_busy) {
         (Err(refusal), Some(event)) if refusal.status() == StatusCode::SERVICE_UNAVAILABLE => {
@@ -92,7 +92,7 @@ async fn next_events(
     let Driver { call, memory, .. } = driver;
     let mut reserved = None;
     loop {
-        let reply = call(changes.call()).await;
+        let reply = call.call(changes.call()).await;
         let Ok(Response::Changes(batch)) = &reply else {
             let events = changes.handle_reply(reply).map_err(|refusal| response::of(*refusal))?;
             return Ok((vec![events], changes));

@@ -89,7 +89,8 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     let coordinator = coordinator(command, options, &body).map_err(Refusal::into_response)?;
     let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
     let (decided, mut verdict) = oneshot::channel();
-    let (ended, call) = (Arc::clone(&jobs.ended), Arc::clone(&exchange.context.call));
+    let ended = Arc::clone(&jobs.ended);
+    let call = exchange.context.call.clone();
     tokio::spawn(async move {
         // Keep the stream open until the job is recorded, so that a client that has read to the end finds the job in the list.
         let keep_open = lines.clone();
@@ -167,7 +168,7 @@ async fn run(
     let starting = || starting.lock().unwrap_or_else(PoisonError::into_inner);
     let ask = |request| {
         let announces = starting().as_mut().is_some_and(|(start, _)| start.note_call(&request));
-        let reply = call(request);
+        let reply = call.call(request);
         async move {
             let reply = reply.await;
             if let (Err(error), Some((start, _))) = (&reply, &mut *starting()) {

@@ -15,7 +15,7 @@ pub(super) async fn answer(exchange: Exchange<'_>, format: MetricsFormat) -> Res
     // Metrics need the same permission as the agent's statistics. Always pass a token, because `token: None` would run
     // the call with the host process's privileges.
     let call = Call { token: Some(exchange.token().unwrap_or_default()), ..Call::new(Request::AgentInfo) };
-    (exchange.context.call)(call).await.map_err(|error| response::failed(&error))?;
+    exchange.context.call.call(call).await.map_err(|error| response::failed(&error))?;
     let Some(gathering) = exchange.context.hooks.metrics(format) else {
         return Err(response::plain(StatusCode::NOT_IMPLEMENTED, "this process does not collect metrics"));
     };

@@ -6,13 +6,13 @@
 mod fetch;
 
 use std::fs::File;
-use std::future::ready;
 use std::io::{self, BufReader, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use lictor_core::api::snapshot::{Image, Request, Step, conditional_id};
@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 use warp::http::StatusCode;
 
-use crate::backend::Backend;
+use crate::backend::{self, Backend};
 use crate::exchange::Exchange;
 use crate::request_body::{self, Announced, Body};
 use crate::response::{self, HttpResponse, Refusal};
@@ -93,7 +93,7 @@ pub(super) async fn send_archive(exchange: Exchange<'_>, limits: &Limits) -> Res
     let read = exchange.params.read_at_once().map_err(Refusal::into_response)?;
     let permit = limits.save().map_err(Refusal::into_response)?;
     let saving = exchange.call(Request::Save { read: read.clone() });
-    let state = match call(saving.clone()).await {
+    let state = match call.call(saving.clone()).await {
         Ok(Response::Snapshot(Read { meta, value })) => Read { meta, value: State::Own(value) },
         Err(elsewhere @ Error::NoStateHere(_)) => fetch(&saving, &read, elsewhere, limits, call).await?,
         reply => return Err(response::unexpected(reply)),
@@ -102,29 +102,29 @@ pub(super) async fn send_archive(exchange: Exchange<'_>, limits: &Limits) -> Res
 }
 
 pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> Result<HttpResponse, HttpResponse> {
-    let call = Arc::clone(&exchange.context.call);
+    let call = exchange.context.call.clone();
     // This call is only a template for the token and datacenter. Each step replaces its request.
     let template = exchange.call(status::Request::Leader);
     if template.datacenter.is_some() {
         // Reject an unknown datacenter before reading the archive.
         let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
         let known = Call { request: kv::Request::Get { key: "".into(), read }.into(), ..template.clone() };
-        call(known).await.map_err(|error| response::failed(&error))?;
+        call.call(known).await.map_err(|error| response::failed(&error))?;
     }
     let generation = exchange.params.number("generation").map_err(Refusal::into_response)?.map(Index);
     let _permit = limits.restore().map_err(Refusal::into_response)?;
     let client = Arc::clone(exchange.client);
     let file = spool(exchange.body, exchange.announced, limits).await?;
     // A half-closed connection is indistinguishable from a client that has given up, so both abort the restore.
-    let call: Backend = Arc::new(move |next: Call| match next.request {
+    let call = Backend::new(move |next, extensions| match next.request {
         api::Request::Snapshot(Request::Restore { step: Step::Piece { .. } | Step::Finish { .. }, .. })
             if client.has_closed() =>
         {
-            Box::pin(ready(Err(Error::Invalid(
+            backend::immediate(Err(Error::Invalid(
                 "the snapshot was not restored, because the client closed the connection".to_owned(),
-            ))))
+            )))
         }
-        _ => call(next),
+        _ => call.call_with(next, extensions),
     });
     Ok(restore_file(file, limits, generation, template, &call).await)
 }
@@ -139,7 +139,7 @@ impl Drop for AbortOnDrop {
                 "http: aborting a snapshot restore, because the client disconnected. If the restore was already \
                  committed, it stays in effect"
             );
-            runtime.spawn(call(abort));
+            runtime.spawn(call.call(abort));
         }
     }
 }
@@ -149,7 +149,7 @@ impl Drop for AbortOnDrop {
 async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
     // This read requires no permission.
     let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();
-    match call(Call { request, ..template.clone() }).await? {
+    match call.call(Call { request, ..template.clone() }).await? {
         Response::Sessions(read) => Ok(read.meta.index),
         _ => Err(Error::NoAnswer),
     }
@@ -341,10 +341,10 @@ async fn restore_file(
     };
     let step = |step| {
         let request = Request::Restore { id, step }.into();
-        call(Call { request, ..template.clone() })
+        call.call(Call { request, ..template.clone() }).boxed()
     };
     let abort = Call { request: Request::Restore { id, step: Step::Abort }.into(), ..template.clone() };
-    let mut unfinished = AbortOnDrop(Some((Arc::clone(call), abort)));
+    let mut unfinished = AbortOnDrop(Some((call.clone(), abort)));
     let fed = feed(file, limit, &step).await;
     unfinished.0 = None;
     match fed {

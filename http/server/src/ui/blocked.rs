@@ -1,33 +1,33 @@
 //! Applies `http_config.block_endpoints` to the web UI, whose pages and forms call the agent directly.
 
-use std::future::ready;
 use std::sync::Arc;
 
-use futures_util::TryFutureExt as _;
+use futures_util::FutureExt as _;
 use lictor_api::restrictions::{BLOCKED, Restrictions};
-use lictor_core::api::{Call, Error, Request, Response, kv};
+use lictor_core::api::{Error, Request, Response, kv};
 
-use crate::backend::Backend;
+use crate::backend::{self, Backend};
 
 /// Wraps a backend to enforce `restrictions`. A listing of an allowed folder omits the blocked keys. Any other call
 /// that can reach a blocked object is rejected.
 pub(super) fn restrict(call: &Backend, restrictions: &Restrictions) -> Backend {
-    let call = Arc::clone(call);
+    let call = call.clone();
     if restrictions.is_empty() {
         return call;
     }
     let restrictions = Arc::new(restrictions.clone());
-    let restricted: Backend = Arc::new(move |next: Call| match &next.request {
-        request if !restrictions.blocks_request(request) => call(next),
+    Backend::new(move |next, extensions| match &next.request {
+        request if !restrictions.blocks_request(request) => call.call_with(next, extensions),
         Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. })
             if !restrictions.blocks_key(prefix) =>
         {
             let restrictions = Arc::clone(&restrictions);
-            Box::pin(call(next).map_ok(move |response| without_blocked_keys(&restrictions, response)))
+            Box::pin(call.call_with(next, extensions).map(move |(reply, extensions)| {
+                (reply.map(|response| without_blocked_keys(&restrictions, response)), extensions)
+            }))
         }
-        _ => Box::pin(ready(Err(refusal()))),
-    });
-    restricted
+        _ => backend::immediate(Err(refusal())),
+    })
 }
 
 /// Fails if a folder can contain blocked keys. Use this where an incomplete listing would mislead, as in an export.

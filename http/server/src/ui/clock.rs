@@ -69,7 +69,8 @@ impl Clock {
     /// Starts the sampling task, unless it is already running. The task ends after the clock is dropped.
     pub(super) fn start(self: &Arc<Self>, call: &Backend) {
         self.started.call_once(|| {
-            let (clock, call) = (Arc::downgrade(self), Arc::clone(call));
+            let clock = Arc::downgrade(self);
+            let call = call.clone();
             tokio::spawn(async move {
                 loop {
                     let newest = newest_index(&call).await;
@@ -146,7 +147,7 @@ async fn newest_index(call: &Backend) -> Option<Index> {
     ];
     let mut newest = Index(0);
     for request in requests {
-        let meta = match call(Call { token: Some(String::new()), ..Call::new(request) }).await.ok()? {
+        let meta = match call.call(Call { token: Some(String::new()), ..Call::new(request) }).await.ok()? {
             Response::Txn(outcome) => outcome.read?,
             mut response => *response.meta_mut()?,
         };

@@ -164,7 +164,7 @@ async fn put(visitor: Visitor<'_>, key: &Key, edit: &Edit) -> Result<bool, Failu
 async fn lifetime(visitor: Visitor<'_>, key: &Key, consistency: Consistency) -> Result<Option<kv::Lifetime>, Failure> {
     let request =
         kv::Request::GetWithTtl { key: key.clone(), read: ReadOptions { consistency, ..ReadOptions::default() } };
-    match (visitor.ui.call)(visitor.call(request.into())).await {
+    match visitor.ui.call.call(visitor.call(request.into())).await {
         Ok(Response::KvPage(read)) => Ok(read.value.entries().first().and_then(|(_, lifetime)| *lifetime)),
         Ok(_) => Err(forms::unexpected()),
         Err(Error::NotYet { .. }) => Ok(None),

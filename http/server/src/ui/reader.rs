@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use lictor_core::api::activity::Activity;
 use lictor_core::api::agent::Member;
@@ -19,8 +20,8 @@ use lictor_core::api::kv::{Entries, Entry, Key};
 use lictor_core::api::operator::{Autopilot, Health, RaftServer};
 use lictor_core::api::session::Session;
 use lictor_core::api::{
-    Call, Consistency, Error, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv, operator,
-    prepared, session, status,
+    Call, Consistency, Error, Extensions, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv,
+    operator, prepared, session, status,
 };
 use lictor_core::id::Index;
 use tokio::time::{sleep, timeout};
@@ -77,10 +78,16 @@ impl Visitor<'_> {
 
     /// Makes a call on behalf of a form. The call has no timeout, and is not watched for live updates.
     pub(super) async fn send(&self, request: Request) -> Result<Response, Failure> {
-        (self.ui.call)(self.call(request)).await.map_err(|error| match error {
-            Error::Lacks { rule, .. } => Failure::Denied(Some(rule)),
-            error => error.into(),
-        })
+        self.send_with_extensions(request).await.map(|(response, _)| response)
+    }
+
+    /// Makes a call like [`send`](Self::send), and also returns the extensions of its reply.
+    pub(super) async fn send_with_extensions(&self, request: Request) -> Result<(Response, Extensions), Failure> {
+        match self.ui.call.call_with(self.call(request), Extensions::default()).await {
+            (Ok(response), extensions) => Ok((response, extensions)),
+            (Err(Error::Lacks { rule, .. }), _) => Err(Failure::Denied(Some(rule))),
+            (Err(error), _) => Err(error.into()),
+        }
     }
 
     /// Sends a write. Returns whether it was applied.
@@ -165,13 +172,13 @@ impl Sources {
         if self.is_polled || self.has_failed || self.is_health_outdated || watching.is_err() {
             return sleep(POLL).await;
         }
-        let mut queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
+        let mut queries: Vec<_> = self.queries.into_iter().map(|query| ui.call.call(query).boxed()).collect();
         for (call, is_unchanged) in self.probes {
-            let backend = Arc::clone(&ui.call);
+            let backend = ui.call.clone();
             queries.push(Box::pin(async move {
                 loop {
                     sleep(POLL).await;
-                    match backend(call.clone()).await {
+                    match backend.call(call.clone()).await {
                         Ok(response) if is_unchanged(&response) => {}
                         reply => return reply,
                     }
@@ -419,7 +426,7 @@ impl<'r> Reader<'r> {
     /// so that live updates can wait for its result to change.
     async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
         let mut call = self.visitor.call(request);
-        let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;
+        let reply = timeout(limit, self.visitor.ui.call.call(call.clone())).await;
         let reply = reply.map_err(|_| Failure::unavailable("no server responded in time"));
         let mut response = reply.and_then(|reply| Ok(reply?)).map_err(|failure| self.note(failure))?;
         let is_health = matches!(call.request, Request::Health(_));

@@ -119,7 +119,7 @@ impl Checker for Promises {
         for input in inputs {
             match input {
                 Incoming::Input(Input::Call { id, call }) => self.evidence(host).reads.open(world, host, *id, call),
-                Incoming::AuditedCall(id, call) => self.evidence(host).reads.open(world, host, *id, call),
+                Incoming::ExtendedCall(id, call, _) => self.evidence(host).reads.open(world, host, *id, call),
                 Incoming::Input(Input::Message(envelope)) => self.receive(world, host, envelope),
                 Incoming::Packet(packet) => self.receive(world, host, packet.envelope()),
                 _ => {}

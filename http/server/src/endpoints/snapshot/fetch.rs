@@ -59,7 +59,7 @@ async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backe
     let (mut number, mut size) = (0, 0);
     let (meta, index, term) = loop {
         let request = Request::Read { id, number, read: read.clone() };
-        let piece = match call(Call { request: request.into(), ..template.clone() }).await {
+        let piece = match call.call(Call { request: request.into(), ..template.clone() }).await {
             Ok(Response::SnapshotPiece(piece)) => piece,
             Err(error) => return Err(Failure::Call(error)),
             reply => return Err(Failure::Response(response::unexpected(reply))),

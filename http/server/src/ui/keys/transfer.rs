@@ -332,8 +332,8 @@ pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Sub
         Ok(entries) if digest(&entries) == seen => {
             let parent = visitor.place.to(Page::Folder(folder_of(&folder.slice(..folder.len() - 1))));
             let request = kv::Request::DeleteTree { prefix: folder.clone() };
-            match visitor.send(request.into()).await {
-                Ok(Response::History(_)) => forms::done(&parent, "discarded"),
+            match visitor.send_with_extensions(request.into()).await {
+                Ok((_, extensions)) if extensions.has_discarded_history() => forms::done(&parent, "discarded"),
                 Ok(_) => forms::done(&parent, "emptied"),
                 Err(failure) => forms::failed(what, &failure),
             }

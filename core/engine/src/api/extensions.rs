@@ -1,0 +1,72 @@
+//! The opaque value that travels beside a call and its reply.
+
+use super::audit::Attribution;
+
+/// Additional data beside a [`Call`](super::Call) or a [`Reply`](super::Reply), whose types cannot gain fields.
+///
+/// A driver passes the value on without looking into it. A driver that drops it still gets the ordinary reply to each
+/// call. An empty value allocates nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extensions(Option<Box<Fields>>);
+
+/// The contents of [`Extensions`] that are not empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Fields {
+    // Beside a call.
+    is_audited: bool,
+
+    // Beside a reply.
+    attribution: Option<Attribution>,
+    has_discarded_history: bool,
+}
+
+impl Extensions {
+    /// Returns whether the value carries nothing.
+    #[must_use]
+    #[inline]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Marks a call as audited, so that its reply has an [`attribution`](Self::attribution).
+    #[must_use]
+    pub fn audited(self) -> Self {
+        self.with(|fields| fields.is_audited = true)
+    }
+
+    /// Returns whether a call is [audited](Self::audited).
+    #[must_use]
+    #[inline]
+    pub fn is_audited(&self) -> bool {
+        self.0.as_ref().is_some_and(|fields| fields.is_audited)
+    }
+
+    /// Adds the attribution to the reply of an audited call.
+    #[must_use]
+    pub fn with_attribution(self, attribution: Attribution) -> Self {
+        self.with(|fields| fields.attribution = Some(attribution))
+    }
+
+    /// Returns which token an audited call was checked against.
+    #[must_use]
+    pub fn attribution(&self) -> Option<Attribution> {
+        self.0.as_ref()?.attribution
+    }
+
+    pub(crate) fn with_discarded_history(self) -> Self {
+        self.with(|fields| fields.has_discarded_history = true)
+    }
+
+    /// Returns whether a successful write changed too many keys to record, so that the affected prefixes have lost
+    /// their whole history.
+    #[must_use]
+    #[inline]
+    pub fn has_discarded_history(&self) -> bool {
+        self.0.as_ref().is_some_and(|fields| fields.has_discarded_history)
+    }
+
+    fn with(mut self, set: impl FnOnce(&mut Fields)) -> Self {
+        set(self.0.get_or_insert_default());
+        self
+    }
+}
