@@ -1,4 +1,4 @@
-//! Runs the internal invariant checks of an agent's gossip and registration state machines.
+//! Runs the internal invariant checks of an agent, its open calls, its gossip pool and its registrations.
 
 use super::{CheckOutcome, Checker};
 use crate::kernel::World;
@@ -7,7 +7,10 @@ use crate::kernel::World;
 /// members and registrations. It is also unnecessary, because a broken invariant stays broken.
 const INTERVAL: u64 = 16;
 
-/// A checker that calls `assert_invariants` on the agents' state machines.
+/// The number of open calls up to which the agent itself is checked after every step.
+const FEW_CALLS: usize = 8;
+
+/// A checker that calls `assert_invariants` on the agents and their state machines.
 #[derive(Debug, Default)]
 pub(crate) struct Invariants {
     steps: u64,
@@ -31,6 +34,15 @@ impl Checker for Invariants {
         }
         if is_due || self.is_exhaustive {
             agent.gossip().assert_invariants();
+        }
+        Ok(())
+    }
+
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let Some(agent) = world.agent(host) else { return Ok(()) };
+        let (blocked, busy) = agent.open_calls();
+        if blocked + busy <= FEW_CALLS || self.steps.is_multiple_of(INTERVAL) {
+            agent.assert_invariants();
         }
         Ok(())
     }

@@ -134,6 +134,11 @@ impl Watches {
         self.streams.insert(call, watch);
     }
 
+    /// Returns all calls that have a watch.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = Ticket> {
+        self.interests.keys().chain(self.streams.keys()).copied()
+    }
+
     fn link(&mut self, call: Ticket, interest: &Interest) {
         match interest {
             Interest::Key(key) => {

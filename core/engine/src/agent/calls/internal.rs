@@ -20,6 +20,14 @@ impl InternalCalls {
         self.open.len()
     }
 
+    /// Panics unless each call that waits for a reply is in the table of open calls.
+    pub(super) fn assert_invariants(&self, is_open: impl Fn(InternalCallId) -> bool) {
+        let is_answered = |id| self.answered.iter().any(|(answered, _)| *answered == id);
+        for &id in self.open.keys() {
+            assert!(is_open(id) || is_answered(id), "an internal call waits for a reply that cannot come");
+        }
+    }
+
     /// Registers a new call and returns its ID.
     pub(crate) fn begin(&mut self, call: InternalCall) -> InternalCallId {
         self.last = self.last.next();

@@ -21,6 +21,7 @@
 //! | `activity.rs` | the record of completed operations, for metrics |
 //! | `load.rs` | the table of the callers that cause a server's load |
 //! | `internal.rs` | calls that the agent itself makes |
+//! | `invariants.rs` | the assertions that hold between batches |
 //!
 //! The code that moves a call from one stage to the next is in the sibling folder `serving/`.
 
@@ -28,6 +29,7 @@ pub(super) mod activity;
 mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
+mod invariants;
 mod limits;
 pub(super) mod links;
 pub(super) mod load;
@@ -97,10 +99,7 @@ pub(super) struct Answered {
     pub(super) source: Option<load::Source>,
 }
 
-/// All open calls.
-///
-/// Invariants: `by_caller` and `open` hold the same calls. `proposed`, `confirming`, `catching_up` and `queued` hold
-/// exactly the calls in the corresponding stages. A call is in `watches` if and only if its stage is `Blocked`.
+/// All open calls. Most fields index the same calls, and `invariants.rs` states how they agree.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     /// A random ID for this run of the agent. It distinguishes newly forwarded calls from calls that were forwarded
@@ -226,6 +225,23 @@ impl Calls {
 
     pub(super) fn get_mut(&mut self, ticket: Ticket) -> Option<&mut OpenCall> {
         self.open.get_mut(&ticket).map(Box::as_mut)
+    }
+
+    /// Returns a call that the agent knows to be open. Use [`get`](Self::get) for a ticket that comes from a peer, from the
+    /// driver or from an earlier batch.
+    #[track_caller]
+    pub(super) fn current(&self, ticket: Ticket) -> Option<&OpenCall> {
+        let open = self.get(ticket);
+        debug_assert!(open.is_some(), "the call that is being served has been closed");
+        open
+    }
+
+    /// Returns a call that the agent knows to be open, like [`current`](Self::current).
+    #[track_caller]
+    pub(super) fn current_mut(&mut self, ticket: Ticket) -> Option<&mut OpenCall> {
+        let open = self.get_mut(ticket);
+        debug_assert!(open.is_some(), "the call that is being served has been closed");
+        open
     }
 
     /// Updates the metrics for an open call by passing the call to `note`. Does nothing if the call is closed.

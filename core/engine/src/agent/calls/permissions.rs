@@ -56,6 +56,20 @@ impl PermissionWatches {
         }
     }
 
+    /// Panics unless each watched call is open, and is in exactly the group of its token.
+    pub(super) fn assert_invariants(&self, is_open: impl Fn(Ticket) -> bool) {
+        let mut watched = 0;
+        for (secret, group) in &self.groups {
+            assert!(!group.tickets.is_empty(), "a token is watched for no call");
+            for ticket in &group.tickets {
+                assert!(is_open(*ticket), "the watch on a token has outlived its call");
+                assert!(self.secrets.get(ticket) == Some(secret), "a call is in the group of another token");
+            }
+            watched += group.tickets.len();
+        }
+        assert_eq!(self.secrets.len(), watched, "a watched call is in no group");
+    }
+
     pub(crate) fn contains(&self, secret: &str) -> bool {
         self.groups.contains_key(secret)
     }

@@ -89,6 +89,12 @@ impl WriteIds {
         self.open.remove(&(id.writer, id.number));
     }
 
+    /// Panics unless exactly these IDs have been assigned and not released.
+    pub(super) fn assert_holds(&self, ids: impl Iterator<Item = WriteId>) {
+        let expected: BTreeSet<_> = ids.map(|id| (id.writer, id.number)).collect();
+        assert_eq!(self.open, expected, "the write IDs in use differ from those of the open writes");
+    }
+
     pub(crate) fn note_unsupported(&mut self, now: Instant, id: WriteId) {
         self.unsupported.retain(|_, until| now < *until);
         self.unsupported.insert(id.writer, now + UNSUPPORTED_FOR);

@@ -30,14 +30,14 @@ pub(in crate::agent) struct Charge {
 }
 
 /// The memory of all large open reads.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::agent) struct ReadMemory {
     with_token: Usage,
     anonymous: Usage,
     by_accessor: BTreeMap<Uuid, usize>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Usage {
     reads: u64,
     bytes: usize,
@@ -52,9 +52,7 @@ impl ReadMemory {
         if usage.reads > 0 && (usage.bytes + charge.bytes > limit || own + charge.bytes > ONE_TOKEN_BYTES) {
             return Err(Error::Busy { what: Busy::BlockedQueries, limit: usage.reads });
         }
-        usage.reads += 1;
-        usage.bytes += charge.bytes;
-        self.by_accessor.extend(charge.accessor.map(|accessor| (accessor, own + charge.bytes)));
+        self.add(charge);
         Ok(())
     }
 
@@ -67,6 +65,22 @@ impl ReadMemory {
             && own > charge.bytes
         {
             self.by_accessor.insert(accessor, own - charge.bytes);
+        }
+    }
+
+    /// Panics unless exactly these charges have been taken and not released.
+    pub(in crate::agent) fn assert_holds(&self, charges: impl Iterator<Item = Charge>) {
+        let mut expected = Self::default();
+        charges.for_each(|charge| expected.add(charge));
+        assert_eq!(*self, expected, "the charged memory differs from that of the open reads");
+    }
+
+    fn add(&mut self, charge: Charge) {
+        let usage = self.usage(charge);
+        usage.reads += 1;
+        usage.bytes += charge.bytes;
+        if let Some(accessor) = charge.accessor {
+            *self.by_accessor.entry(accessor).or_default() += charge.bytes;
         }
     }
 
