@@ -405,12 +405,16 @@ fn published_crates_include_only_their_own_files() {
     assert!(checked > 10, "the check sees no includes");
 }
 
+/// The maximum length of a source file. Blank lines and comments do not count, so that removing them gains nothing.
+const MAX_CODE_LINES: usize = 630;
+
 #[test]
 fn source_files_stay_within_the_line_limit() {
     for crate_folder in ["core", "sim", "runtime", "http", "cli", "tests"] {
         for file in rust_files(&root().join(crate_folder)) {
-            let lines = fs::read_to_string(&file).expect("a source file").lines().count();
-            assert!(lines <= 700, "{} has {lines} lines: split it by subject", file.display());
+            let text = fs::read_to_string(&file).expect("a source file");
+            let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count();
+            assert!(lines <= MAX_CODE_LINES, "{} has {lines} lines of code: split it by subject", file.display());
         }
     }
 }
