@@ -56,8 +56,8 @@ impl Refusal {
         }
         let mut refusal = Self { status, ..self };
         let mut store = move |chunk: &[u8]| {
-            let room = MAX_TEXT_BYTES.saturating_sub(refusal.text.len());
-            refusal.text.push_str(&String::from_utf8_lossy(&chunk[..chunk.len().min(room)]));
+            let space = MAX_TEXT_BYTES.saturating_sub(refusal.text.len());
+            refusal.text.push_str(&String::from_utf8_lossy(&chunk[..chunk.len().min(space)]));
             *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal.clone());
         };
         store(b"");

@@ -13,7 +13,7 @@ use lictor_core::store::kv::{Command, Mode};
 
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 1024;
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 fn store() -> Store {
     let mut store = Store::default();
@@ -28,7 +28,7 @@ fn store() -> Store {
 
 fn snapshot(criterion: &mut Criterion) {
     let store = store();
-    let encoder = || Encoder::new(Bytes::new(), store.clone(), PIECE_BYTES);
+    let encoder = || Encoder::new(Bytes::new(), store.clone(), CHUNK_BYTES);
     let pieces: Vec<Bytes> = encoder().collect();
     let mut group = criterion.benchmark_group("snapshot");
     group.sampling_mode(SamplingMode::Flat).sample_size(10);

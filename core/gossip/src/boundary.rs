@@ -169,8 +169,8 @@ impl Gossip {
         let is_unguarded =
             |record: &&Record| record.state.is_live() && !reads_labels.is_some_and(|reads| reads(&record.profile.tags));
         let listed = state.members.iter().filter(is_unguarded).map(|record| record.profile.address);
-        let room = self.options.max_members.saturating_sub(self.boundary.strangers.len());
-        self.boundary.strangers.extend(listed.filter(|at| !ours.contains(at)).take(room).map(|at| (at, self.now)));
+        let space = self.options.max_members.saturating_sub(self.boundary.strangers.len());
+        self.boundary.strangers.extend(listed.filter(|at| !ours.contains(at)).take(space).map(|at| (at, self.now)));
         if self.boundary.refusals.len() < MAX_REFUSALS {
             let mut tags = Tags::clone(&evidence.profile.tags);
             tags.retain(|key, _| self.boundary.keys.contains(&key.as_str()));

@@ -225,14 +225,14 @@ impl Gossip {
     fn send_packed(&mut self, to: SocketAddr, messages: &[Message], limit: Option<u32>) {
         let mut packer = self.sealer.packer(self.options.datagram_bytes, false);
         self.boundary.label(&mut packer, to);
-        let room = packer.room();
+        let space = packer.room();
         for message in messages {
             packer.push(&packet::encode(message));
         }
         for queue in [&mut self.broadcasts.members, &mut self.broadcasts.intents, &mut self.broadcasts.events] {
             queue.fill(&mut packer, limit);
         }
-        if packer.room() < room {
+        if packer.room() < space {
             let bytes = self.sealer.finish(packer);
             self.put_out(Transmit::Datagram { to, bytes });
         }
@@ -278,9 +278,9 @@ mod tests {
         vec![tag; length].into()
     }
 
-    /// Fills a packet that has `room` bytes of payload, and returns the first byte of each item in it.
-    fn fill(queue: &mut Queue, room: usize, limit: u32) -> Vec<u8> {
-        let mut packer = Packer::new(0, HEADER_BYTES + room);
+    /// Fills a packet that has `space` bytes of payload, and returns the first byte of each item in it.
+    fn fill(queue: &mut Queue, space: usize, limit: u32) -> Vec<u8> {
+        let mut packer = Packer::new(0, HEADER_BYTES + space);
         queue.fill(&mut packer, Some(limit));
         let packet = packer.finish();
         packet[HEADER_BYTES..].chunks(10).map(|item| item[0]).collect()

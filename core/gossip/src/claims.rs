@@ -310,11 +310,11 @@ impl Gossip {
         let reported = self.conflicts.get(name);
         let is_new =
             reported.is_none_or(|(address, at)| *address != claimed || self.now.since(*at) >= CONFLICT_REPORT_INTERVAL);
-        let has_room = reported.is_some() || self.conflicts.len() < MAX_REMEMBERED;
-        if is_new && has_room {
+        let has_space = reported.is_some() || self.conflicts.len() < MAX_REMEMBERED;
+        if is_new && has_space {
             self.conflicts.insert(name.clone(), (claimed, self.now));
         }
-        is_new && has_room
+        is_new && has_space
     }
 
     /// Handles an announcement that a member will leave or stay in the pool.
@@ -370,8 +370,8 @@ impl Gossip {
 
     fn handle_intent_of_unknown(&mut self, name: &Name, intent: Intent) {
         let known = self.early_intents.get(name).map(|(intent, _)| *intent);
-        let room = known.is_some() || self.early_intents.len() < MAX_REMEMBERED;
-        if room && known.is_none_or(|known| known < intent) {
+        let has_space = known.is_some() || self.early_intents.len() < MAX_REMEMBERED;
+        if has_space && known.is_none_or(|known| known < intent) {
             self.early_intents.insert(name.clone(), (intent, self.now));
             self.rebroadcast(&Message::Intent { name: name.clone(), intent });
         }

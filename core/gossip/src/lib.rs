@@ -502,8 +502,8 @@ impl Gossip {
             Malformed::Magic | Malformed::Checksum | Malformed::Body => (&mut counters.malformed, false),
         };
         *counter += 1;
-        let has_room = self.refused_sources.len() < MAX_REFUSED_SOURCES;
-        if is_reported && has_room && self.refused_sources.insert((from, reason)) {
+        let has_space = self.refused_sources.len() < MAX_REFUSED_SOURCES;
+        if is_reported && has_space && self.refused_sources.insert((from, reason)) {
             self.pool_events.push_back(match reason {
                 Malformed::ForeignPool => Event::ForeignPacket { from },
                 _ => Event::RefusedPacket { from, reason },

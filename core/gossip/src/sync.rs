@@ -39,7 +39,7 @@ pub(super) struct Exchange {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Newcomers {
     /// The number of new members that can still be accepted.
-    room: usize,
+    space: usize,
     /// The number of new members that were rejected.
     refused: u64,
     /// The sender of the push/pull message that is being merged. This member is exempt from the limit on new members.
@@ -47,9 +47,9 @@ pub(super) struct Newcomers {
 }
 
 impl Newcomers {
-    /// Creates a limit that accepts up to `room` new members.
-    pub(super) const fn up_to(room: usize) -> Self {
-        Self { room, refused: 0, sender: None }
+    /// Creates a limit that accepts up to `space` new members.
+    pub(super) const fn up_to(space: usize) -> Self {
+        Self { space, refused: 0, sender: None }
     }
 
     /// Returns whether the new member `name` fits within the limit on new members, and counts it toward that limit. The
@@ -58,10 +58,10 @@ impl Newcomers {
         if self.sender.as_ref() == Some(name) {
             return true;
         }
-        let has_room = self.room > 0;
-        self.room = self.room.saturating_sub(1);
-        self.refused += u64::from(!has_room);
-        has_room
+        let has_space = self.space > 0;
+        self.space = self.space.saturating_sub(1);
+        self.refused += u64::from(!has_space);
+        has_space
     }
 }
 
@@ -104,9 +104,9 @@ impl Gossip {
     /// Starts an exchange with a pool member that the local member does not know yet. When many members join at the
     /// same time, the local member can miss the broadcasts about some of them.
     pub(super) fn exchange_with_unknown(&mut self, name: &Name, address: SocketAddr) {
-        let room = self.exchanges.len() < MAX_EXCHANGES && self.members.len() < self.options.max_members;
+        let has_space = self.exchanges.len() < MAX_EXCHANGES && self.members.len() < self.options.max_members;
         let under_way = self.exchanges.values().any(|exchange| exchange.to == address);
-        if self.phase == Phase::Active && room && !under_way && !self.members.contains_key(name) {
+        if self.phase == Phase::Active && has_space && !under_way && !self.members.contains_key(name) {
             self.begin_exchange(address, false);
         }
     }

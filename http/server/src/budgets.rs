@@ -130,7 +130,7 @@ impl<'r> Share<'r> {
         Ok(())
     }
 
-    /// Charges a parsed write, which takes the place of its body. Fails with status 503 if there is no room.
+    /// Charges a parsed write, which takes the place of its body. Fails with status 503 if there is no space.
     pub(crate) async fn hold_write(&self, bytes: usize) -> Result<(), HttpResponse> {
         let pool = &self.memory().await.requests;
         let more = pool.try_take(bytes.saturating_sub(lock(&self.body).bytes())).ok_or_else(busy)?;
@@ -139,7 +139,7 @@ impl<'r> Share<'r> {
     }
 
     /// Charges a parsed head or read. These can stay for minutes, so they leave a quarter of the pool to writes. Fails
-    /// with status 503 if there is no room.
+    /// with status 503 if there is no space.
     pub(crate) async fn hold(&self, bytes: usize) -> Result<(), HttpResponse> {
         let pool = &self.memory().await.requests;
         let more = pool.try_take(bytes.min(pool.bytes / 2));

@@ -297,14 +297,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let [bytes] = pieces
+        if let [bytes] = chunks
             && self.rejects_url(bytes)
         {
             return self.poll_refuse_url(cx, bytes);
         }
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, chunks);
         self.check_write_timeout(cx, written)
     }
 

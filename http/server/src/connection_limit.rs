@@ -19,7 +19,7 @@ use crate::listener::{Accepted, BoxedStream, Handshake};
 use crate::options::Options;
 
 /// How long a new connection waits at the connection limit before it is rejected. This is long enough for a short-lived
-/// connection to close and make room.
+/// connection to close and make space.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of concurrent graceful rejections. In a graceful rejection, the server reads the request before

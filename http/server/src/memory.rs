@@ -4,7 +4,7 @@
 //! answered. A response chunk counts until it has been sent to every client that shares the chunk. Small requests and
 //! responses do not count, because the connection limit already bounds how many can exist.
 //!
-//! A request waits only for memory that it does not use yet. If a pool has no room for something that already exists,
+//! A request waits only for memory that it does not use yet. If a pool has no space for something that already exists,
 //! the request drops it or fails at once.
 
 use std::cell::RefCell;

@@ -118,14 +118,14 @@ impl BodyBuffer {
 
     async fn copy(&mut self, mut chunk: Bytes, memory: &Share<'_>) -> Result<(), HttpResponse> {
         while !chunk.is_empty() {
-            let room = self.blocks.last().map_or(0, |block| block.capacity() - block.len());
-            if room == 0 {
+            let space = self.blocks.last().map_or(0, |block| block.capacity() - block.len());
+            if space == 0 {
                 let held: usize = self.blocks.iter().map(BytesMut::capacity).sum();
                 let size = held.max(chunk.len()).clamp(SMALLEST_BLOCK, LARGEST_BLOCK);
                 memory.grow(held + size).await?;
                 self.blocks.push(BytesMut::with_capacity(size));
             } else if let Some(block) = self.blocks.last_mut() {
-                block.extend_from_slice(&chunk.split_to(room.min(chunk.len())));
+                block.extend_from_slice(&chunk.split_to(space.min(chunk.len())));
             }
         }
         Ok(())

@@ -104,7 +104,7 @@ impl Server {
         let builder = Arc::new(builder);
         let stall = options.body_stall;
         let heads = Pool::new(HEAD_BYTES);
-        let room = ConnectionSlots::new(options);
+        let slots = ConnectionSlots::new(options);
         let stop = watch::Sender::new(Phase::Serving);
         let mut running = JoinSet::new();
         for listener in listeners {
@@ -144,9 +144,9 @@ impl Server {
                     }
                 }
             };
-            running.spawn(accept(listener, room.clone(), stop.subscribe(), connection));
+            running.spawn(accept(listener, slots.clone(), stop.subscribe(), connection));
         }
-        Self { stop, refused, connections: Connections(room), listeners: running, remaining: Vec::new() }
+        Self { stop, refused, connections: Connections(slots), listeners: running, remaining: Vec::new() }
     }
 
     /// Returns the number of requests that have been rejected with status 403. The cause is either a missing permission
@@ -218,7 +218,7 @@ where
 /// Accepts connections until the server stops. Returns the tasks of the connections that are still open.
 async fn accept<C, Fut>(
     listener: Listener,
-    room: ConnectionSlots,
+    slots: ConnectionSlots,
     stop: watch::Receiver<Phase>,
     connection: C,
 ) -> JoinSet<()>
@@ -233,7 +233,7 @@ where
         let next = async {
             let accepted = listener.accept().await;
             if accepted.is_ok() && !listener.is_within_process() {
-                room.wait().await;
+                slots.wait().await;
             }
             accepted
         };
@@ -259,11 +259,11 @@ where
                 // In-process connections use no file descriptors, so they do not count towards the limit.
                 let place = match listener.is_within_process() {
                     true => None,
-                    false => match room.enter(client.ip) {
+                    false => match slots.enter(client.ip) {
                         Ok(place) => Some(place),
                         Err(why) => {
                             refusals.note(&client, why);
-                            if let Some(refusing) = room.refuse(stream, handshake, why) {
+                            if let Some(refusing) = slots.refuse(stream, handshake, why) {
                                 open.spawn(refusing);
                             }
                             continue;

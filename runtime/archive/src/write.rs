@@ -20,7 +20,7 @@ use super::{META, Meta, STATE, SUMS, VERSION};
 /// # Errors
 /// Fails if writing to `out` fails.
 pub fn write(image: &Image, out: impl Write) -> io::Result<Meta> {
-    let size = image.pieces().map(|piece| piece.len() as u64).sum();
+    let size = image.pieces().map(|chunk| chunk.len() as u64).sum();
     write_state((image.index, image.term), size, image.pieces(), out)
 }
 
@@ -29,7 +29,7 @@ pub fn write(image: &Image, out: impl Write) -> io::Result<Meta> {
 ///
 /// # Errors
 /// Fails if writing to `out` fails, or if the chunks do not add up to `size` bytes.
-pub fn write_state((index, term): (Index, Term), size: u64, pieces: Pieces, out: impl Write) -> io::Result<Meta> {
+pub fn write_state((index, term): (Index, Term), size: u64, chunks: Pieces, out: impl Write) -> io::Result<Meta> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let meta = Meta {
         version: VERSION,
@@ -38,7 +38,7 @@ pub fn write_state((index, term): (Index, Term), size: u64, pieces: Pieces, out:
         term: term.0,
         size,
     };
-    write_files(&meta, size, pieces, now, out)?;
+    write_files(&meta, size, chunks, now, out)?;
     Ok(meta)
 }
 
@@ -46,7 +46,7 @@ pub fn write_state((index, term): (Index, Term), size: u64, pieces: Pieces, out:
 pub(super) fn write_files(
     meta: &impl Serialize,
     size: u64,
-    pieces: Pieces,
+    chunks: Pieces,
     now: Duration,
     out: impl Write,
 ) -> io::Result<()> {
@@ -54,7 +54,7 @@ pub(super) fn write_files(
     meta_json.push(b'\n');
     // Stored values are often small or already compressed, so a higher compression level would cost more than it saves.
     let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::fast()));
-    let mut state = Hashed::new(pieces);
+    let mut state = Hashed::new(chunks);
     append(&mut tar, META, meta_json.len() as u64, now, &*meta_json)?;
     append(&mut tar, STATE, size, now, &mut state)?;
     if state.length != size {
@@ -80,25 +80,25 @@ fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, now: Durati
 
 /// A reader over an image's chunks. It counts and hashes the bytes as they are read.
 struct Hashed {
-    pieces: Pieces,
+    chunks: Pieces,
     current: Bytes,
     length: u64,
     hash: Sha256,
 }
 
 impl Hashed {
-    fn new(pieces: Pieces) -> Self {
-        Self { pieces, current: Bytes::new(), length: 0, hash: Sha256::new() }
+    fn new(chunks: Pieces) -> Self {
+        Self { chunks, current: Bytes::new(), length: 0, hash: Sha256::new() }
     }
 }
 
 impl Read for Hashed {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() {
-            let Some(piece) = self.pieces.next() else { return Ok(0) };
-            self.length += piece.len() as u64;
-            self.hash.update(&piece);
-            self.current = piece;
+            let Some(chunk) = self.chunks.next() else { return Ok(0) };
+            self.length += chunk.len() as u64;
+            self.hash.update(&chunk);
+            self.current = chunk;
         }
         let length = into.len().min(self.current.len());
         self.current.copy_to_slice(&mut into[..length]);

@@ -254,7 +254,7 @@ impl Files {
         Ok(self.open.get_mut(name).expect("the file was opened above"))
     }
 
-    /// Closes idle files to make room under the `OPEN_FILES` limit. Skips files with unsynced changes or an unsynced
+    /// Closes idle files to make space under the `OPEN_FILES` limit. Skips files with unsynced changes or an unsynced
     /// directory entry, because pending syncs are tracked only for open files.
     fn close_some(&mut self) {
         while self.open.len() >= OPEN_FILES {

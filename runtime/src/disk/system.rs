@@ -115,10 +115,10 @@ impl Open {
     /// Writes `bytes` at `offset`, which may be past the end of the file.
     pub(super) fn write_at(&mut self, quota: &Quota, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
         let end = offset + bytes.len() as u64;
-        let room = self.has_quota(quota, end)?;
+        let has_space = self.has_quota(quota, end)?;
         // A failed write may still have written some of the bytes.
         self.blank_from = self.blank_from.max(end);
-        let written = if room { self.file.write_all_at(bytes, offset) } else { Err(Errno::DQUOT.into()) };
+        let written = if has_space { self.file.write_all_at(bytes, offset) } else { Err(Errno::DQUOT.into()) };
         written.map_err(failed("write", &self.path))?;
         self.size = self.size.max(end);
         Ok(())

@@ -25,8 +25,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shared state of recursive queries. Each pending query uses one socket, so the file descriptor budget limits the
 /// number of pending queries.
 pub(super) struct Recursing {
-    most: usize,
-    places: Semaphore,
+    limit: usize,
+    permits: Semaphore,
     /// The log for queries that were rejected because too many were pending.
     refused: RateLimitedLog,
     /// The log for queries that a recursor failed to answer.
@@ -35,10 +35,10 @@ pub(super) struct Recursing {
 }
 
 impl Recursing {
-    pub(super) fn new(most: usize) -> Self {
+    pub(super) fn new(limit: usize) -> Self {
         let lines = |what| RateLimitedLog(Arc::new((what, Mutex::default())));
         let (refused, unanswered) = (lines("were rejected"), lines("got no answer from an upstream DNS server"));
-        Self { most, places: Semaphore::new(most), refused, unanswered, silent: Arc::default() }
+        Self { limit, permits: Semaphore::new(limit), refused, unanswered, silent: Arc::default() }
     }
 }
 
@@ -110,10 +110,10 @@ impl Resolver {
     /// Forwards a query to each recursor in order and returns the first answer, skipping recursors that fail. Returns
     /// `SERVFAIL` immediately if too many queries are pending.
     pub(super) async fn ask_recursors(&self, question: &[u8], request: &Request, transport: Transport) -> Vec<u8> {
-        let Recursing { most, places, refused, unanswered, silent } = &self.recursing;
-        let Ok(_place) = places.try_acquire() else {
+        let Recursing { limit, permits, refused, unanswered, silent } = &self.recursing;
+        let Ok(_permit) = permits.try_acquire() else {
             refused.note(format_args!(
-                "rejected a query for an external domain: {most} queries are already waiting for upstream DNS servers"
+                "rejected a query for an external domain: {limit} queries are already waiting for upstream DNS servers"
             ));
             return request.failed();
         };

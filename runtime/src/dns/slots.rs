@@ -17,7 +17,7 @@ struct Queue {
     /// The number of free slots. No query waits while a slot is free.
     free: usize,
     /// The maximum number of waiting queries. A single client may use up to three quarters of this limit.
-    most: usize,
+    limit: usize,
     waiting: BTreeMap<IpAddr, VecDeque<oneshot::Sender<Slot>>>,
     /// The client whose query was dequeued most recently.
     last: Option<IpAddr>,
@@ -28,10 +28,10 @@ struct Queue {
 pub(super) struct Slot(Slots);
 
 impl Slots {
-    /// Creates a pool of worker slots. `free` is the number of slots, and `most` is the maximum number of queries that
+    /// Creates a pool of worker slots. `free` is the number of slots, and `limit` is the maximum number of queries that
     /// may wait for a slot.
-    pub(super) fn new(free: usize, most: usize) -> Self {
-        Self(Arc::new(Mutex::new(Queue { free, most, waiting: BTreeMap::new(), last: None })))
+    pub(super) fn new(free: usize, limit: usize) -> Self {
+        Self(Arc::new(Mutex::new(Queue { free, limit, waiting: BTreeMap::new(), last: None })))
     }
 
     /// Waits for a slot. Returns `None` immediately if too many queries are already waiting, in total or from `client`.
@@ -62,7 +62,7 @@ impl Queue {
         let is_free = |queue: &Self| {
             let own = queue.waiting.get(&client).map_or(0, VecDeque::len);
             let all: usize = queue.waiting.values().map(VecDeque::len).sum();
-            all < queue.most && own < queue.most - queue.most / 4
+            all < queue.limit && own < queue.limit - queue.limit / 4
         };
         is_free(self) || {
             self.waiting.values_mut().for_each(|questions| questions.retain(|question| !question.is_closed()));

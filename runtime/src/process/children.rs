@@ -166,7 +166,7 @@ impl Command {
     async fn read_all(&mut self, requests: &mut UnboundedReceiver<Request>) -> io::Result<Reading> {
         let mut buffer = vec![0; READ_BYTES];
         loop {
-            let room = if self.discards { READ_BYTES } else { self.credit.min(READ_BYTES) };
+            let space = if self.discards { READ_BYTES } else { self.credit.min(READ_BYTES) };
             tokio::select! {
                 biased;
                 request = requests.recv() => match request {
@@ -180,7 +180,7 @@ impl Command {
                     }
                     None => return Ok(Reading::Unwanted),
                 },
-                count = self.output.read(&mut buffer[..room]), if room > 0 => match count? {
+                count = self.output.read(&mut buffer[..space]), if space > 0 => match count? {
                     0 => return Ok(Reading::Ended),
                     _ if self.discards => {}
                     count => {

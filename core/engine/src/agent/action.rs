@@ -35,7 +35,7 @@ pub(super) enum Action {
     /// Transfers leadership to the most up-to-date voter, unless a transfer is already in progress.
     TransferLeadership,
     /// Acknowledges to the leader that all snapshot chunks before `next` are durable.
-    AcknowledgePieces { leader: PeerId, transfer: u64, next: u32, missing: Option<u32> },
+    AcknowledgeChunks { leader: PeerId, transfer: u64, next: u32, missing: Option<u32> },
 }
 
 /// The result of passing a request to a state machine.

@@ -184,7 +184,7 @@ impl Agent {
             && self.raft.confirmed_round().is_some()
             && self.raft.membership().latest_index() <= self.raft.log().commit()
         {
-            self.own_log.agree(self.cx.config.id, &RaftView::of(&self.raft), &mut self.rng);
+            self.own_log.agree(self.cx.config.id, &RaftView::new(&self.raft), &mut self.rng);
         }
         if self.raft.is_on_probation() {
             let is_readmitted = self.raft.is_readmitted();

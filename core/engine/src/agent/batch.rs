@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::Agent;
+use super::activity_log::ActivityLog;
 use super::calls::{Answered, Caller, OpenCall, Stage};
-use super::journal::Journal;
 use super::raft_view::RaftView;
 use crate::agent::services::events;
 use crate::api::history::Answer;
@@ -89,7 +89,7 @@ impl Agent {
 
     /// Updates the open calls and the leader's tasks if the leader or the term has changed since the last batch.
     fn follow_leader(&mut self) {
-        let Some(known) = self.leadership.observe_leader(&RaftView::of(&self.raft)) else { return };
+        let Some(known) = self.leadership.observe_leader(&RaftView::new(&self.raft)) else { return };
         // Run this even if this server was not the leader after the last batch, because leadership can be won and lost
         // within one batch.
         self.handle_leadership_lost();
@@ -156,7 +156,7 @@ impl Agent {
                 if entry.term == self.raft.status().term
                     && let Some(leader) = self.raft.leader().and_then(|id| self.membership.view().names.get(&id))
                 {
-                    self.journal.observe_election(&self.store, self.cx.config.time_of_day(self.cx.now), leader);
+                    self.activity_log.observe_election(&self.store, self.cx.config.time_of_day(self.cx.now), leader);
                 }
                 // No call can have proposed a no-op entry.
                 Err(Error::LeadershipLost)
@@ -201,7 +201,7 @@ impl Agent {
         if let Some(changes) = &mut self.change_journal {
             changes.note_command(&command);
         }
-        let holders = Journal::holders(&self.store, &command);
+        let holders = ActivityLog::holders(&self.store, &command);
         let may_replace_store =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
         let before = may_replace_store.then(|| self.store.clone());
@@ -214,7 +214,7 @@ impl Agent {
         }
         self.storage.snapshots.retire(before);
         if !holders.is_empty() || !matches!(applied.touched[..], [StoreChange::Key(_)]) {
-            self.journal.observe(&self.store, self.cx.config.time_of_day(self.cx.now), holders, &applied.touched);
+            self.activity_log.observe(&self.store, self.cx.config.time_of_day(self.cx.now), holders, &applied.touched);
         }
         applied.touched.iter().for_each(|change| self.handle_change(change));
         applied.response

@@ -244,7 +244,7 @@ impl ReadCache {
             Some(copy) if is_refreshed && freshness.max_age.is_none_or(|limit| copy.age(now) < limit) => copy.hit(now),
             _ => entry
                 .fallback(now, freshness)
-                .filter(|_| entry.is_failing || cached.is_out_of_patience())
+                .filter(|_| entry.is_failing || cached.is_fallback_due())
                 .unwrap_or_else(|| {
                     entry.waiting.push((ticket, freshness));
                     Outcome::Wait
@@ -367,22 +367,22 @@ impl ReadCache {
         let staleness = Some(meta.last_contact).filter(|it| *it > staleness_limit(&cx.config)).unwrap_or_default();
         let response = Arc::new(response);
         let miss = || Outcome::Reply(Ok(Response::Cached(Answer { response: Arc::clone(&response), age: None })));
-        let has_room = self.evict_for(cx, bytes);
+        let has_space = self.evict_for(cx, bytes);
 
         let entry = self.entries.get_mut(&id).expect("only entries that hold a response are evicted");
         entry.is_behind_client = entry.blocked.values().any(|known| *known > index);
         let mut outcomes: Vec<_> = entry.waiting.drain(..).map(|(ticket, _)| (ticket, miss())).collect();
         let has_new_rules = std::mem::take(&mut entry.has_new_rules);
         // The index also advances on changes that the filter hides. Clients that already have this result stay blocked.
-        let is_current = |_: &Ticket, known: &mut Index| has_room && !has_new_rules && unchanged_since == Some(*known);
+        let is_current = |_: &Ticket, known: &mut Index| has_space && !has_new_rules && unchanged_since == Some(*known);
         let current: Vec<_> = entry.blocked.extract_if(.., is_current).map(|(ticket, _)| (ticket, index)).collect();
-        outcomes.extend(entry.release(|| match (has_new_rules, has_room) {
+        outcomes.extend(entry.release(|| match (has_new_rules, has_space) {
             (true, _) => miss(),
             (false, true) => Outcome::Block,
             (false, false) => Outcome::Bypass,
         }));
         entry.blocked.extend(current);
-        if !has_room {
+        if !has_space {
             self.remove(id);
             return outcomes;
         }

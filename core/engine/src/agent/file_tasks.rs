@@ -18,11 +18,11 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotTask {
     /// Writes a chunk of this server's own snapshot.
-    OwnPiece,
+    OwnChunk,
     /// Renames this server's own snapshot to its final name, which completes the snapshot.
     OwnName(Position),
     /// Writes a chunk of a leader's snapshot. All chunks before `next` are then durable.
-    ReceivedPiece { position: Position, next: u32 },
+    ReceivedChunk { position: Position, next: u32 },
     /// Renames a leader's snapshot to its final name, which completes the snapshot.
     ReceivedName(Position),
     /// Removes obsolete files.
@@ -93,7 +93,7 @@ impl FileTasks {
     /// Returns the number of pending tasks that write or rename this server's own snapshot.
     pub(super) fn own_snapshot_len(&self) -> usize {
         let is_own = |purpose: &&Purpose| {
-            matches!(purpose, Purpose::Snapshot(SnapshotTask::OwnPiece | SnapshotTask::OwnName(_)))
+            matches!(purpose, Purpose::Snapshot(SnapshotTask::OwnChunk | SnapshotTask::OwnName(_)))
         };
         self.pending.values().filter(is_own).count()
     }

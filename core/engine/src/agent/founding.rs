@@ -61,7 +61,7 @@ impl Agent {
             let origin = LogOrigin::Snapshot(initial.id);
             self.store = initial.store.clone();
             self.handle_change(&StoreChange::Everything);
-            self.journal.reload(&self.store);
+            self.activity_log.reload(&self.store);
             self.finish_founding(Some(log), origin);
         } else if let Some((meta, _)) = &initial.founding {
             self.storage.snapshots.write_first(&self.cx, meta, &initial.store);

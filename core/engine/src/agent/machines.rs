@@ -38,7 +38,7 @@ impl Agent {
                 Action::TransferLeadership => {
                     self.raft.transfer_leadership(None);
                 }
-                Action::AcknowledgePieces { leader, transfer, next, missing } => {
+                Action::AcknowledgeChunks { leader, transfer, next, missing } => {
                     self.raft.acknowledge_pieces(leader, transfer, next, missing);
                 }
             }
@@ -47,7 +47,7 @@ impl Agent {
 
     /// Polls the gossip pools.
     pub(super) fn poll_membership(&mut self) {
-        self.membership.poll(&mut self.cx, &RaftView::of(&self.raft));
+        self.membership.poll(&mut self.cx, &RaftView::new(&self.raft));
         self.perform_actions();
     }
 
@@ -56,7 +56,7 @@ impl Agent {
     pub(super) fn poll_servers(&mut self) {
         let is_changed = self.membership.take_changed();
         if self.cx.config.server {
-            let raft = RaftView::of(&self.raft);
+            let raft = RaftView::new(&self.raft);
             self.membership.poll_datacenter_id(&mut self.cx, &raft);
             return self.membership.poll_bootstrap(&mut self.cx, &raft, &mut self.rng, is_changed);
         }
@@ -111,7 +111,7 @@ impl Agent {
         if let Some(CommitFailure::NoSpace(_)) = self.leadership.commit_failure() {
             self.raft.allow_reads_without_commit();
         }
-        if self.leadership.should_step_aside(&self.cx.config, &RaftView::of(&self.raft)) {
+        if self.leadership.should_step_aside(&self.cx.config, &RaftView::new(&self.raft)) {
             lictor_base::reached!(
                 "a new leader gives up leadership because its followers have no disk space for its log"
             );
@@ -121,7 +121,7 @@ impl Agent {
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
             self.propose_command(&command);
         }
-        let raft = RaftView::of(&self.raft);
+        let raft = RaftView::new(&self.raft);
         if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, self.membership.view()) {
             let event = leadership::event_of(change, &raft, self.membership.view());
             // A rejected change stays due and is retried later.
@@ -134,7 +134,7 @@ impl Agent {
     /// Proposes the changes that reconcile the raft configuration and the catalog with the gossip pool.
     pub(super) fn reconcile(&mut self) {
         self.demote_untrusted();
-        let raft = RaftView::of(&self.raft);
+        let raft = RaftView::new(&self.raft);
         for proposal in self.leadership.reconcile(&mut self.cx, &raft, &mut self.membership.gossip, &self.store) {
             let result = match &proposal {
                 Proposal::Command(command) => self.propose_command(command).ok_or(ChangeError::TooSoon),
@@ -147,7 +147,7 @@ impl Agent {
 
     /// Fails the pending writes if this leader cannot commit them.
     pub(super) fn observe_commits(&mut self) {
-        let raft = RaftView::of(&self.raft);
+        let raft = RaftView::new(&self.raft);
         self.leadership.observe_commits(&mut self.cx, &raft, self.membership.view(), self.storage.is_full());
         let Some(cause) = self.leadership.failure_of_pending(&self.cx.config) else { return };
         for ticket in self.calls.proposed_up_to(raft.last_index) {
@@ -161,7 +161,7 @@ impl Agent {
     pub(super) fn observe_store(&mut self) {
         let was_ready = self.leadership.is_ready();
         let protocol_of = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
-        let raft = RaftView::of(&self.raft);
+        let raft = RaftView::new(&self.raft);
         self.leadership.start_session_timers(self.cx.now, &raft, &self.store, &self.membership.gossip);
         for command in self.leadership.observe(&self.cx, &raft, &self.store, &protocol_of, self.storage.is_full()) {
             self.propose_command(&command);
@@ -258,7 +258,7 @@ impl Agent {
         self.storage.snapshots.retire(Some(std::mem::replace(&mut self.store, store)));
         self.storage.handle_installed(&mut self.cx, receipt);
         self.handle_change(&StoreChange::Everything);
-        self.journal.reload(&self.store);
+        self.activity_log.reload(&self.store);
         self.logins.keys.clear();
         for ticket in self.calls.proposed_up_to(meta.position.index) {
             // It is unknown whether the snapshot includes the proposal.

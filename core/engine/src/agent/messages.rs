@@ -53,7 +53,7 @@ impl Agent {
                 if let MessageKind::Append { prev, commit, .. } = &message.kind
                     && *commit > prev.index
                 {
-                    self.journal.note_replay(*commit);
+                    self.activity_log.note_replay(*commit);
                 }
                 let lacks_space = match &mut message.kind {
                     MessageKind::Append { entries, .. } => !self.truncate_to_fit(entries),
@@ -101,7 +101,7 @@ impl Agent {
             },
             Body::LeaderReply(leader) => self.handle_status(from, knows, leader, signal),
             Body::Bootstrap(message) => {
-                let raft = RaftView::of(&self.raft);
+                let raft = RaftView::new(&self.raft);
                 self.membership.handle_bootstrap(&mut self.cx, &raft, &mut self.rng, (from, address), message);
             }
             Body::Exec(message) => self.services.handle_exec(&self.cx, from, address, message),
@@ -110,8 +110,8 @@ impl Agent {
 
     /// Handles a server's answer to a leader query or to a probe.
     fn handle_status(&mut self, from: PeerId, knows: Protocol, leader: Option<LeaderInfo>, signal: Option<&Signal>) {
-        let (standing, report) = match signal {
-            Some(Signal::Status(standing, report)) => (Some(*standing), report.as_ref()),
+        let (staleness, report) = match signal {
+            Some(Signal::Status(staleness, report)) => (Some(*staleness), report.as_ref()),
             _ => (None, None),
         };
         self.handle_report(from, report);
@@ -119,9 +119,9 @@ impl Agent {
             if leader.is_some_and(|leader| leader.id == from) {
                 self.cx.leader_protocol = Some((from, knows));
             }
-            self.learn_leader(from, leader, standing);
+            self.learn_leader(from, leader, staleness);
         }
-        self.handle_standing(from, leader.is_some(), standing);
+        self.handle_staleness(from, leader.is_some(), staleness);
     }
 
     /// Truncates the entries of an incoming append message to those that fit on the disk. Returns whether all of them
@@ -132,7 +132,7 @@ impl Agent {
     fn truncate_to_fit(&mut self, entries: &mut Vec<Entry>) -> bool {
         let log = self.raft.log();
         let fits = |entry: &&Entry| {
-            log.has(entry.position()) || self.storage.take_room(entry.size()) || matches!(entry.payload, Payload::Noop)
+            log.has(entry.position()) || self.storage.take_space(entry.size()) || matches!(entry.payload, Payload::Noop)
         };
         let (all, fitting) = (entries.len(), entries.iter().take_while(fits).count());
         entries.truncate(fitting);
@@ -186,7 +186,7 @@ impl Agent {
             let (id, origin) = (forward.id, forward.origin);
             return self.cx.send_to(from, address, Body::ForwardReply { id, origin, outcome });
         }
-        if is_idempotent || self.calls.seen.is_new(from, &forward, &RaftView::of(&self.raft)) {
+        if is_idempotent || self.calls.seen.is_new(from, &forward, &RaftView::new(&self.raft)) {
             self.calls.uploads.remove(caller);
             if notes.audit == Some(Audit::Requested) && self.cx.config.protocol >= Protocol::V11 {
                 self.calls.audited.entry(caller).or_default();

@@ -33,6 +33,7 @@
 
 mod access;
 mod action;
+mod activity_log;
 mod admission;
 mod batch;
 mod cache;
@@ -43,7 +44,6 @@ mod context;
 mod copies;
 mod file_tasks;
 mod founding;
-mod journal;
 mod leadership;
 mod login;
 mod machines;
@@ -63,6 +63,7 @@ mod tests;
 use std::sync::Arc;
 
 use access::Access;
+use activity_log::ActivityLog;
 use cache::ReadCache;
 use calls::shared::SharedResult;
 use calls::write::Lookahead;
@@ -70,7 +71,6 @@ use calls::{Caller, Calls};
 use context::Context;
 use copies::Copies;
 use founding::InitialSnapshot;
-use journal::Journal;
 use leadership::Leadership;
 use login::Logins;
 use membership::Membership;
@@ -127,7 +127,7 @@ pub struct Agent {
     access: Access,
     logins: Logins,
     /// Recent activity, for the web UI. Empty on a client agent.
-    journal: Journal,
+    activity_log: ActivityLog,
     peers: Peers,
     own_log: OwnLog,
     initial_snapshot: Option<Box<InitialSnapshot>>,
@@ -223,7 +223,7 @@ impl Agent {
         };
         let mut agent = Self {
             view: Arc::new(View::new(&config, &raft, false, Arc::new(store.clone()), membership.view(), statistics)),
-            journal: Journal::new(&store, raft.log().last().index, config.time_of_day(now)),
+            activity_log: ActivityLog::new(&store, raft.log().last().index, config.time_of_day(now)),
             cx: Context::new(config, now),
             rng,
             raft,
@@ -410,7 +410,7 @@ impl Agent {
         next = Instant::earlier(next, self.copies.poll_timeout());
         next = Instant::earlier(next, self.next_sweep);
         next = Instant::earlier(next, self.own_log.file.poll_timeout());
-        next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::of(&self.raft)));
+        next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::new(&self.raft)));
         Instant::earlier(next, self.announces().then_some(self.next_announcement))
     }
 

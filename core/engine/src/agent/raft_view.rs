@@ -34,7 +34,7 @@ impl<'a> RaftView<'a> {
     /// Creates a view of `raft`. This function is always inlined, so that the compiler can skip the fields that a
     /// caller does not use.
     #[inline(always)]
-    pub(super) fn of(raft: &'a Raft) -> Self {
+    pub(super) fn new(raft: &'a Raft) -> Self {
         let status = raft.status();
         Self {
             term: status.term,

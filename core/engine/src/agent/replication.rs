@@ -33,11 +33,11 @@ impl Agent {
     /// # Errors
     /// Fails if the disk is full or the leader cannot commit. An entry that was appended anyway would not commit, and
     /// would block later entries.
-    pub(super) fn claim_room(&mut self, size: usize) -> Result<(), Error> {
+    pub(super) fn claim_space(&mut self, size: usize) -> Result<(), Error> {
         match self.leadership.commit_failure() {
             Some(CommitFailure::NoSpace(_)) if self.raft.members().voter_count() == 1 => Err(Error::DiskFull),
             Some(cause) => Err(Error::CannotCommit { cause: cause.clone(), is_in_log: false }),
-            None => self.storage.take_room(size).then_some(()).ok_or(Error::DiskFull),
+            None => self.storage.take_space(size).then_some(()).ok_or(Error::DiskFull),
         }
     }
 
@@ -46,7 +46,7 @@ impl Agent {
     pub(super) fn propose_command(&mut self, command: &Command) -> Option<Position> {
         let stamped = self.leadership.is_stamping().then(|| self.stamp(command.clone(), None));
         let (bytes, _) = stamped.as_ref().unwrap_or(command).encode();
-        self.claim_room(Entry::size_of(&bytes)).ok()?;
+        self.claim_space(Entry::size_of(&bytes)).ok()?;
         self.propose_entry(bytes)
     }
 
@@ -65,7 +65,7 @@ impl Agent {
 
     /// Proposes a membership change.
     pub(super) fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
-        self.claim_room(CHANGE_BYTES).map_err(|_| ChangeError::TooSoon)?;
+        self.claim_space(CHANGE_BYTES).map_err(|_| ChangeError::TooSoon)?;
         self.raft.change_members(change)
     }
 
@@ -83,7 +83,7 @@ impl Agent {
     /// Proposes the demotion of a voter that has lost its state, if there is one.
     pub(super) fn demote_untrusted(&mut self) {
         if let Some(id) = self.raft.voter_on_probation()
-            && self.claim_room(CHANGE_BYTES).is_ok()
+            && self.claim_space(CHANGE_BYTES).is_ok()
             && self.raft.demote(id).is_ok()
         {
             self.cx.warn(identity::Event::Demoted(self.membership.view().name_of(id)));
@@ -108,7 +108,7 @@ impl Agent {
         if self.cx.config.server {
             // Reserve space after the write, because the write consumes reserved space.
             self.storage.reserve(&mut self.cx);
-            let raft = RaftView::of(&self.raft);
+            let raft = RaftView::new(&self.raft);
             self.storage.mark_log(&mut self.cx, &raft);
             let is_unhealthy = self.storage.assess_disk(&self.cx, &raft);
             self.raft.set_unfit_to_lead(is_unhealthy);
@@ -119,15 +119,15 @@ impl Agent {
     /// have been applied.
     pub(super) fn poll_snapshots(&mut self) {
         let (cx, raft, snapshots) = (&mut self.cx, &mut self.raft, &mut self.storage.snapshots);
-        for (leader, piece) in raft.take_pieces() {
-            snapshots.receive_piece(cx, &RaftView::of(raft), leader, piece);
+        for (leader, chunk) in raft.take_pieces() {
+            snapshots.receive_chunk(cx, &RaftView::new(raft), leader, chunk);
         }
         let is_early = cx.chooses_rarely(&mut self.rng, Choice::EarlySnapshot);
-        snapshots.poll(cx, &RaftView::of(raft), &self.store, || raft.snapshot_meta(), is_early);
+        snapshots.poll(cx, &RaftView::new(raft), &self.store, || raft.snapshot_meta(), is_early);
         while let Some(request) = raft.poll_snapshot(cx.config.snapshots.inflight_pieces) {
             match request {
                 SnapshotRequest::Begin(peer) => {
-                    let followers = RaftView::of(raft).followers;
+                    let followers = RaftView::new(raft).followers;
                     if followers.and_then(|all| all.get(&peer)).is_some_and(Progress::is_behind_after_snapshot) {
                         let name = self.membership.view().name_of(peer);
                         cx.notify(Notice::Servers(ServerEvent::SnapshotRepeated { name }));
@@ -136,7 +136,7 @@ impl Agent {
                     raft.begin_transfer(peer, Some(meta.position));
                     snapshots.begin_sending(cx, peer, &meta, &self.store);
                 }
-                SnapshotRequest::Piece { peer, number, acked } => match snapshots.piece_for(peer, number, acked) {
+                SnapshotRequest::Piece { peer, number, acked } => match snapshots.chunk_for(peer, number, acked) {
                     Some((bytes, is_last)) => raft.send_piece(peer, number, bytes, is_last),
                     None => raft.begin_transfer(peer, None),
                 },
@@ -218,7 +218,7 @@ impl Agent {
     /// Returns the health of the servers, or `None` if this server is not the leader.
     #[must_use]
     pub fn server_health(&self) -> Option<Health> {
-        let (raft, term_at) = (RaftView::of(&self.raft), |index| self.raft.log().term(index));
+        let (raft, term_at) = (RaftView::new(&self.raft), |index| self.raft.log().term(index));
         self.leadership.health(&self.cx, &raft, &self.store, self.membership.view(), term_at)
     }
 

@@ -24,7 +24,7 @@ use crate::time::{Duration, Instant};
 /// Returns the earliest timeout among raft, the open calls, storage and leadership. Gossip and the agent's services are
 /// ignored.
 fn next_timeout_without_gossip(agent: &Agent) -> Option<Instant> {
-    let leadership = agent.leadership.poll_timeout(&super::RaftView::of(&agent.raft));
+    let leadership = agent.leadership.poll_timeout(&super::RaftView::new(&agent.raft));
     let due = [agent.raft.poll_timeout(), agent.calls.poll_timeout(), agent.storage.poll_timeout(), leadership];
     due.into_iter().flatten().min()
 }
@@ -36,7 +36,7 @@ struct Lone {
     calls: u64,
     replies: Vec<(CallId, Reply)>,
     /// Whether the disk has space for reservations.
-    room: bool,
+    has_space: bool,
     written: usize,
     /// The background tasks that the test has not run yet.
     tasks: Vec<BackgroundTask>,
@@ -66,7 +66,7 @@ impl Lone {
             now: Instant::ZERO,
             calls: 0,
             replies: Vec::new(),
-            room: true,
+            has_space: true,
             written: 0,
             tasks: Vec::new(),
         };
@@ -87,7 +87,7 @@ impl Lone {
                         inputs.push(Input::Persisted(write.seq));
                     }
                     Output::Reserve { file, size } => {
-                        inputs.push(Input::Reserved { file, size, granted: self.room });
+                        inputs.push(Input::Reserved { file, size, granted: self.has_space });
                     }
                     Output::Job(job) => inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
                     Output::Message { envelope, .. } => {
@@ -285,7 +285,7 @@ fn oversized_or_unroutable_calls_are_rejected() {
 fn full_disk_rejects_writes_but_serves_reads() {
     let mut lone = Lone::new();
     lone.put("a", "1");
-    lone.room = false;
+    lone.has_space = false;
     let before = lone.written;
     let refused = (0..100).any(|_| {
         let id = lone.call(kv::Request::Put {
@@ -299,7 +299,7 @@ fn full_disk_rejects_writes_but_serves_reads() {
     assert!(refused, "{} writes were accepted on a full disk", lone.written - before);
     let id = lone.call(get("a", Index(0), Consistency::Default));
     assert_eq!(value(lone.reply(id)).0, Some("1".into()));
-    lone.room = true;
+    lone.has_space = true;
     lone.wait_until(lone.now + Duration::from_secs(5));
     assert_eq!(lone.put("a", "2"), Some(Ok(Response::Done(true))));
 }

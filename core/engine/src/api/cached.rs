@@ -23,14 +23,14 @@ pub struct Request {
     pub(crate) datacenter: Option<String>,
     /// How long the read waits for the servers before it accepts what it would get during an outage. The agent sets this
     /// to zero once the time has elapsed.
-    pub(crate) patience: Option<Duration>,
+    pub(crate) fallback_after: Option<Duration>,
 }
 
 impl Request {
     /// Creates a cached read that accepts a result of any age.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
-        Self { request: request.into(), freshness: Freshness::default(), datacenter: None, patience: None }
+        Self { request: request.into(), freshness: Freshness::default(), datacenter: None, fallback_after: None }
     }
 
     /// Sets the limits on the age of the cached result.
@@ -50,13 +50,15 @@ impl Request {
     /// Returns how the cached result is refreshed, or `None` if it cannot be cached. Only DNS caches nodes.
     pub(crate) const fn refresh(&self) -> Option<Refresh> {
         match &self.request {
-            super::Request::Catalog(catalog::Request::Node { .. }) if self.patience.is_some() => Some(Refresh::Watch),
+            super::Request::Catalog(catalog::Request::Node { .. }) if self.fallback_after.is_some() => {
+                Some(Refresh::Watch)
+            }
             request => Refresh::of(request),
         }
     }
 
-    pub(crate) fn is_out_of_patience(&self) -> bool {
-        self.patience == Some(Duration::ZERO)
+    pub(crate) fn is_fallback_due(&self) -> bool {
+        self.fallback_after == Some(Duration::ZERO)
     }
 }
 

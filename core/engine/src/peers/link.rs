@@ -45,7 +45,7 @@ pub(crate) enum Signal {
     /// Accompanies a leader query.
     Probe(Probe),
     /// Accompanies the reply to a leader query. The reply to a probe includes a report.
-    Status(Standing, Option<Report>),
+    Status(Staleness, Option<Report>),
     /// Replaces the outcome in the reply to a call.
     Chunk(Chunk),
     /// Requests chunks by number. It replaces a leader query.
@@ -76,7 +76,7 @@ pub(crate) struct Report {
 
 /// How current a server's data is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct Staleness {
     /// The server's [staleness](crate::raft::Raft::staleness), in milliseconds.
     pub(crate) contact_ms: u64,
     pub(crate) applied: Index,

@@ -52,7 +52,7 @@ pub enum Refusal<E> {
          restore`. To start over, move agent/, raft/wal-*, raft/snapshot-* and any lictor-import away on every server"
     )]
     HasCluster,
-    /// The snapshot's index or [`Options::min_index`] leaves no room for later writes.
+    /// The snapshot's index or [`Options::min_index`] leaves no space for later writes.
     #[error("the snapshot's index, including any increase, must be below 2^62")]
     IndexTooLarge,
 }

@@ -25,8 +25,8 @@ const SKIPPED_TERMS: u64 = 1_000_000;
 pub(super) fn read<F: Files>(files: &mut F) -> Result<Vec<u8>, F::Error> {
     let mut text = Vec::new();
     files.read(PEERS, &mut |block| {
-        let room = (MAX_BYTES + 1).saturating_sub(text.len());
-        text.extend_from_slice(&block[..block.len().min(room)]);
+        let space = (MAX_BYTES + 1).saturating_sub(text.len());
+        text.extend_from_slice(&block[..block.len().min(space)]);
     })?;
     Ok(text)
 }

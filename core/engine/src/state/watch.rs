@@ -45,7 +45,7 @@ impl Interest {
     }
 
     /// Returns the data that the read for a copy must watch.
-    pub(crate) fn of_copy(subject: Subject) -> Self {
+    pub(crate) fn from_subject(subject: Subject) -> Self {
         match subject {
             Subject::Service(name) => Self::Topic(Topic::Catalog(CatalogTopic::Health(Name::of(&name)))),
             Subject::Prefix(prefix) => Self::Prefix(prefix),
@@ -72,7 +72,7 @@ pub(crate) struct StreamWatch {
 
 impl StreamWatch {
     /// Returns a watch that is triggered by every change within the selection.
-    pub(crate) fn of(selection: &Selection) -> Self {
+    pub(crate) fn new(selection: &Selection) -> Self {
         let cover = |group: &[KeyRange]| match group {
             [KeyRange { start, is_prefix: false }] => Interest::Key(start.clone()),
             _ => {
@@ -358,7 +358,7 @@ mod tests {
             let keys: Vec<_> = keys.into_iter().filter(|key| !key.is_empty()).collect();
             let services: Vec<_> = (0..services).map(|number| format!("Web{number}")).collect();
             let mut watches = Watches::default();
-            watches.add_stream(Ticket(1), StreamWatch::of(&Selection::new(keys.clone(), prefixes.clone(), &services).unwrap()));
+            watches.add_stream(Ticket(1), StreamWatch::new(&Selection::new(keys.clone(), prefixes.clone(), &services).unwrap()));
             let below = prefixes.iter().map(|prefix| Key::from([prefix, &b"x"[..]].concat()));
             let topics = services.iter().map(|name| Topic::Catalog(CatalogTopic::Health(Name::of(name))));
             for change in keys.into_iter().chain(below).map(StoreChange::Key).chain(topics.map(StoreChange::Topic)) {

@@ -14,9 +14,9 @@ fn expiring(lifetime: u64, today: u64) -> Inspection {
     Inspection { time_of_day: day(today), certificate, ..Inspection::default() }
 }
 
-/// Returns the tags of a member whose other tags leave `room` bytes.
-fn tags(inspection: &Inspection, room: usize) -> Tags {
-    let tags = [("x".to_owned(), "x".repeat(507 - room))].into();
+/// Returns the tags of a member whose other tags leave `space` bytes.
+fn tags(inspection: &Inspection, space: usize) -> Tags {
+    let tags = [("x".to_owned(), "x".repeat(507 - space))].into();
     let mut identity = Identity { name: "a".to_owned(), address: "10.0.0.1:1".parse().unwrap(), tags };
     let mut conditions = inspection.conditions();
     conditions.sort();
@@ -62,8 +62,8 @@ fn live_agents_with_the_same_problem_share_a_warning() {
 #[test]
 fn full_tags_lose_details_before_failures() {
     let inspection = Inspection { is_audit_failing: true, ..expiring(365, 345) };
-    for (room, tag) in [(100, Some("U,c1759536000")), (20, Some("U,c")), (16, Some("U")), (0, None)] {
-        assert_eq!(tags(&inspection, room).get("lictor_warn").map(String::as_str), tag);
+    for (space, tag) in [(100, Some("U,c1759536000")), (20, Some("U,c")), (16, Some("U")), (0, None)] {
+        assert_eq!(tags(&inspection, space).get("lictor_warn").map(String::as_str), tag);
     }
     let odd = [("lictor_warn".to_owned(), ",Z1,é,c-1".to_owned())].into();
     assert_eq!(Condition::of_tags(&odd).count(), 1);

@@ -45,7 +45,7 @@ pub struct Observations {
     time_of_day: Duration,
     /// The gossiped conditions of live members, each with the member's name.
     advertised: BTreeSet<(Condition, String)>,
-    /// The warnings whose cause is known. Each replaces the gossiped condition, which has no room for a cause.
+    /// The warnings whose cause is known. Each replaces the gossiped condition, which has no space for a cause.
     explained: Vec<Warning>,
     backups: Option<Backups>,
 }

@@ -42,7 +42,7 @@ pub use write::{write, write_for};
 const BEGINNING: &[u8] = b"\x81\xa9LastIndex";
 
 /// The chunk size of a converted state in bytes.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Counts of the items that were skipped while importing a Consul archive, keyed by the kind of item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,8 +77,8 @@ impl fmt::Display for LeftOut {
 pub fn is_one(archive: impl Read) -> bool {
     let mut head = Vec::new();
     // The first chunk is enough, so the callback aborts the read.
-    let _ = super::read(archive, u64::MAX, |piece| {
-        head.extend_from_slice(&piece[..piece.len().min(BEGINNING.len())]);
+    let _ = super::read(archive, u64::MAX, |chunk| {
+        head.extend_from_slice(&chunk[..chunk.len().min(BEGINNING.len())]);
         Err("enough".to_owned())
     });
     head == BEGINNING
@@ -93,7 +93,7 @@ pub fn convert(archive: impl Read, limit: u64, directory: &Path) -> Result<(File
     let (meta, store, left_out) = load(archive, limit, directory)?;
     let position = Position { index: store.index(), term: Term(meta.term) };
     let described = SnapshotMeta { position, configuration: Configuration::default(), configuration_index: Index(0) };
-    let image = snapshot::image(&described, store, PIECE_BYTES);
+    let image = snapshot::image(&described, store, CHUNK_BYTES);
     let mut file = tempfile::tempfile_in(directory).map_err(Error::Io)?;
     super::write(&image, &mut file).map_err(Error::Io)?;
     file.rewind().map_err(Error::Io)?;
@@ -130,7 +130,7 @@ fn read_contents(
 ) -> Result<(Meta, lictor_core::store::Contents, LeftOut), Error> {
     // The checksums come last in an archive. Buffer the state in a file, so that only verified records are parsed.
     let mut file = tempfile::tempfile_in(directory).map_err(Error::Io)?;
-    let meta = super::read(archive, limit, |piece| file.write_all(piece).map_err(|error| error.to_string()))?;
+    let meta = super::read(archive, limit, |chunk| file.write_all(chunk).map_err(|error| error.to_string()))?;
     file.rewind().map_err(Error::Io)?;
     let (contents, left_out) = read::contents(BufReader::new(file))?;
     Ok((meta, contents, left_out))

@@ -19,7 +19,7 @@ use super::records::{AUTOPILOT, KV, QUERY, REGISTER, SESSION};
 use crate::VERSION;
 
 /// The chunk size in bytes for reading the records back from the temporary file.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A MessagePack value in Consul's encoding. That encoding does not distinguish strings from byte arrays.
 pub(super) enum Value<'a> {
@@ -152,17 +152,17 @@ pub fn write_for(
         "ConfigurationIndex": 1,
         "Size": size,
     });
-    crate::write::write_files(&meta, size, pieces_of(file), StdDuration::from_secs(now.as_secs()), out)
+    crate::write::write_files(&meta, size, chunks_of(file), StdDuration::from_secs(now.as_secs()), out)
 }
 
 /// Returns the content of a file in chunks. A read error ends the iterator early. `write_files` detects this case
 /// because the total length is too short.
-fn pieces_of(file: File) -> Pieces {
+fn chunks_of(file: File) -> Pieces {
     let mut file = BufReader::new(file);
     Box::new(std::iter::from_fn(move || {
-        let mut piece = Vec::with_capacity(PIECE_BYTES);
-        let read = file.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece);
-        read.ok().filter(|length| *length > 0).map(|_| Bytes::from(piece))
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let read = file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
+        read.ok().filter(|length| *length > 0).map(|_| Bytes::from(chunk))
     }))
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Failover {
 impl Failover {
     /// Returns the failover state if the query needs to fail over. This is the case if the query found no instances and
     /// names other datacenters to try. `known` lists all datacenters by distance, starting with this one.
-    pub(crate) fn of(store: &Store, request: &AnyRequest, reply: &Reply, known: &[String]) -> Option<Self> {
+    pub(crate) fn new(store: &Store, request: &AnyRequest, reply: &Reply, known: &[String]) -> Option<Self> {
         let AnyRequest::Prepared(Request::Execute { name, limit, read, .. }) = request else { return None };
         let Ok(Response::Executed(nothing)) = reply else { return None };
         if !nothing.value.instances.is_empty() {

@@ -93,7 +93,7 @@ pub(crate) enum Stage {
     /// Waiting to be restarted as a read from the leader, because the first answer was too stale.
     TooStale,
     /// Waiting to learn whether a server is more current than the one that has answered.
-    Surveying,
+    ComparingServers,
     /// Waiting for the next step of a write whose last attempt has ended without a result.
     Unsettled,
     /// Waiting for the servers to confirm or change this client agent's copy of the data.

@@ -195,8 +195,8 @@ impl Subscription {
     }
 
     /// Handles the failure of the open read, and returns the calls to wake. A call that the read does not cover waits
-    /// for the next read, but no longer than `patience` in total.
-    pub(super) fn handle_failure(&mut self, now: Instant, patience: Duration, error: &Error) -> BTreeSet<Ticket> {
+    /// for the next read, but no longer than `max_wait` in total.
+    pub(super) fn handle_failure(&mut self, now: Instant, max_wait: Duration, error: &Error) -> BTreeSet<Ticket> {
         let was_admission = self.reading.take() == Some(Reading::Confirmation(Purpose::Copy)) && error.is_rate_limit();
         let mut woken = std::mem::take(&mut self.due);
         if !was_admission {
@@ -205,7 +205,7 @@ impl Subscription {
         for ticket in &woken {
             if let Some(waiter) = self.waiters.get_mut(ticket).filter(|waiter| !was_admission || waiter.seen.is_none())
             {
-                let at = if self.sent > waiter.after { now } else { waiter.since + patience };
+                let at = if self.sent > waiter.after { now } else { waiter.since + max_wait };
                 waiter.failure = Some((error.clone(), at));
             }
         }

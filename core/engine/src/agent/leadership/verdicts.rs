@@ -108,7 +108,7 @@ impl Verdicts {
             gossip.recheck(now, name, self.void_rounds > 0);
         }
 
-        // Slow down while no progress is possible, or while the log has no room for the confirmed verdicts.
+        // Slow down while no progress is possible, or while the log has no space for the confirmed verdicts.
         let probe_interval = config.gossip.options.probe_interval;
         let is_stuck = self.void_rounds > SILENT_ROUNDS * 2
             || self.accused.values().all(|evidence| evidence.silent_rounds > SILENT_ROUNDS);

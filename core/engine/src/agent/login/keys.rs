@@ -36,7 +36,7 @@ const MAX_AGE: Duration = Duration::from_secs(3600);
 /// How long after a failed fetch logins assume that the issuer is still down, and do not wait for the next fetch.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-/// The maximum number of URLs whose keys are cached. It exceeds the limit on auth methods, to leave room for the URLs
+/// The maximum number of URLs whose keys are cached. It exceeds the limit on auth methods, to leave space for the URLs
 /// of methods that are not yet committed.
 const MAX_URLS: usize = 2 * MAX_METHODS;
 
@@ -164,7 +164,7 @@ impl KeyCache {
 
     /// Requests fresh keys, meaning keys that were fetched at or after `since`. Starts a fetch if the limits allow one.
     pub(super) fn refresh(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Refresh {
-        self.make_room_for(source);
+        self.make_space_for(source);
         let entry = self.entries.entry(source.clone()).or_default();
         if entry.attempt.as_ref().is_some_and(|attempt| attempt.started + TIMEOUT <= cx.now) {
             entry.finish(cx, source, Err(format!("no response within {} s", TIMEOUT.as_secs())));
@@ -248,7 +248,7 @@ impl KeyCache {
             expires: cx.now + MAX_AGE.saturating_sub(age).saturating_sub(TIMEOUT),
             shared: None,
         };
-        self.make_room_for(&shared.source);
+        self.make_space_for(&shared.source);
         let cached = &mut self.entries.entry(shared.source.clone()).or_default().keys;
         if !is_own {
             *cached = Some(keys);
@@ -263,7 +263,7 @@ impl KeyCache {
     }
 
     /// Evicts the oldest entry if the cache is full and lacks `source`.
-    fn make_room_for(&mut self, source: &KeyUrl) {
+    fn make_space_for(&mut self, source: &KeyUrl) {
         if self.entries.len() < MAX_URLS || self.entries.contains_key(source) {
             return;
         }

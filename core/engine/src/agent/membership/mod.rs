@@ -262,7 +262,7 @@ impl Membership {
             }
             Catalog(api::catalog::Request::Datacenters) => Response::Datacenters(self.known_datacenters(&cx.config)),
             Coordinate(api::coordinate::Request::Datacenters) => Response::DatacenterCoordinates(match &self.wan {
-                Some(wan) => wan.places(),
+                Some(wan) => wan.coordinates(),
                 None => vec![own_datacenter(&cx.config)],
             }),
             _ => return None,

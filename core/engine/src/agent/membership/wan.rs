@@ -410,7 +410,7 @@ impl Wan {
     }
 
     /// Returns the coordinates of the live servers, grouped by datacenter.
-    pub(super) fn places(&self) -> Vec<Datacenter> {
+    pub(super) fn coordinates(&self) -> Vec<Datacenter> {
         let mut places: BTreeMap<&str, Vec<NodeCoordinate>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status().is_live()) {
             let Some(datacenter) = self.names.datacenter_of(member) else { continue };

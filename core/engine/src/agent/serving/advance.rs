@@ -177,7 +177,7 @@ impl Agent {
             Step::AwaitApplied(index, deadline) => self.calls.enter(ticket, Stage::CatchingUp(index), deadline),
             Step::AwaitToken => {
                 self.ask_for_caller(ticket);
-                self.limit_patience(ticket);
+                self.set_fallback_deadline(ticket);
             }
             Step::Inquire(inquiry) => self.inquire(ticket, inquiry),
             Step::Token(Relay::Resolve(id)) => self.ask_for_token(ticket, id),
@@ -323,7 +323,7 @@ impl Agent {
     /// Decides how to route a call that needs the leader. Used whenever this server is not certain of being the leader
     /// itself.
     fn route_to_leader(&self, open: &OpenCall) -> Step {
-        if let Some(cause) = self.leadership.failure_since_election(&self.cx.config, &RaftView::of(&self.raft)) {
+        if let Some(cause) = self.leadership.failure_since_election(&self.cx.config, &RaftView::new(&self.raft)) {
             return Step::Fail(Error::CannotCommit { cause: cause.clone(), is_in_log: false });
         }
         let options = &self.cx.config.raft;

@@ -31,28 +31,28 @@ impl Agent {
         let token = stored.as_deref().unwrap_or_else(|| caller_token(config, call));
         self.authority_of(token).or_else(|| {
             let may_extend = config.acl.when_down == DownPolicy::ExtendCache
-                && matches!(&call.request, Request::Cached(cached) if cached.is_out_of_patience());
+                && matches!(&call.request, Request::Cached(cached) if cached.is_fallback_due());
             let known = self.calls.tokens.latest(token).filter(|_| may_extend)?.ok()?;
             Some(authorize::unless_expired(config, self.cx.now, known))
         })
     }
 
-    /// Moves the deadline of a waiting cached read to the end of its patience, if it has any left.
-    pub(super) fn limit_patience(&mut self, ticket: Ticket) {
+    /// Moves the deadline of a waiting cached read to the time of its fallback, unless that has passed.
+    pub(super) fn set_fallback_deadline(&mut self, ticket: Ticket) {
         if let Some(open) = self.calls.get(ticket)
             && let Request::Cached(cached) = &open.call.request
-            && let Some(patience) = cached.patience.filter(|_| !cached.is_out_of_patience())
+            && let Some(delay) = cached.fallback_after.filter(|_| !cached.is_fallback_due())
         {
-            self.calls.enter(ticket, open.stage.clone(), Some(open.opened + patience));
+            self.calls.enter(ticket, open.stage.clone(), Some(open.opened + delay));
         }
     }
 
-    /// Handles the deadline from [`limit_patience`](Self::limit_patience). Returns `false` for any other deadline.
-    pub(super) fn end_patience(&mut self, ticket: Ticket) -> bool {
+    /// Handles the deadline from [`set_fallback_deadline`](Self::set_fallback_deadline). Returns `false` for any other deadline.
+    pub(super) fn handle_fallback_deadline(&mut self, ticket: Ticket) -> bool {
         let Some(Request::Cached(cached)) = self.calls.get_mut(ticket).map(|open| &mut open.call.request) else {
             return false;
         };
-        cached.patience.as_mut().is_some_and(|patience| !std::mem::take(patience).is_zero())
+        cached.fallback_after.as_mut().is_some_and(|delay| !std::mem::take(delay).is_zero())
     }
 
     /// Tries to serve a read from the agent's cache. Returns `true` if the read must bypass the cache. The caller must
@@ -100,7 +100,7 @@ impl Agent {
             Outcome::Reply(reply) => self.calls.reply(ticket, reply),
             Outcome::Wait => {
                 self.calls.enter(ticket, Stage::Pending, None);
-                self.limit_patience(ticket);
+                self.set_fallback_deadline(ticket);
             }
             Outcome::Block => self.calls.wake_outdated(ticket),
             Outcome::Bypass => {

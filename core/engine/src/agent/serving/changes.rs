@@ -90,8 +90,8 @@ impl Agent {
         let (selection, subject) = (Arc::clone(&request.selection), request.subject());
         let since = request.position.as_ref().map_or(Index(0), |position| position.index);
         // A queued read already counts towards the limit on blocked queries.
-        let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
-        match (batch, room) {
+        let may_wait = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
+        match (batch, may_wait) {
             (Some(batch), _) if batch.has_updates(since) || until <= now && batch.position.index == read_at => {
                 let meta = ReadMeta { index: batch.position.index, ..meta };
                 self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
@@ -108,9 +108,9 @@ impl Agent {
                 }
                 // Only a stream needs regular wake-ups to keep up with the journal.
                 if subject.is_none() {
-                    self.calls.watch_stream(ticket, StreamWatch::of(&selection));
+                    self.calls.watch_stream(ticket, StreamWatch::new(&selection));
                 }
-                self.calls.block(ticket, subject.map(Interest::of_copy), until, None);
+                self.calls.block(ticket, subject.map(Interest::from_subject), until, None);
                 if let Some(authority) = authority {
                     self.watch_permissions(ticket, authority);
                 }

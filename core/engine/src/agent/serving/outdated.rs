@@ -8,7 +8,7 @@ use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::membership::router::Freshness;
 use crate::api::{Kind, Reply, Request, Response, Source};
 use crate::id::{PeerId, Ticket};
-use crate::peers::link::Standing;
+use crate::peers::link::Staleness;
 use crate::peers::rpc::Body;
 use crate::state::view::staleness_limit;
 use crate::time::{Duration, Instant};
@@ -63,21 +63,21 @@ impl Agent {
         if let Some(open) = self.calls.get_mut(ticket) {
             open.has_met_outdated = true;
         }
-        self.calls.enter(ticket, Stage::Surveying, Some(until));
+        self.calls.enter(ticket, Stage::ComparingServers, Some(until));
         true
     }
 
-    /// Handles a server's answer to a leader query. Servers before protocol 11 send no standing.
-    pub(in crate::agent) fn handle_standing(&mut self, server: PeerId, has_leader: bool, standing: Option<Standing>) {
+    /// Handles a server's answer to a leader query. Servers before protocol 11 do not report their staleness.
+    pub(in crate::agent) fn handle_staleness(&mut self, server: PeerId, has_leader: bool, reported: Option<Staleness>) {
         let (now, fresh_for, limit) = (self.cx.now, self.timeout_of_routed(), staleness_limit(&self.cx.config));
-        let staleness = Duration::from_millis(standing.map_or(0, |standing| standing.contact_ms));
+        let staleness = Duration::from_millis(reported.map_or(0, |reported| reported.contact_ms));
         self.note_staleness(server, staleness);
         let freshness = match staleness {
             age if !has_leader || age > limit => Freshness::Outdated,
             age if age > limit / 2 => Freshness::Doubtful,
             _ => Freshness::Current,
         };
-        let applied = standing.map(|standing| standing.applied);
+        let applied = reported.map(|reported| reported.applied);
         let Some(router) = self.membership.router_of(&self.cx.config, server) else { return };
         let left = router.handle_freshness(now, fresh_for, server, freshness, applied);
         for ticket in left.iter().flat_map(|server| self.dependent_calls(*server)).collect::<Vec<_>>() {
@@ -85,7 +85,7 @@ impl Agent {
             self.withdraw(ticket);
         }
         if !left.is_empty() {
-            for ticket in self.calls.in_stage(|open| open.stage == Stage::Surveying) {
+            for ticket in self.calls.in_stage(|open| open.stage == Stage::ComparingServers) {
                 self.restart(ticket);
             }
         } else if freshness == Freshness::Outdated && self.dependent_calls(server).next().is_some() {

@@ -10,7 +10,7 @@ use crate::agent::calls::resend::{Attempt, CONGESTION, LONGEST_RESEND};
 use crate::agent::calls::transfers::CHUNK_BYTES;
 use crate::agent::calls::{Caller, OpenCall, Stage};
 use crate::id::{CallId, PeerId, Ticket};
-use crate::peers::link::{self, Probe, Report, Signal, Standing};
+use crate::peers::link::{self, Probe, Report, Signal, Staleness};
 use crate::peers::rpc::Body;
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
@@ -31,7 +31,7 @@ impl Agent {
             let silence = silence.saturating_sub(self.congestion_allowance(server));
             for ticket in self.calls.links.calls(server).collect::<Vec<_>>() {
                 let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };
-                if attempt.sent + interval <= now && silence >= self.patience(open, attempt, interval) {
+                if attempt.sent + interval <= now && silence >= self.tolerated_silence(open, attempt, interval) {
                     self.handle_silence(ticket);
                 }
                 if !reports {
@@ -60,7 +60,7 @@ impl Agent {
     }
 
     /// Returns how long a call tolerates unanswered probes.
-    fn patience(&self, open: &OpenCall, attempt: Attempt, interval: Duration) -> Duration {
+    fn tolerated_silence(&self, open: &OpenCall, attempt: Attempt, interval: Duration) -> Duration {
         match (self.is_slow(&open.call, attempt), attempt.term) {
             (true, None) => interval * 4,
             (true, Some(_)) => interval * 2,
@@ -131,7 +131,7 @@ impl Agent {
         self.cx.send_to(to, at, Body::LeaderReply(self.known_leader()));
         if knows.min(self.cx.config.protocol) >= Protocol::V11 {
             let contact_ms = u64::try_from(self.raft.staleness(self.cx.now).as_millis()).unwrap_or(u64::MAX);
-            let status = Signal::Status(Standing { contact_ms, applied: self.store.index() }, report);
+            let status = Signal::Status(Staleness { contact_ms, applied: self.store.index() }, report);
             self.cx.amend(position, |header| header.signal = Some(status.clone()));
         }
     }

@@ -31,7 +31,7 @@ impl Agent {
             (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
             (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),
             (Request::Operator(crate::api::operator::Request::Activity { events, with_failing, .. }), _) => {
-                Served::Now(Ok(Response::Activity(Box::new(self.journal.read(authority, *events, *with_failing)))))
+                Served::Now(Ok(Response::Activity(Box::new(self.activity_log.read(authority, *events, *with_failing)))))
             }
             (_, Kind::Read(Source::Cluster, _)) => return self.answer_from_view(ticket),
             (Request::Session(session::Request::Renew { id }), _) => {
@@ -163,13 +163,13 @@ impl Agent {
         let reply = match (&open.call.request, &open.caller) {
             (Request::Snapshot(snapshot::Request::Read { id, number, .. }), _) => {
                 let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta() };
-                let piece = self.storage.snapshots.serve_piece(
+                let chunk = self.storage.snapshots.serve_chunk(
                     &self.cx,
                     &self.store,
                     || self.raft.snapshot_meta(),
                     (*id, *number),
                 );
-                let reply = piece.map(|value| Response::SnapshotPiece(Read { meta, value }));
+                let reply = chunk.map(|value| Response::SnapshotPiece(Read { meta, value }));
                 return self.calls.reply(ticket, reply);
             }
             // Return only the index. The server that forwarded the call takes the snapshot itself once it has applied
@@ -192,7 +192,7 @@ impl Agent {
         let meta = ReadMeta { index: queries::index_of(&self.store), ..self.read_meta() };
         let reply = queries::execute(&self.cx.config, &self.store, &mut self.rng, call, meta, authority);
         let known = if open.caller.is_remote() { &[][..] } else { &self.membership.view().datacenters };
-        match Failover::of(&self.store, &call.request, &reply, known) {
+        match Failover::new(&self.store, &call.request, &reply, known) {
             Some(failover) => self.fail_over(ticket, Box::new(failover)),
             None => self.calls.reply(ticket, reply),
         }

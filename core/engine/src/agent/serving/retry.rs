@@ -14,7 +14,7 @@ use crate::agent::calls::target::Target;
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
 use crate::api::{Error, Response};
 use crate::id::{CallId, PeerId, Ticket};
-use crate::peers::link::{Standing, Verdict};
+use crate::peers::link::{Staleness, Verdict};
 use crate::peers::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
@@ -249,12 +249,12 @@ impl Agent {
         &mut self,
         from: PeerId,
         leader: Option<LeaderInfo>,
-        standing: Option<Standing>,
+        staleness: Option<Staleness>,
     ) {
         let raft = &self.cx.config.raft;
         // A server that has just heard from a suspect leader can relay calls without waiting for an election.
         let is_in_contact =
-            standing.is_some_and(|it| Duration::from_millis(it.contact_ms) <= raft.heartbeat_interval * 2);
+            staleness.is_some_and(|it| Duration::from_millis(it.contact_ms) <= raft.heartbeat_interval * 2);
         let timeout = if is_in_contact { Duration::ZERO } else { raft.election_timeout + raft.election_spread };
         let (now, router) = (self.cx.now, &mut self.membership.router);
         let is_new = router.handle_leader(now, from, leader, timeout);

@@ -58,7 +58,7 @@ impl Agent {
         has_discarded: bool,
     ) {
         match note {
-            Annotation::Write(id) => self.store.results.record(index, id, Outcome::of(reply, has_discarded)),
+            Annotation::Write(id) => self.store.results.record(index, id, Outcome::new(reply, has_discarded)),
             Annotation::Settle(id) => {
                 self.store.results.settle(index, id);
                 self.calls.settling.remove(&id);
@@ -106,7 +106,7 @@ impl Agent {
             && let Some(up_to) = self.leadership.result_expiry.poll(self.cx.now, &self.store)
         {
             let bytes = Annotation::Expire(up_to).prepend_to(&Command::NOTHING.encode().0);
-            if self.claim_room(Entry::size_of(&bytes)).is_ok() {
+            if self.claim_space(Entry::size_of(&bytes)).is_ok() {
                 self.propose_entry(bytes);
             }
         }

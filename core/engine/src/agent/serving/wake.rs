@@ -232,14 +232,14 @@ impl Agent {
 
     /// Handles a call's deadline. The effect depends on the call's stage.
     pub(in crate::agent) fn handle_deadline(&mut self, ticket: Ticket) {
-        if self.end_patience(ticket) {
+        if self.handle_fallback_deadline(ticket) {
             return self.advance(ticket);
         }
         let Some(open) = self.calls.get(ticket) else { return };
         let reply = match (&open.stage, &open.call.request) {
             (Stage::Firing(_), _) => return self.answer_firing(ticket),
             (Stage::Blocked | Stage::Copying, _) => return self.advance(ticket),
-            (Stage::TooStale | Stage::Surveying | Stage::FetchingKeys | Stage::Postponed, _) => {
+            (Stage::TooStale | Stage::ComparingServers | Stage::FetchingKeys | Stage::Postponed, _) => {
                 return self.restart(ticket);
             }
             (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),

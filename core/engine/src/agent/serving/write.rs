@@ -205,7 +205,7 @@ impl Agent {
             let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
             return self.calls.reply(ticket, Err(busy));
         }
-        if let Err(error) = self.claim_room(Entry::size_of(&bytes)) {
+        if let Err(error) = self.claim_space(Entry::size_of(&bytes)) {
             return self.calls.reply(ticket, Err(error));
         }
         match self.propose_entry(bytes) {
@@ -260,7 +260,7 @@ impl Agent {
     fn await_change(&mut self, ticket: Ticket, result: Result<Position, ChangeError>, invalid: Error) {
         match result {
             Ok(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
-            Err(ChangeError::TooSoon | ChangeError::NotLeader) => match self.claim_room(0) {
+            Err(ChangeError::TooSoon | ChangeError::NotLeader) => match self.claim_space(0) {
                 Err(error @ Error::CannotCommit { .. }) => self.calls.reply(ticket, Err(error)),
                 _ => self.hold(ticket),
             },

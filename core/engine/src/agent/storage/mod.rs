@@ -90,12 +90,12 @@ impl Storage {
     }
 
     /// Claims `size` bytes of disk space for this batch's write. Returns `false` if there is not enough space.
-    pub(super) fn take_room(&mut self, size: usize) -> bool {
-        let has_room = !self.lacks_reserved_space && self.writer.has_room(self.batch_bytes + size);
-        if has_room {
+    pub(super) fn take_space(&mut self, size: usize) -> bool {
+        let has_space = !self.lacks_reserved_space && self.writer.has_room(self.batch_bytes + size);
+        if has_space {
             self.batch_bytes += size;
         }
-        has_room
+        has_space
     }
 
     /// Ends the batch by writing `entries` and any unstable raft state to the log. `persisted` identifies the last

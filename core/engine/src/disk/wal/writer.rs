@@ -366,10 +366,10 @@ impl Writer {
     }
 }
 
-/// Encodes a frame's body, and leaves room in front of it for a segment header and a frame header.
+/// Encodes a frame's body, and leaves space in front of it for a segment header and a frame header.
 ///
 /// The first frame of a segment uses both headers. They go to disk in one write, so a crash keeps both or neither. For
-/// all other frames, the caller strips the unused room for the segment header.
+/// all other frames, the caller strips the unused space for the segment header.
 fn encode(preface: &Preface, entries: &[Entry]) -> Vec<u8> {
     let size: usize = entries.iter().map(Entry::size).sum();
     let mut bytes = Vec::with_capacity(size + OVERHEAD_BYTES as usize);

@@ -5,7 +5,7 @@ use crate::api::{Call, Consistency};
 use crate::time::Duration;
 
 /// How long a lookup waits for the servers if the cache has an older answer. Many resolvers time out after one second.
-const PATIENCE: Duration = Duration::from_millis(500);
+const FALLBACK_AFTER: Duration = Duration::from_millis(500);
 
 /// The settings for answering DNS queries from the agent's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,8 @@ impl Caching {
     pub fn apply(self, call: Call) -> Call {
         let is_stale = call.request.read_options().is_none_or(|read| read.consistency == Consistency::Stale);
         let freshness = Freshness { max_age: self.max_age, ..Freshness::default() };
-        let cached = cached::Request { freshness, patience: Some(PATIENCE), ..cached::Request::new(call.request) };
+        let cached =
+            cached::Request { freshness, fallback_after: Some(FALLBACK_AFTER), ..cached::Request::new(call.request) };
         let request = if is_stale && cached.refresh().is_some() { cached.into() } else { cached.request };
         Call { request, ..call }
     }

@@ -286,7 +286,7 @@ pub struct Query {
     datacenter: Option<String>,
     consistency: Consistency,
     /// The maximum number of records that the client can use.
-    most: usize,
+    limit: usize,
 }
 
 /// Parses a DNS question. Returns the answer if it is known immediately. Otherwise returns the query to send to the
@@ -306,16 +306,16 @@ pub fn look_up(options: &Options, question: Question) -> Lookup {
         Subject::Address(address) => Lookup::Answer(records.address(address)),
         subject => {
             let consistency = if options.allow_stale { Consistency::Stale } else { Consistency::Default };
-            Lookup::Ask(Box::new(Query { question, subject, datacenter, consistency, most: usize::MAX }))
+            Lookup::Ask(Box::new(Query { question, subject, datacenter, consistency, limit: usize::MAX }))
         }
     }
 }
 
 impl Query {
-    /// Limits the answer to `most` records. For a large service, this avoids building records that would not be sent.
+    /// Limits the answer to `limit` records. For a large service, this avoids building records that would not be sent.
     #[must_use]
-    pub fn up_to(self, most: usize) -> Self {
-        Self { most, ..self }
+    pub fn up_to(self, limit: usize) -> Self {
+        Self { limit, ..self }
     }
 
     /// Returns the call to send to the agent for this question. The call uses the agent's default token.
@@ -375,7 +375,7 @@ impl Query {
             && response.is_of_another(self.datacenter.as_deref(), &options.datacenter)
         {
             response.use_outer_addresses();
-            records = records.outer();
+            records = records.with_wan_addresses();
         }
         let is_old = |meta: &ReadMeta| self.consistency == Consistency::Stale && meta.last_contact > options.max_stale;
         let answer = match (&self.subject, reply) {
@@ -394,7 +394,7 @@ impl Query {
                 return Lookup::Ask(Box::new(Self { subject, ..self }));
             }
             (_, Ok(Response::HealthOf(read))) => {
-                let answer = records.service(read.value, options.ttl_of(self.service()), rng, self.most);
+                let answer = records.service(read.value, options.ttl_of(self.service()), rng, self.limit);
                 return self.or_check_descendants(answer);
             }
             (_, Ok(Response::Executed(read))) => {
@@ -403,20 +403,20 @@ impl Query {
                 let own = crate::duration::parse_positive(&found.dns_ttl).map(Option::unwrap_or_default);
                 let ttl = own.unwrap_or_else(|| options.ttl_of(&found.service));
                 // Use the datacenter from the result, because the query may have failed over.
-                records.of(Some(found.datacenter.as_str())).executed(found.instances, ttl, self.most)
+                records.of(Some(found.datacenter.as_str())).executed(found.instances, ttl, self.limit)
             }
             (Subject::AboveNodes(name), Ok(Response::Nodes(read))) => {
-                records.between(read.value.iter().any(|node| name::is_below(&node.name, name)))
+                records.nodata_or_nxdomain(read.value.iter().any(|node| name::is_below(&node.name, name)))
             }
             (Subject::AboveQueries(name), Ok(Response::Queries(read))) => {
                 // A template matches names by prefix, so it can match a name with any suffix.
                 let is_below =
                     |query: &prepared::Query| !query.template.kind.is_empty() || name::is_below(&query.name, name);
-                records.between(read.value.iter().any(|query| is_below(query)))
+                records.nodata_or_nxdomain(read.value.iter().any(|query| is_below(query)))
             }
             (Subject::AboveTags { tag, .. }, Ok(Response::Instances(read))) => {
                 let mut tags = read.value.iter().flat_map(|instance| instance.service.tags.iter().flatten());
-                records.between(tags.any(|other| name::is_below(other, tag)))
+                records.nodata_or_nxdomain(tags.any(|other| name::is_below(other, tag)))
             }
             (Subject::Reverse(address), Ok(Response::Nodes(read))) => match records.nodes_at(*address, &read.value) {
                 Some(answer) => answer,
@@ -428,13 +428,13 @@ impl Query {
             },
             (_, Ok(Response::Instances(read))) => records.servers(&read.value),
             (_, Ok(Response::Datacenters(known))) => {
-                records.between(known.iter().any(|name| Some(name) == self.datacenter.as_ref()))
+                records.nodata_or_nxdomain(known.iter().any(|name| Some(name) == self.datacenter.as_ref()))
             }
             (Subject::Query(name), Err(Error::NoSuchQuery)) if !self.subject.is_above_others() => {
                 let subject = Subject::AboveQueries(name.clone());
                 return Lookup::Ask(Box::new(Self { subject, ..self }));
             }
-            (_, Err(error)) if means_no_such_name(&error) => records.between(self.subject.is_above_others()),
+            (_, Err(error)) if means_no_such_name(&error) => records.nodata_or_nxdomain(self.subject.is_above_others()),
             _ => Answer { code: Code::Failed, ..Answer::default() },
         };
         Lookup::Answer(answer)

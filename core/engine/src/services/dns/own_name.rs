@@ -43,7 +43,7 @@ impl OwnName {
             subject,
             datacenter,
             consistency: Consistency::Stale,
-            most: usize::MAX,
+            limit: usize::MAX,
         });
         Some(Self { node: node.to_owned(), datacenter: options.datacenter.clone(), subject, query })
     }

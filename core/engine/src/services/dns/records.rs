@@ -46,7 +46,7 @@ impl<'a> Records<'a> {
     }
 
     /// Returns a copy of `self` that builds DNS records from the addresses that are tagged for the WAN.
-    pub(super) fn outer(self) -> Self {
+    pub(super) fn with_wan_addresses(self) -> Self {
         Self { tagged: WAN_ADDRESSES, ..self }
     }
 
@@ -76,7 +76,7 @@ impl<'a> Records<'a> {
 
     /// Returns the answer for a name that has no records: `NOERROR` if `exists` is set, and `NXDOMAIN` otherwise. Set
     /// `exists` if the name has subdomains, because RFC 8020 then treats the name as existing.
-    pub(super) fn between(&self, exists: bool) -> Answer {
+    pub(super) fn nodata_or_nxdomain(&self, exists: bool) -> Answer {
         if exists { self.found(Vec::new()) } else { self.no_such_name() }
     }
 
@@ -109,19 +109,19 @@ impl<'a> Records<'a> {
         self.found(answers)
     }
 
-    /// Returns the answer for a service. It lists the healthy instances in random order, and has at most `most`
+    /// Returns the answer for a service. It lists the healthy instances in random order, and has at most `limit`
     /// records.
-    pub(super) fn service(&self, mut instances: Vec<Instance>, ttl: Duration, rng: &mut Rng, most: usize) -> Answer {
+    pub(super) fn service(&self, mut instances: Vec<Instance>, ttl: Duration, rng: &mut Rng, limit: usize) -> Answer {
         instances.retain(|instance| is_healthy(&instance.checks));
         let has_addresses = self.have_addresses(&instances);
-        self.instances(shuffled(instances, rng), has_addresses, ttl, most)
+        self.instances(shuffled(instances, rng), has_addresses, ttl, limit)
     }
 
-    /// Returns the answer for a prepared query's result, with at most `most` records. The query has already filtered
+    /// Returns the answer for a prepared query's result, with at most `limit` records. The query has already filtered
     /// and ordered the instances.
-    pub(super) fn executed(&self, instances: Vec<Instance>, ttl: Duration, most: usize) -> Answer {
+    pub(super) fn executed(&self, instances: Vec<Instance>, ttl: Duration, limit: usize) -> Answer {
         let has_addresses = self.have_addresses(&instances);
-        self.instances(instances.into_iter(), has_addresses, ttl, most)
+        self.instances(instances.into_iter(), has_addresses, ttl, limit)
     }
 
     /// Returns the answer for `instances`, preserving their order.
@@ -133,7 +133,7 @@ impl<'a> Records<'a> {
         instances: impl Iterator<Item = Instance>,
         has_addresses: bool,
         ttl: Duration,
-        most: usize,
+        limit: usize,
     ) -> Answer {
         let mut instances = instances.peekable();
         if instances.peek().is_none() {
@@ -141,14 +141,14 @@ impl<'a> Records<'a> {
         }
         let Question { name, kind, .. } = self.question;
         if *kind == Kind::Srv {
-            return self.hosts(instances, ttl, most);
+            return self.hosts(instances, ttl, limit);
         }
         let mut seen = BTreeSet::new();
         let records = instances
             .flat_map(|instance| self.of_host(name, &self.host_of(&instance), ttl, *kind))
             .filter(|record| !has_addresses || !matches!(record.data, Data::Cname(_)))
             .filter(|record| seen.insert(record.data.clone()));
-        self.found(records.take(if has_addresses { most } else { 1 }).collect())
+        self.found(records.take(if has_addresses { limit } else { 1 }).collect())
     }
 
     /// Returns whether any of the instances has an IP address rather than only a host name.
@@ -177,11 +177,11 @@ impl<'a> Records<'a> {
     }
 
     /// Returns an answer with SRV records, and the hosts' addresses as additional records.
-    fn hosts(&self, instances: impl Iterator<Item = Instance>, ttl: Duration, most: usize) -> Answer {
+    fn hosts(&self, instances: impl Iterator<Item = Instance>, ttl: Duration, limit: usize) -> Answer {
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
         let (mut seen, mut with_address) = (BTreeSet::new(), BTreeSet::new());
         for instance in instances {
-            if answers.len() == most {
+            if answers.len() == limit {
                 break;
             }
             let port = u16::try_from(instance.service.port).unwrap_or_default();

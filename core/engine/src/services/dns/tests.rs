@@ -528,10 +528,10 @@ fn answers_for_random_services_hold_each_healthy_instance_once() {
         let has_names = rng.one_in(2);
         let instances: Vec<Instance> = (0..rng.below(60)).map(|_| random_instance(&mut rng, has_names)).collect();
         let (all, hosts) = expected(kind, &instances);
-        let ask = |most: usize, rng: &mut Rng| {
+        let ask = |limit: usize, rng: &mut Rng| {
             let Lookup::Ask(query) = look_up(&options, question("web.service.consul", kind)) else { panic!() };
             let reply = Ok(Response::HealthOf(read(instances.clone())));
-            let Lookup::Answer(answer) = query.up_to(most).answer(&options, reply, rng) else { panic!() };
+            let Lookup::Answer(answer) = query.up_to(limit).answer(&options, reply, rng) else { panic!() };
             answer
         };
         let answer = ask(usize::MAX, &mut rng);
@@ -547,9 +547,9 @@ fn answers_for_random_services_hold_each_healthy_instance_once() {
         };
         assert_eq!((addresses(&answer), answer.additionals.len()), (hosts.clone(), hosts.len()));
         // A limited answer is a subset of the full answer, and includes the addresses of exactly its own targets.
-        let most = rng.below(20) as usize + 1;
-        let part = ask(most, &mut rng);
-        assert_eq!(part.answers.len(), all.len().min(most), "{kind:?}");
+        let limit = rng.below(20) as usize + 1;
+        let part = ask(limit, &mut rng);
+        assert_eq!(part.answers.len(), all.len().min(limit), "{kind:?}");
         assert!(data(&part).iter().all(|data| all.contains(data)));
         let targets: BTreeSet<&String> = part
             .answers

@@ -36,7 +36,7 @@ const MIN_WINDOW: usize = 4 << 10;
 const MAX_WINDOW: usize = 512 << 10;
 
 /// The maximum number of buffered chunks per node, regardless of their size.
-pub(super) const MAX_PIECES: u32 = 64;
+pub(super) const MAX_CHUNKS: u32 = 64;
 
 /// The size limit of a response in bytes. The last chunk of a response may take it over this limit.
 const MAX_ANSWER_BYTES: usize = 512 << 10;
@@ -181,7 +181,7 @@ impl Collector {
                 self.outputs.push_back(output);
             }
         }
-        let pieces = inbox.next_pieces(&progress);
+        let pieces = inbox.next_chunks(&progress);
         if pieces.is_empty() {
             inbox.pending = Some(PendingCollect { ticket, progress });
             return Ok(None);
@@ -324,7 +324,7 @@ impl JobInbox {
         let Some(node) = self.nodes.get(name) else { return };
         let (next, beyond) = (number == node.received, node.bytes + bytes.len() > window.max(MAX_PIECE_BYTES));
         let wanted = number >= node.acknowledged
-            && number - node.acknowledged < MAX_PIECES
+            && number - node.acknowledged < MAX_CHUNKS
             && !node.pieces.contains_key(&number);
         // The node's other chunks may all be waiting for this chunk, so accept it even if it exceeds the window.
         let needed = next && node.received == node.acknowledged;
@@ -332,7 +332,7 @@ impl JobInbox {
             return;
         }
         if next {
-            self.make_room(bytes.len());
+            self.make_space(bytes.len());
         }
         let Some(node) = self.nodes.get_mut(name).filter(|_| self.bytes + bytes.len() <= self.limit) else { return };
         self.bytes += bytes.len();
@@ -344,7 +344,7 @@ impl JobInbox {
     }
 
     /// Tries to free `bytes` of space by dropping chunks that arrived out of order. Their senders will retransmit them.
-    fn make_room(&mut self, bytes: usize) {
+    fn make_space(&mut self, bytes: usize) {
         for node in self.nodes.values_mut() {
             while self.bytes + bytes > self.limit
                 && let Some(last) = node.pieces.last_entry().filter(|last| *last.key() > node.received)
@@ -374,7 +374,7 @@ impl JobInbox {
 
     /// Returns the chunks for the next response, taken from the nodes in round-robin order. `progress` shows which
     /// chunks the coordinator already has.
-    fn next_pieces(&mut self, progress: &BTreeMap<String, Progress>) -> Vec<Piece> {
+    fn next_chunks(&mut self, progress: &BTreeMap<String, Progress>) -> Vec<Piece> {
         let next_of = |name: &String, node: &Node| {
             let known = progress.get(name).map_or(0, |progress| progress.have);
             (name.clone(), known.max(node.acknowledged), node.received)
@@ -408,7 +408,7 @@ impl JobInbox {
             return None;
         }
         let PendingCollect { ticket, progress } = self.pending.take()?;
-        let pieces = self.next_pieces(&progress);
+        let pieces = self.next_chunks(&progress);
         Some(CollectorOutput::Answer { ticket, pieces })
     }
 

@@ -105,7 +105,7 @@ fn out_of_order_chunks_are_delivered_in_order() {
         [("n1".to_owned(), 1), ("n1".to_owned(), 2)]
     );
     assert_eq!(
-        acks(&piece(&mut collector, 1, MAX_PIECES, 5)),
+        acks(&piece(&mut collector, 1, MAX_CHUNKS, 5)),
         [(true, 0, 3, MAX_WINDOW as u32)],
         "a chunk beyond the window is dropped"
     );
@@ -138,7 +138,7 @@ fn window_is_shared_and_enforced() {
     assert_eq!(room as usize, MIN_WINDOW);
     // The inbox limit holds even if every node ignores its window.
     for agent in 0..NODES as u64 {
-        for number in 1..MAX_PIECES {
+        for number in 1..MAX_CHUNKS {
             piece(&mut collector, agent, number, MIN_WINDOW);
         }
     }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::chunk::Chunks;
 use super::layout;
 use super::rate_limiter::RateLimiter;
-use super::stream::{NumberedPiece, OutputStream};
+use super::stream::{NumberedChunk, OutputStream};
 use crate::api::exec::Inbox;
 use crate::config;
 use crate::peers::rpc::{ExecMessage, OutputAck, OutputSource};
@@ -94,7 +94,7 @@ enum Route {
     /// - If `inbox` is set, the sender may later switch to streaming the output directly to that inbox.
     /// - `backlog` holds chunks that already have a sequence number. They are written before any other output.
     /// - `in_flight` is set while the first chunk in `backlog` is being written.
-    Store { inbox: Option<(Inbox, OutputSource)>, in_flight: bool, backlog: VecDeque<NumberedPiece> },
+    Store { inbox: Option<(Inbox, OutputSource)>, in_flight: bool, backlog: VecDeque<NumberedChunk> },
     /// Output goes over the direct stream.
     Direct(OutputStream),
 }
@@ -131,8 +131,8 @@ impl OutputSender {
             return PushResult::Dropped;
         }
         let limit = self.options.output_bytes;
-        let room = usize::try_from(limit.saturating_sub(self.written)).unwrap_or(usize::MAX);
-        let accepted = &bytes[..bytes.len().min(room)];
+        let space = usize::try_from(limit.saturating_sub(self.written)).unwrap_or(usize::MAX);
+        let accepted = &bytes[..bytes.len().min(space)];
         self.output.push(now, accepted);
         self.written += accepted.len() as u64;
         if accepted.len() == bytes.len() {
@@ -199,7 +199,7 @@ impl OutputSender {
     }
 
     fn next_store(&mut self, now: Instant, ended: bool) -> Option<Delivery> {
-        let due = self.piece_due(ended).is_some_and(|due| due <= now);
+        let due = self.chunk_due(ended).is_some_and(|due| due <= now);
         let Route::Store { in_flight, backlog, .. } = &mut self.route else { return None };
         let heartbeat = self.heartbeat_at <= now && backlog.is_empty() && !(ended && self.output.is_empty());
         if !due && !heartbeat {
@@ -217,7 +217,7 @@ impl OutputSender {
     }
 
     fn next_send(&mut self, now: Instant, ended: bool) -> Option<ExecMessage> {
-        let due = self.piece_due(ended).is_some_and(|due| due <= now);
+        let due = self.chunk_due(ended).is_some_and(|due| due <= now);
         let Route::Direct(stream) = &mut self.route else { return None };
         let heartbeat = self.heartbeat_at <= now && stream.is_idle() && !(ended && self.output.is_empty());
         if !due && !heartbeat {
@@ -276,9 +276,9 @@ impl OutputSender {
             Route::Direct(stream) => stream.is_idle().then_some(self.heartbeat_at),
         };
         let (piece, stream) = match &self.route {
-            Route::Store { .. } => (self.piece_due(ended), None),
+            Route::Store { .. } => (self.chunk_due(ended), None),
             Route::Direct(stream) => {
-                let piece = self.piece_due(ended).filter(|_| stream.next_length(self.output.len()).is_some());
+                let piece = self.chunk_due(ended).filter(|_| stream.next_length(self.output.len()).is_some());
                 (piece, stream.due())
             }
         };
@@ -286,10 +286,10 @@ impl OutputSender {
     }
 
     /// Returns when the next chunk of output is due.
-    fn piece_due(&self, ended: bool) -> Option<Instant> {
+    fn chunk_due(&self, ended: bool) -> Option<Instant> {
         let (full, next_at, backlog) = match &self.route {
             Route::Store { backlog, .. } => (layout::CHUNK_BYTES, self.store_limiter.next_at(), !backlog.is_empty()),
-            Route::Direct(stream) => (stream.piece_bytes(), self.direct_limiter.next_at(), false),
+            Route::Direct(stream) => (stream.chunk_bytes(), self.direct_limiter.next_at(), false),
         };
         if backlog {
             return Some(next_at);

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::collector::MAX_PIECES;
+use super::collector::MAX_CHUNKS;
 use crate::api::exec::Inbox;
 use crate::peers::rpc::{ExecMessage, MAX_PIECE_BYTES, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
@@ -24,7 +24,7 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A chunk of output with its sequence number.
-pub(super) type NumberedPiece = (u32, Bytes);
+pub(super) type NumberedChunk = (u32, Bytes);
 
 /// An open direct stream.
 ///
@@ -34,7 +34,7 @@ pub(super) type NumberedPiece = (u32, Bytes);
 pub(super) struct OutputStream {
     inbox: Inbox,
     source: OutputSource,
-    unacknowledged: VecDeque<NumberedPiece>,
+    unacknowledged: VecDeque<NumberedChunk>,
     in_flight_bytes: usize,
     received: u32,
     window: usize,
@@ -73,18 +73,18 @@ impl OutputStream {
     }
 
     /// Returns the size of a full chunk.
-    pub(super) fn piece_bytes(&self) -> usize {
+    pub(super) fn chunk_bytes(&self) -> usize {
         self.window.clamp(1, MAX_PIECE_BYTES)
     }
 
     /// Returns the size of the next chunk to send, given that `waiting` bytes are ready. Returns `None` if the window
     /// is full. One chunk may always be in flight, regardless of the window size.
     pub(super) fn next_length(&self, waiting: usize) -> Option<usize> {
-        let length = waiting.min(self.piece_bytes());
+        let length = waiting.min(self.chunk_bytes());
         if self.unacknowledged.is_empty() {
             return Some(length);
         }
-        (self.unacknowledged.len() < MAX_PIECES as usize && self.in_flight_bytes + length <= self.window)
+        (self.unacknowledged.len() < MAX_CHUNKS as usize && self.in_flight_bytes + length <= self.window)
             .then_some(length)
     }
 
@@ -141,14 +141,14 @@ impl OutputStream {
         }
         self.resend_at = now + self.resend_interval();
         let missing = self.unacknowledged.iter().filter(|(number, _)| *number >= self.received);
-        let pieces: Vec<ExecMessage> = missing
+        let chunks: Vec<ExecMessage> = missing
             .map(|(number, bytes)| ExecMessage::Piece {
                 source: self.source.clone(),
                 number: *number,
                 bytes: bytes.clone(),
             })
             .collect();
-        if pieces.is_empty() { vec![ExecMessage::AckRequest(self.source.clone())] } else { pieces }
+        if chunks.is_empty() { vec![ExecMessage::AckRequest(self.source.clone())] } else { chunks }
     }
 
     fn resend_interval(&self) -> Duration {
@@ -161,7 +161,7 @@ impl OutputStream {
     }
 
     /// Closes the stream and returns the unacknowledged chunks, which must go through the store instead.
-    pub(super) fn into_unacknowledged(self) -> VecDeque<NumberedPiece> {
+    pub(super) fn into_unacknowledged(self) -> VecDeque<NumberedChunk> {
         self.unacknowledged
     }
 }

@@ -27,7 +27,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout of script and Docker checks.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum size of a service or check definition. The limit leaves room for check output and other definitions,
+/// The maximum size of a service or check definition. The limit leaves space for check output and other definitions,
 /// which must fit in the same catalog registration.
 pub(super) const DEFINITION_BYTES: usize = 128 << 10;
 

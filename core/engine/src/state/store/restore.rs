@@ -73,7 +73,7 @@ impl Candidate {
 #[derive(Clone)]
 pub(super) struct Staging {
     id: Uuid,
-    pieces: OrdMap<u32, Bytes>,
+    chunks: OrdMap<u32, Bytes>,
     /// The log index of the last step.
     last_step: Index,
     candidate: Arc<Candidate>,
@@ -82,7 +82,7 @@ pub(super) struct Staging {
 impl Staging {
     /// Creates a restore that has no chunks yet.
     pub(super) fn new(id: Uuid, last_step: Index) -> Self {
-        Self { id, pieces: OrdMap::new(), last_step, candidate: Arc::default() }
+        Self { id, chunks: OrdMap::new(), last_step, candidate: Arc::default() }
     }
 
     /// Adds the next chunk of the snapshot being restored. The snapshot may not require a protocol version newer than
@@ -94,7 +94,7 @@ impl Staging {
         let candidate = Arc::make_mut(&mut self.candidate);
         candidate.limit(active);
         candidate.feed(&bytes)?;
-        self.pieces.insert(self.pieces(), bytes);
+        self.chunks.insert(self.pieces(), bytes);
         Ok(())
     }
 
@@ -110,23 +110,23 @@ impl Staging {
 
     /// Returns the number of chunks.
     pub(super) fn pieces(&self) -> u32 {
-        u32::try_from(self.pieces.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.chunks.len()).unwrap_or(u32::MAX)
     }
 
     /// Returns the chunks after `number`, or all chunks if `number` is `None`.
     pub(super) fn after(&self, number: Option<u32>) -> impl Iterator<Item = (&u32, &Bytes)> {
-        after(&self.pieces, number.as_ref())
+        after(&self.chunks, number.as_ref())
     }
 
     fn is_last(&self, number: u32, bytes: &Bytes) -> bool {
-        number.checked_add(1) == Some(self.pieces()) && self.pieces.get(&number) == Some(bytes)
+        number.checked_add(1) == Some(self.pieces()) && self.chunks.get(&number) == Some(bytes)
     }
 }
 
 /// Compares only the chunks, because the state of `candidate` is derived from them.
 impl PartialEq for Staging {
     fn eq(&self, other: &Self) -> bool {
-        (self.id, self.last_step, &self.pieces) == (other.id, other.last_step, &other.pieces)
+        (self.id, self.last_step, &self.chunks) == (other.id, other.last_step, &other.chunks)
     }
 }
 

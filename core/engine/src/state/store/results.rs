@@ -58,7 +58,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn of(reply: &Reply, has_discarded_history: bool) -> Self {
+    pub(crate) fn new(reply: &Reply, has_discarded_history: bool) -> Self {
         match reply {
             Ok(Response::Done(true)) if !has_discarded_history => Self::Done,
             _ if reply_size::estimate(reply) > MAX_RESULT_BYTES => Self::Unknown,

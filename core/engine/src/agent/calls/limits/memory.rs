@@ -44,7 +44,7 @@ struct Usage {
 }
 
 impl ReadMemory {
-    /// Charges a read to its caller's budget. Fails if the budget has no room, with the number of reads that fill it.
+    /// Charges a read to its caller's budget. Fails if the budget has no space, with the number of reads that fill it.
     pub(in crate::agent) fn take(&mut self, charge: Charge) -> Result<(), Error> {
         let limit = if charge.is_anonymous { ANONYMOUS_BYTES } else { TOKEN_BYTES };
         let own = charge.accessor.and_then(|accessor| self.by_accessor.get(&accessor)).copied().unwrap_or_default();

@@ -39,8 +39,8 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Takes the next token, and returns the delay until it is available. Takes none if the delay exceeds `patience`.
-    fn take(&mut self, now: Instant, rate: Rate, patience: Duration) -> Option<Duration> {
+    /// Takes the next token, and returns the delay until it is available. Takes none if the delay exceeds `max_delay`.
+    fn take(&mut self, now: Instant, rate: Rate, max_delay: Duration) -> Option<Duration> {
         if self.rate != Some(rate) {
             *self = Self { rate: Some(rate), full_at: 0 };
         }
@@ -48,7 +48,7 @@ impl Bucket {
         let full_at = self.full_at.max(now) + interval;
         let delay = (full_at - now).saturating_sub(interval * u128::from(rate.burst));
         let delay = Duration::from_nanos(u64::try_from(delay).ok()?);
-        (delay <= patience).then(|| {
+        (delay <= max_delay).then(|| {
             self.full_at = full_at;
             delay
         })
@@ -105,9 +105,9 @@ impl Calls {
         let bucket = if is_admitted { &mut self.rates.admitted } else { bucket };
         let wait = call.request.read_options().and_then(|read| read.wait).filter(|_| call.request.is_blocking());
         // The reply must arrive before the forwarding agent gives up.
-        let patience = wait.unwrap_or_default().min(cx.config.limits.max_wait) + cx.config.limits.forward_wait / 2;
+        let max_delay = wait.unwrap_or_default().min(cx.config.limits.max_wait) + cx.config.limits.forward_wait / 2;
         if let Some(delay) =
-            bucket.take(cx.now, rate, if is_admitted && is_enforced { patience } else { Duration::ZERO })
+            bucket.take(cx.now, rate, if is_admitted && is_enforced { max_delay } else { Duration::ZERO })
         {
             return Ok(cx.now + delay);
         }

@@ -78,7 +78,7 @@ pub(super) fn change(cx: &mut Context, task: SnapshotTask, ops: Vec<FileOp>) {
 
 /// Tells the leader how much of the incoming snapshot is durable.
 fn acknowledge(cx: &mut Context, receiver: &Receiver) {
-    cx.act(Action::AcknowledgePieces {
+    cx.act(Action::AcknowledgeChunks {
         leader: receiver.leader(),
         transfer: receiver.transfer(),
         next: receiver.acknowledged(),
@@ -138,7 +138,7 @@ impl Snapshots {
 
     /// Returns a chunk of a snapshot that another agent is downloading. The request for the first chunk creates the
     /// snapshot from the applied state.
-    pub(crate) fn serve_piece(
+    pub(crate) fn serve_chunk(
         &mut self,
         cx: &Context,
         store: &Store,
@@ -152,7 +152,7 @@ impl Snapshots {
             let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);
         }
-        self.downloads.piece(cx.now, id, number)
+        self.downloads.chunk(cx.now, id, number)
     }
 
     /// Queues an obsolete store for the driver to drop.
@@ -202,20 +202,20 @@ impl Snapshots {
         (id, task, outcome): (JobId, SnapshotTask, JobOutcome),
     ) -> Option<(Snapshot, Receipt)> {
         match (task, outcome) {
-            (SnapshotTask::OwnPiece, JobOutcome::Done) => self.maybe_rename_own(cx),
+            (SnapshotTask::OwnChunk, JobOutcome::Done) => self.maybe_rename_own(cx),
             (SnapshotTask::OwnName(position), JobOutcome::Done) => self.own_is_durable(cx, writer, position),
-            (SnapshotTask::ReceivedPiece { position, next }, JobOutcome::Done) => {
-                self.piece_is_durable(cx, id, position, next);
+            (SnapshotTask::ReceivedChunk { position, next }, JobOutcome::Done) => {
+                self.chunk_is_durable(cx, id, position, next);
             }
             (SnapshotTask::ReceivedName(position), JobOutcome::Done) => {
                 return self.finish_receiving(cx, id, position);
             }
             (SnapshotTask::Cleanup, _) => {}
-            (SnapshotTask::OwnPiece | SnapshotTask::OwnName(_), JobOutcome::NoRoom) => {
+            (SnapshotTask::OwnChunk | SnapshotTask::OwnName(_), JobOutcome::NoRoom) => {
                 self.abort_own();
                 self.pause(cx, UNFINISHED);
             }
-            (SnapshotTask::ReceivedPiece { .. } | SnapshotTask::ReceivedName(_), JobOutcome::NoRoom) => {
+            (SnapshotTask::ReceivedChunk { .. } | SnapshotTask::ReceivedName(_), JobOutcome::NoRoom) => {
                 // Abort the transfer even if the failed task belongs to an earlier attempt, because `pause` removes the
                 // temporary file of the latest attempt.
                 self.receiver = None;
@@ -264,7 +264,7 @@ impl Snapshots {
         }
         while cx.file_tasks.own_snapshot_len() < MAX_PENDING_CHUNKS {
             let Some(ops) = self.own.as_mut().and_then(OwnSnapshot::next_ops) else { return };
-            change(cx, SnapshotTask::OwnPiece, ops);
+            change(cx, SnapshotTask::OwnChunk, ops);
         }
     }
 
@@ -299,31 +299,31 @@ impl Snapshots {
 
     /// Returns a chunk for a follower, and a flag that marks the last chunk. Returns `None` if the transfer must
     /// restart.
-    pub(crate) fn piece_for(&mut self, to: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
-        self.senders.piece(to, number, acked)
+    pub(crate) fn chunk_for(&mut self, to: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
+        self.senders.chunk(to, number, acked)
     }
 
     /// Handles a snapshot chunk from the leader, and writes it to disk if it is next in order.
-    pub(crate) fn receive_piece(&mut self, cx: &mut Context, raft: &RaftView<'_>, leader: PeerId, piece: Piece) {
+    pub(crate) fn receive_chunk(&mut self, cx: &mut Context, raft: &RaftView<'_>, leader: PeerId, chunk: Piece) {
         let term = raft.term;
         let has_log = raft.persisted_seq > WriteSeq(0);
         if raft.leader != Some(leader) || !has_log || self.pause_until > cx.now {
             return;
         }
-        match self.receiver.as_ref().and_then(|receiver| receiver.compare(leader, term, &piece)) {
+        match self.receiver.as_ref().and_then(|receiver| receiver.compare(leader, term, &chunk)) {
             Some(Ordering::Equal) => {}
             Some(Ordering::Less) => return,
             Some(Ordering::Greater) | None => {
                 // A local snapshot would be older and would compete for the disk.
                 self.abort_own();
-                self.receiver = Some(Receiver::new(leader, term, &piece, cx.file_tasks.last(), cx.config.protocol));
+                self.receiver = Some(Receiver::new(leader, term, &chunk, cx.file_tasks.last(), cx.config.protocol));
             }
         }
         let Some(receiver) = &mut self.receiver else { return };
-        match receiver.take(piece) {
+        match receiver.take(chunk) {
             Ok(Received::New(ops)) => {
                 let (position, next) = (receiver.position(), receiver.next());
-                change(cx, SnapshotTask::ReceivedPiece { position, next }, ops);
+                change(cx, SnapshotTask::ReceivedChunk { position, next }, ops);
             }
             Ok(Received::NotNext) => acknowledge(cx, receiver),
             Err(damaged) => self.refuse(cx, leader, damaged.to_string()),
@@ -337,7 +337,7 @@ impl Snapshots {
         notify(cx, SnapshotEvent::Refused { from: leader, reason });
     }
 
-    fn piece_is_durable(&mut self, cx: &mut Context, id: JobId, position: Position, next: u32) {
+    fn chunk_is_durable(&mut self, cx: &mut Context, id: JobId, position: Position, next: u32) {
         // The task may belong to an abandoned attempt.
         let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.owns_task(id)) else { return };
         let (leader, naming) = (receiver.leader(), receiver.written(next));

@@ -47,12 +47,12 @@ pub(super) enum Received {
 }
 
 impl Receiver {
-    pub(super) fn new(leader: PeerId, term: Term, piece: &Piece, since: JobId, knows: Protocol) -> Self {
+    pub(super) fn new(leader: PeerId, term: Term, chunk: &Piece, since: JobId, knows: Protocol) -> Self {
         Self {
             leader,
             term,
-            transfer: piece.transfer,
-            position: piece.snapshot,
+            transfer: chunk.transfer,
+            position: chunk.snapshot,
             since,
             decoder: Decoder::knowing(knows),
             next: 0,
@@ -64,12 +64,12 @@ impl Receiver {
         }
     }
 
-    /// Returns whether `piece` belongs to an earlier snapshot transfer (`Less`), this transfer (`Equal`) or a later one
+    /// Returns whether `chunk` belongs to an earlier snapshot transfer (`Less`), this transfer (`Equal`) or a later one
     /// (`Greater`). Returns `None` if the leader or the term differs. The caller ignores an earlier transfer and
     /// switches to a later one.
-    pub(super) fn compare(&self, leader: PeerId, term: Term, piece: &Piece) -> Option<Ordering> {
+    pub(super) fn compare(&self, leader: PeerId, term: Term, chunk: &Piece) -> Option<Ordering> {
         let is_same = (self.leader, self.term) == (leader, term);
-        is_same.then(|| (piece.transfer, piece.snapshot).cmp(&(self.transfer, self.position)))
+        is_same.then(|| (chunk.transfer, chunk.snapshot).cmp(&(self.transfer, self.position)))
     }
 
     /// Returns the number of the transfer.
@@ -122,42 +122,42 @@ impl Receiver {
     }
 
     /// Processes a chunk, along with any buffered chunks that directly follow it.
-    pub(super) fn take(&mut self, piece: Piece) -> Result<Received, Damaged> {
-        if piece.number != self.next || self.complete {
-            self.keep_early(piece);
+    pub(super) fn take(&mut self, chunk: Piece) -> Result<Received, Damaged> {
+        if chunk.number != self.next || self.complete {
+            self.keep_early(chunk);
             return Ok(Received::NotNext);
         }
-        let mut ops = self.take_next(piece)?;
-        while let Some(piece) = self.early.remove(&self.next).filter(|_| !self.complete) {
-            ops.extend(self.take_next(piece)?);
+        let mut ops = self.take_next(chunk)?;
+        while let Some(chunk) = self.early.remove(&self.next).filter(|_| !self.complete) {
+            ops.extend(self.take_next(chunk)?);
         }
         Ok(Received::New(ops))
     }
 
-    fn keep_early(&mut self, piece: Piece) {
-        let bytes: usize = self.early.values().map(|piece| piece.bytes.len()).sum();
-        let has_room = self.early.len() < MAX_EARLY && bytes + piece.bytes.len() <= MAX_EARLY_BYTES;
-        if piece.number > self.next && !self.complete && has_room {
-            self.early.insert(piece.number, piece);
+    fn keep_early(&mut self, chunk: Piece) {
+        let bytes: usize = self.early.values().map(|chunk| chunk.bytes.len()).sum();
+        let has_space = self.early.len() < MAX_EARLY && bytes + chunk.bytes.len() <= MAX_EARLY_BYTES;
+        if chunk.number > self.next && !self.complete && has_space {
+            self.early.insert(chunk.number, chunk);
         }
     }
 
-    fn take_next(&mut self, piece: Piece) -> Result<Vec<FileOp>, Damaged> {
-        self.decoder.feed(&piece.bytes)?;
-        if piece.last && !self.decoder.is_complete() {
-            return Err(image::Damaged::CutShort { piece: piece.number }.into());
+    fn take_next(&mut self, chunk: Piece) -> Result<Vec<FileOp>, Damaged> {
+        self.decoder.feed(&chunk.bytes)?;
+        if chunk.last && !self.decoder.is_complete() {
+            return Err(image::Damaged::CutShort { piece: chunk.number }.into());
         }
         let file = snapshot::RECEIVED.to_owned();
         let mut ops = Vec::new();
-        if piece.number == 0 {
+        if chunk.number == 0 {
             // An earlier attempt may have left a temporary file.
             ops.push(FileOp::Remove { file: file.clone() });
         }
         let offset = self.bytes;
-        self.bytes += piece.bytes.len() as u64;
+        self.bytes += chunk.bytes.len() as u64;
         self.next += 1;
-        self.complete = piece.last;
-        ops.push(FileOp::Write { file, offset, bytes: piece.bytes });
+        self.complete = chunk.last;
+        ops.push(FileOp::Write { file, offset, bytes: chunk.bytes });
         Ok(ops)
     }
 
@@ -193,11 +193,11 @@ mod tests {
     #[test]
     fn later_transfer_replaces_earlier_ones() {
         let snapshot = Position { index: Index(9), term: Term(3) };
-        let piece = |transfer| Piece { transfer, snapshot, number: 0, last: false, bytes: bytes::Bytes::new() };
+        let chunk = |transfer| Piece { transfer, snapshot, number: 0, last: false, bytes: bytes::Bytes::new() };
         let leader = PeerId::numbered(2);
-        let receiver = Receiver::new(leader, Term(3), &piece(2), JobId(0), Protocol::NEWEST);
-        let compare = |transfer| receiver.compare(leader, Term(3), &piece(transfer));
+        let receiver = Receiver::new(leader, Term(3), &chunk(2), JobId(0), Protocol::NEWEST);
+        let compare = |transfer| receiver.compare(leader, Term(3), &chunk(transfer));
         assert_eq!([1, 2, 3].map(compare), [Ordering::Less, Ordering::Equal, Ordering::Greater].map(Some));
-        assert_eq!(receiver.compare(leader, Term(4), &piece(2)), None, "each term counts anew");
+        assert_eq!(receiver.compare(leader, Term(4), &chunk(2)), None, "each term counts anew");
     }
 }

@@ -34,10 +34,10 @@ impl Senders {
 
     /// Returns chunk `number`, and a flag that marks the last chunk. Returns `None` if the transfer must restart with a
     /// new snapshot. Chunks before `acked` will not be requested again.
-    pub(super) fn piece(&mut self, peer: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
+    pub(super) fn chunk(&mut self, peer: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
         let sender = self.by_peer.get_mut(&peer)?;
-        while sender.encoders.pop_front_if(|(piece, _)| *piece < acked.min(number)).is_some() {}
-        let at = sender.encoders.iter().position(|(piece, _)| *piece == number)?;
+        while sender.encoders.pop_front_if(|(chunk, _)| *chunk < acked.min(number)).is_some() {}
+        let at = sender.encoders.iter().position(|(chunk, _)| *chunk == number)?;
         let mut encoder = sender.encoders[at].1.clone();
         let bytes = encoder.next_piece()?;
         let is_last = encoder.is_finished();

@@ -68,7 +68,7 @@ impl Downloads {
     ///
     /// # Errors
     /// Fails if the download no longer exists, or if any other chunk is requested.
-    pub(super) fn piece(&mut self, now: Instant, id: Uuid, number: u32) -> Result<snapshot::Piece, Error> {
+    pub(super) fn chunk(&mut self, now: Instant, id: Uuid, number: u32) -> Result<snapshot::Piece, Error> {
         let download = self.by_id.get_mut(&id).ok_or(Error::SnapshotGone)?;
         download.asked = now;
         if number == download.encoder.pieces() {
@@ -106,17 +106,17 @@ mod tests {
     #[test]
     fn chunks_are_served_in_order_and_the_latest_can_be_retried() {
         let (mut downloads, id, now) = (Downloads::default(), Uuid::from_u128(1), Instant::ZERO);
-        assert_eq!(downloads.piece(now, id, 0), Err(Error::SnapshotGone));
+        assert_eq!(downloads.chunk(now, id, 0), Err(Error::SnapshotGone));
         begin(&mut downloads, now, 1).unwrap();
-        let first = downloads.piece(now, id, 0).unwrap();
-        assert_eq!(downloads.piece(now, id, 0).as_ref(), Ok(&first));
-        assert_eq!(downloads.piece(now, id, 2), Err(Error::SnapshotGone));
+        let first = downloads.chunk(now, id, 0).unwrap();
+        assert_eq!(downloads.chunk(now, id, 0).as_ref(), Ok(&first));
+        assert_eq!(downloads.chunk(now, id, 2), Err(Error::SnapshotGone));
         let mut number = 1;
-        while !downloads.piece(now, id, number).unwrap().is_last {
+        while !downloads.chunk(now, id, number).unwrap().is_last {
             number += 1;
         }
-        assert_eq!(downloads.piece(now, id, number + 1), Err(Error::SnapshotGone));
-        assert_eq!(downloads.piece(now, id, 0), Err(Error::SnapshotGone), "{number} pieces");
+        assert_eq!(downloads.chunk(now, id, number + 1), Err(Error::SnapshotGone));
+        assert_eq!(downloads.chunk(now, id, 0), Err(Error::SnapshotGone), "{number} pieces");
     }
 
     #[test]
@@ -128,7 +128,7 @@ mod tests {
         assert!(matches!(begin(&mut downloads, now, 99), Err(Error::Busy { what: Busy::Snapshots, .. })));
         let later = now + IDLE_TIMEOUT / 2;
         let mut number = 0;
-        while !downloads.piece(later, Uuid::from_u128(3), number).unwrap().is_last {
+        while !downloads.chunk(later, Uuid::from_u128(3), number).unwrap().is_last {
             number += 1;
         }
         assert!(begin(&mut downloads, later, 99).unwrap().is_some());

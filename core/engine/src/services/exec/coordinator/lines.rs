@@ -22,10 +22,10 @@ impl Lines {
         let mut rest = output;
         let mut partial = self.partial.remove(node).unwrap_or_default();
         loop {
-            let room = MAX_LINE_BYTES - partial.len();
-            let (length, skipped) = match memchr(b'\n', &rest[..rest.len().min(room + 1)]) {
+            let space = MAX_LINE_BYTES - partial.len();
+            let (length, skipped) = match memchr(b'\n', &rest[..rest.len().min(space + 1)]) {
                 Some(at) => (at, 1),
-                None if rest.len() > room => (room, 0),
+                None if rest.len() > space => (space, 0),
                 None => break,
             };
             let (part, more) = rest.split_at(length);

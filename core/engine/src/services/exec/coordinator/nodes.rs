@@ -42,7 +42,7 @@ pub(super) struct Nodes {
     reading: usize,
     /// The number of output chunks reported so far. Only nodes that stream their output directly contribute to this
     /// count.
-    acknowledged_pieces: u64,
+    acknowledged_chunks: u64,
     pub(super) acknowledged: usize,
     pub(super) completed: usize,
     /// The number of nodes on which the command failed.
@@ -217,8 +217,8 @@ impl Nodes {
 
     /// Handles a chunk of command output that a node streamed directly, bypassing the KV store. Returns the resulting
     /// events.
-    pub(super) fn handle_piece(&mut self, now: Instant, piece: Piece) -> Vec<CoordinatorEvent> {
-        let Piece { node: name, number, output } = piece;
+    pub(super) fn handle_piece(&mut self, now: Instant, chunk: Piece) -> Vec<CoordinatorEvent> {
+        let Piece { node: name, number, output } = chunk;
         if !self.all.contains_key(&name) && self.all.len() >= MAX_NODES {
             return Vec::new();
         }
@@ -240,8 +240,8 @@ impl Nodes {
     }
 
     /// Returns the total number of chunks that [`progress`](Self::progress) acknowledges. The count never decreases.
-    pub(super) const fn acknowledged_pieces(&self) -> u64 {
-        self.acknowledged_pieces
+    pub(super) const fn acknowledged_chunks(&self) -> u64 {
+        self.acknowledged_chunks
     }
 
     /// Removes and returns the node's events that are ready to be reported, in order.
@@ -256,7 +256,7 @@ impl Nodes {
                 break;
             }
             node.reported = number.saturating_add(1);
-            self.acknowledged_pieces += u64::from(node.collected.is_some());
+            self.acknowledged_chunks += u64::from(node.collected.is_some());
             if !node.acknowledged {
                 // Output on the direct stream may arrive before the acknowledgement is listed.
                 node.acknowledged = true;
@@ -400,10 +400,10 @@ mod tests {
         let (mut nodes, at) = (Nodes::default(), path());
         list(&mut nodes, &[at.ack("a"), at.output("a", 0), at.output("a", 1)]);
         let (first, second) = (nodes.next_key_to_read().unwrap(), nodes.next_key_to_read().unwrap());
-        let piece = |number: u32| Piece { node: "a".into(), number, output: format!("{number}.").into() };
+        let chunk = |number: u32| Piece { node: "a".into(), number, output: format!("{number}.").into() };
         let wrote = |output: &'static str| CoordinatorEvent::Wrote { node: "a".into(), output: output.into() };
-        assert_eq!(nodes.handle_piece(Instant::ZERO, piece(0)), [wrote("0.")]);
-        assert_eq!(nodes.handle_piece(Instant::ZERO, piece(0)), []);
+        assert_eq!(nodes.handle_piece(Instant::ZERO, chunk(0)), [wrote("0.")]);
+        assert_eq!(nodes.handle_piece(Instant::ZERO, chunk(0)), []);
         assert_eq!(nodes.handle_value(Instant::ZERO, &second, &"1.".into()), [wrote("1.")]);
         assert_eq!(nodes.handle_value(Instant::ZERO, &first, &"0.".into()), []);
         list(&mut nodes, &[at.output("a", 0), at.exit("a")]);

@@ -131,8 +131,8 @@ impl Tracked {
     /// [`record`](Self::record) for each change.
     pub(super) fn record_all(&mut self, changes: &[(&TreeKey, &Change)]) {
         // A prefix that is at its size limit would almost certainly exceed the limit again.
-        let has_room = self.bytes < self.settings.max_bytes - self.settings.max_bytes / 128;
-        match has_room.then(|| self.clone().record_by_key(changes)).flatten() {
+        let has_space = self.bytes < self.settings.max_bytes - self.settings.max_bytes / 128;
+        match has_space.then(|| self.clone().record_by_key(changes)).flatten() {
             Some(recorded) => *self = recorded,
             None => changes.iter().for_each(|(key, change)| self.record(key, (*change).clone())),
         }
@@ -231,7 +231,7 @@ impl Tracked {
         self.discard(place, &key, table.entry(&key).is_some());
     }
 
-    /// Discards the oldest event in this prefix's history, to make room for new events.
+    /// Discards the oldest event in this prefix's history, to make space for new events.
     fn discard_oldest(&mut self) {
         let Some((place, key)) = self.order.get_min().cloned() else { return };
         self.discard(place, &key, false);

@@ -28,9 +28,9 @@ const SWEPT_ROWS: usize = 4096;
 pub struct Encoder {
     meta: Bytes,
     store: Store,
-    piece_bytes: usize,
+    chunk_bytes: usize,
     next: Next,
-    pieces: u32,
+    chunks: u32,
     rows: u64,
     checksums: u32,
 }
@@ -81,18 +81,18 @@ enum Next {
 }
 
 impl Encoder {
-    /// Creates an encoder for `store` with chunks of about `piece_bytes`. A row that is larger than that gets a
+    /// Creates an encoder for `store` with chunks of about `chunk_bytes`. A row that is larger than that gets a
     /// separate chunk. `meta` is stored in the image and returned by [`Decoder::finish`](super::Decoder::finish).
     #[must_use]
-    pub fn new(meta: Bytes, store: Store, piece_bytes: usize) -> Self {
-        let piece_bytes = piece_bytes.min(MAX_PAYLOAD_BYTES);
-        Self { meta, store, piece_bytes, next: Next::Head, pieces: 0, rows: 0, checksums: 0 }
+    pub fn new(meta: Bytes, store: Store, chunk_bytes: usize) -> Self {
+        let chunk_bytes = chunk_bytes.min(MAX_PAYLOAD_BYTES);
+        Self { meta, store, chunk_bytes, next: Next::Head, chunks: 0, rows: 0, checksums: 0 }
     }
 
     /// Returns the number of chunks encoded so far, which is also the number of the next chunk.
     #[must_use]
     pub fn pieces(&self) -> u32 {
-        self.pieces
+        self.chunks
     }
 
     /// Returns the store without encoding the remaining chunks.
@@ -110,80 +110,80 @@ impl Encoder {
     /// Returns the next chunk, or `None` after the last chunk. The cost depends on the size of the chunk, not on the
     /// size of the store.
     pub fn next_piece(&mut self) -> Option<Bytes> {
-        let piece = match self.next {
+        let chunk = match self.next {
             Next::Head => self.head(),
             Next::End => self.end(),
             Next::Nothing => return None,
             _ => self.some_rows(),
         };
         // No rows were left, so emit the last chunk instead.
-        let piece = if piece.rows == 0 { self.end() } else { piece };
-        Some(self.seal(piece))
+        let chunk = if chunk.rows == 0 { self.end() } else { chunk };
+        Some(self.seal(chunk))
     }
 
-    fn seal(&mut self, piece: Piece) -> Bytes {
-        let Piece { mut bytes, rows, .. } = piece;
-        let checksum = Header::seal(self.store.protocol, self.pieces, &mut bytes);
+    fn seal(&mut self, chunk: Chunk) -> Bytes {
+        let Chunk { mut bytes, rows, .. } = chunk;
+        let checksum = Header::seal(self.store.protocol, self.chunks, &mut bytes);
         self.checksums = crc32c::crc32c_append(self.checksums, &checksum.to_le_bytes());
-        self.pieces += 1;
+        self.chunks += 1;
         self.rows += rows;
         bytes.into()
     }
 
     /// Encodes the snapshot's first chunk. It holds singleton rows, such as the metadata and the autopilot settings.
-    fn head(&mut self) -> Piece {
+    fn head(&mut self) -> Chunk {
         let store = &self.store;
-        let mut piece = Piece::new(self.store.protocol, 0);
-        piece.push(&Row::Meta { meta: &self.meta });
-        piece.push(&Row::State {
+        let mut chunk = Chunk::new(self.store.protocol, 0);
+        chunk.push(&Row::Meta { meta: &self.meta });
+        chunk.push(&Row::State {
             applied: store.applied,
             shift: store.shift,
             restored_at: store.restored_at,
             restored: store.restored,
         });
-        piece.push(&Row::Autopilot { settings: Cow::Borrowed(&store.autopilot) });
-        piece.push(&Row::Kv { changed: store.kv.changed(), floor: store.kv.floor() });
+        chunk.push(&Row::Autopilot { settings: Cow::Borrowed(&store.autopilot) });
+        chunk.push(&Row::Kv { changed: store.kv.changed(), floor: store.kv.floor() });
         if let Some(staging) = &store.staging {
-            piece.push(&Row::Restoring { id: staging.id(), last_step: staging.last_step() });
+            chunk.push(&Row::Restoring { id: staging.id(), last_step: staging.last_step() });
         }
         self.next = Next::Sessions(None);
-        piece
+        chunk
     }
 
     /// Encodes the last chunk.
-    fn end(&mut self) -> Piece {
-        let mut piece = Piece::new(self.store.protocol, 0);
-        piece.push(&Row::End { pieces: self.pieces, rows: self.rows, checksums: self.checksums });
+    fn end(&mut self) -> Chunk {
+        let mut chunk = Chunk::new(self.store.protocol, 0);
+        chunk.push(&Row::End { pieces: self.chunks, rows: self.rows, checksums: self.checksums });
         self.next = Next::Nothing;
-        piece
+        chunk
     }
 
     /// Encodes as many rows as fit into one chunk. The chunk is empty if no rows are left.
-    fn some_rows(&mut self) -> Piece {
+    fn some_rows(&mut self) -> Chunk {
         // Settle some rows, because every chunk has to search the unsettled rows again.
         self.store.sweep(Sweeping { rows: SWEPT_ROWS, ..Sweeping::default() });
-        let mut piece = Piece::new(self.store.protocol, self.piece_bytes);
-        while !piece.full && !matches!(self.next, Next::End) {
+        let mut chunk = Chunk::new(self.store.protocol, self.chunk_bytes);
+        while !chunk.full && !matches!(self.next, Next::End) {
             self.next = match self.next {
                 Next::Sessions(_) | Next::Entries(_) | Next::Tombstones(_) | Next::Staged(_) => {
-                    kv_rows(&self.store, &self.next, &mut piece)
+                    kv_rows(&self.store, &self.next, &mut chunk)
                 }
                 Next::CatalogTotals
                 | Next::Nodes(_)
                 | Next::Services(_)
                 | Next::Checks(_)
                 | Next::Coordinates(_)
-                | Next::ModifyIndexes(_) => catalog_rows(&self.store, &self.next, &mut piece),
+                | Next::ModifyIndexes(_) => catalog_rows(&self.store, &self.next, &mut chunk),
                 Next::HistoryPrefixes(_) | Next::HistoryBases(_) | Next::HistoryChanges(_) | Next::HistoryMarks(_) => {
-                    history_rows(&self.store, &self.next, &mut piece)
+                    history_rows(&self.store, &self.next, &mut chunk)
                 }
-                Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut piece),
-                Next::Results | Next::Writers(_) => result_rows(&self.store, &self.next, &mut piece),
-                Next::Epochs(after) => epoch_rows(&self.store, after, &mut piece),
-                _ => other_rows(&self.store, &self.next, &mut piece),
+                Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut chunk),
+                Next::Results | Next::Writers(_) => result_rows(&self.store, &self.next, &mut chunk),
+                Next::Epochs(after) => epoch_rows(&self.store, after, &mut chunk),
+                _ => other_rows(&self.store, &self.next, &mut chunk),
             };
         }
-        piece
+        chunk
     }
 }
 
@@ -197,206 +197,206 @@ impl Iterator for Encoder {
 
 impl fmt::Debug for Encoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Encoder").field("store", &self.store).field("pieces", &self.pieces).finish_non_exhaustive()
+        f.debug_struct("Encoder").field("store", &self.store).field("pieces", &self.chunks).finish_non_exhaustive()
     }
 }
 
-/// Fills the snapshot chunk `piece` with sessions, keys and the data of an unfinished restore, starting at `next`.
+/// Fills the snapshot chunk `chunk` with sessions, keys and the data of an unfinished restore, starting at `next`.
 /// Returns the position at which encoding continues.
-fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+fn kv_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     match next {
         Next::Sessions(after) => {
             let rows = store.sessions.after(*after);
             let rows = rows.map(|(id, session)| (id, Row::Session { session: Cow::Borrowed(&**session) }));
-            piece.fill(rows, after, Next::Sessions, Next::Entries(None))
+            chunk.fill(rows, after, Next::Sessions, Next::Entries(None))
         }
         Next::Entries(after) => {
             let rows = store.kv.entries_after(after.as_ref()).map(|row| (row.key, Row::Entry { entry: *row }));
-            piece.fill_keys(rows, after, Next::Entries, Next::Tombstones(None))
+            chunk.fill_keys(rows, after, Next::Entries, Next::Tombstones(None))
         }
         Next::Tombstones(after) => {
             let rows = store.kv.tombstones_after(after.as_ref());
             let rows = rows.map(|(key, index)| (key, Row::Tombstone { index, key }));
-            piece.fill_keys(rows, after, Next::Tombstones, Next::Staged(None))
+            chunk.fill_keys(rows, after, Next::Tombstones, Next::Staged(None))
         }
         Next::Staged(after) => {
             let rows = store.staging.iter().flat_map(|staging| staging.after(*after));
             let rows = rows.map(|(number, bytes)| (number, Row::Staged { number: *number, bytes }));
             let then = if store.catalog.is_unchanged() { Next::QueryTotals } else { Next::CatalogTotals };
-            piece.fill(rows, after, Next::Staged, then)
+            chunk.fill(rows, after, Next::Staged, then)
         }
         other => unreachable!("{other:?} is not a session, KV or staging row"),
     }
 }
 
-/// Fills the snapshot chunk `piece` with catalog rows, starting at `next`. Returns the position at which encoding
+/// Fills the snapshot chunk `chunk` with catalog rows, starting at `next`. Returns the position at which encoding
 /// continues.
-fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+fn catalog_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     let catalog = &store.catalog;
     match next {
         Next::CatalogTotals => {
             let totals = Row::Catalog { changed: catalog.changed(), floor: catalog.floor() };
-            piece.fill_one(totals, Next::CatalogTotals, Next::Nodes(None))
+            chunk.fill_one(totals, Next::CatalogTotals, Next::Nodes(None))
         }
         Next::Nodes(after) => {
             let rows = catalog.nodes_after(after.as_ref());
             let rows = rows.map(|(name, node)| (name, Row::Node { node: Cow::Borrowed(node) }));
-            piece.fill(rows, after, Next::Nodes, Next::Services(None))
+            chunk.fill(rows, after, Next::Nodes, Next::Services(None))
         }
         Next::Services(after) => {
             let rows = catalog.services_after(after.as_ref());
             let rows = rows.map(|(path, service)| (path, Row::Service { service: Cow::Borrowed(service) }));
-            piece.fill(rows, after, Next::Services, Next::Checks(None))
+            chunk.fill(rows, after, Next::Services, Next::Checks(None))
         }
         Next::Checks(after) => {
             let rows = catalog.checks_after(after.as_ref());
             let rows = rows.map(|(path, check)| (path, Row::Check { check: Cow::Borrowed(check) }));
-            piece.fill(rows, after, Next::Checks, Next::Coordinates(None))
+            chunk.fill(rows, after, Next::Checks, Next::Coordinates(None))
         }
         Next::Coordinates(after) => {
             let rows = catalog.coordinates_after(after.as_ref());
             let rows = rows.map(|(name, node)| (name, Row::Coordinate { node: Cow::Borrowed(node) }));
-            piece.fill(rows, after, Next::Coordinates, Next::ModifyIndexes(None))
+            chunk.fill(rows, after, Next::Coordinates, Next::ModifyIndexes(None))
         }
         Next::ModifyIndexes(after) => {
             let rows = catalog.modify_indexes_after(after.as_ref());
             let rows =
                 rows.map(|(topic, index)| (topic, Row::ModifyIndex { index: *index, topic: Cow::Borrowed(topic) }));
-            piece.fill(rows, after, Next::ModifyIndexes, Next::SessionTotals)
+            chunk.fill(rows, after, Next::ModifyIndexes, Next::SessionTotals)
         }
         other => unreachable!("{other:?} is not a catalog row"),
     }
 }
 
-/// Adds rows to the chunk `piece` until it is full, and returns the position at which encoding continues. The rows
+/// Adds rows to the chunk `chunk` until it is full, and returns the position at which encoding continues. The rows
 /// include lock delays, prepared queries, tokens, and the indexes at which sessions last changed.
-fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+fn other_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     let Store { sessions, queries, tokens, .. } = store;
     match next {
         Next::SessionTotals if sessions.changed() == Index(0) => Next::QueryTotals,
         Next::SessionTotals => {
             let totals = Row::Sessions { changed: sessions.changed() };
-            piece.fill_one(totals, Next::SessionTotals, Next::NodeSessions(None))
+            chunk.fill_one(totals, Next::SessionTotals, Next::NodeSessions(None))
         }
         Next::NodeSessions(after) => {
             let rows = sessions.node_changes_after(after.as_ref());
             let rows = rows.map(|(name, changed)| (name, Row::NodeSessions { changed, node: name.as_str() }));
-            piece.fill(rows, after, Next::NodeSessions, Next::LockDelays(None))
+            chunk.fill(rows, after, Next::NodeSessions, Next::LockDelays(None))
         }
         Next::LockDelays(after) => {
             let rows = store.kv.delays_after(after.as_ref());
             let rows = rows.map(|(key, delay)| (key, Row::LockDelay { delay, key }));
-            piece.fill(rows, after, Next::LockDelays, Next::QueryTotals)
+            chunk.fill(rows, after, Next::LockDelays, Next::QueryTotals)
         }
         Next::QueryTotals if queries.changed() == Index(0) => Next::TokenTotals,
         Next::QueryTotals => {
             let totals = Row::Queries { changed: queries.changed() };
-            piece.fill_one(totals, Next::QueryTotals, Next::Queries(None))
+            chunk.fill_one(totals, Next::QueryTotals, Next::Queries(None))
         }
         Next::Queries(after) => {
             let rows = queries.after(*after);
             let rows = rows.map(|(id, query)| (id, Row::Query { query: Cow::Borrowed(&**query) }));
-            piece.fill(rows, after, Next::Queries, Next::TokenTotals)
+            chunk.fill(rows, after, Next::Queries, Next::TokenTotals)
         }
         Next::TokenTotals if tokens.changed() == Index(0) => Next::CheckDefinitions(None),
         Next::TokenTotals => {
             let totals = Row::Tokens { changed: tokens.changed(), floor: tokens.tombstones().floor() };
-            piece.fill_one(totals, Next::TokenTotals, Next::Tokens(None))
+            chunk.fill_one(totals, Next::TokenTotals, Next::Tokens(None))
         }
         Next::Tokens(after) => {
             let rows = tokens.after(after.as_ref());
             let rows = rows.map(|(id, token)| (id, Row::Token { token: Cow::Borrowed(&**token) }));
-            piece.fill(rows, after, Next::Tokens, Next::TokenTombstones(None))
+            chunk.fill(rows, after, Next::Tokens, Next::TokenTombstones(None))
         }
         Next::TokenTombstones(after) => {
             let rows = tokens.tombstones().after(after.as_ref()).map_while(|(key, index)| {
                 // The tombstones of policies and roles sort last, and their keys are not text.
                 Some((key, Row::TokenTombstone { index: *index, id: std::str::from_utf8(key).ok()? }))
             });
-            piece.fill(rows, after, Next::TokenTombstones, Next::CheckDefinitions(None))
+            chunk.fill(rows, after, Next::TokenTombstones, Next::CheckDefinitions(None))
         }
         Next::CheckDefinitions(after) => {
             let rows = store.catalog.definitions_after(after.as_ref()).map(|(path, check, definition)| {
                 let definition = Cow::Borrowed(definition);
                 (path, Row::CheckDefinition { node: &check.node, id: &check.id, definition })
             });
-            piece.fill(rows, after, Next::CheckDefinitions, Next::ServiceDetails(None))
+            chunk.fill(rows, after, Next::CheckDefinitions, Next::ServiceDetails(None))
         }
         Next::ServiceDetails(after) => {
             let rows = store.catalog.details_after(after.as_ref()).map(|(path, service, details)| {
                 let details = Cow::Borrowed(details);
                 (path, Row::ServiceDetails { node: &service.node, id: &service.id, details })
             });
-            piece.fill(rows, after, Next::ServiceDetails, Next::AclTotals)
+            chunk.fill(rows, after, Next::ServiceDetails, Next::AclTotals)
         }
-        _ => acl_rows(store, next, piece),
+        _ => acl_rows(store, next, chunk),
     }
 }
 
-/// Adds ACL rows to the chunk `piece` until it is full, and returns the position at which encoding continues. The rows
+/// Adds ACL rows to the chunk `chunk` until it is full, and returns the position at which encoding continues. The rows
 /// hold policies, roles, the replication state and auth methods.
-fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+fn acl_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     let tokens = &store.tokens;
     match next {
         Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::HistoryPrefixes(None),
         Next::AclTotals => {
             let totals = Row::Acl { reset_index: tokens.reset_index, policies_changed: tokens.policies_changed };
-            piece.fill_one(totals, Next::AclTotals, Next::Policies(None))
+            chunk.fill_one(totals, Next::AclTotals, Next::Policies(None))
         }
         Next::Policies(after) => {
             let rows = tokens.policies.after(after.as_ref());
             let rows = rows.map(|policy| (policy.id, Row::Policy { policy: Cow::Borrowed(&**policy) }));
-            piece.fill(rows, after, Next::Policies, Next::Roles(None))
+            chunk.fill(rows, after, Next::Policies, Next::Roles(None))
         }
         Next::Roles(after) => {
             let rows = tokens.roles.after(after.as_ref());
             let rows = rows.map(|role| (role.id, Row::Role { role: Cow::Borrowed(&**role) }));
-            piece.fill(rows, after, Next::Roles, Next::RecordTombstones(None))
+            chunk.fill(rows, after, Next::Roles, Next::RecordTombstones(None))
         }
         Next::RecordTombstones(after) => {
             let first = Key::from_static(&[RECORD_TOMBSTONE]);
             let rows = tokens.tombstones().after(Some(after.as_ref().unwrap_or(&first)));
             let rows = rows.map(|(key, index)| (key, Row::RecordTombstone { index: *index, key }));
-            piece.fill(rows, after, Next::RecordTombstones, Next::Replica)
+            chunk.fill(rows, after, Next::RecordTombstones, Next::Replica)
         }
         Next::Replica => match &tokens.replica {
             Some(replica) => {
-                piece.fill_one(Row::Replica { replica: Cow::Borrowed(replica) }, Next::Replica, Next::AuthTotals)
+                chunk.fill_one(Row::Replica { replica: Cow::Borrowed(replica) }, Next::Replica, Next::AuthTotals)
             }
             None => Next::AuthTotals,
         },
         Next::AuthTotals if tokens.auth.changed == Index(0) => Next::HistoryPrefixes(None),
         Next::AuthTotals => {
-            piece.fill_one(Row::Auth { changed: tokens.auth.changed }, Next::AuthTotals, Next::AuthMethods(None))
+            chunk.fill_one(Row::Auth { changed: tokens.auth.changed }, Next::AuthTotals, Next::AuthMethods(None))
         }
         Next::AuthMethods(after) => {
             let rows = tokens.auth.methods_after(after.as_ref());
             let rows = rows.map(|method| (&method.name, Row::AuthMethod { method: Cow::Borrowed(&**method) }));
-            piece.fill(rows, after, Next::AuthMethods, Next::BindingRules(None))
+            chunk.fill(rows, after, Next::AuthMethods, Next::BindingRules(None))
         }
         Next::BindingRules(after) => {
             let rows = tokens.auth.rules_after(after.as_ref());
             let rows = rows.map(|rule| (rule.id, Row::BindingRule { rule: Cow::Borrowed(&**rule) }));
-            piece.fill(rows, after, Next::BindingRules, Next::HistoryPrefixes(None))
+            chunk.fill(rows, after, Next::BindingRules, Next::HistoryPrefixes(None))
         }
         other => unreachable!("{other:?} is not a row kind that this function encodes"),
     }
 }
 
-/// Adds key history rows to `piece` until the chunk is full. Returns the next position.
-fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+/// Adds key history rows to `chunk` until the chunk is full. Returns the next position.
+fn history_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     match next {
         Next::HistoryPrefixes(after) => {
             let rows = history::prefix_rows(store, after.as_ref());
-            piece.fill(rows, after, Next::HistoryPrefixes, Next::HistoryBases(None))
+            chunk.fill(rows, after, Next::HistoryPrefixes, Next::HistoryBases(None))
         }
         Next::HistoryBases(after) => {
             let rows = history::base_rows(store, after.as_ref());
-            piece.fill(rows, after, Next::HistoryBases, Next::HistoryChanges(None))
+            chunk.fill(rows, after, Next::HistoryBases, Next::HistoryChanges(None))
         }
         Next::HistoryChanges(after) => {
             let rows = history::change_rows(store, after.as_ref());
-            piece.fill_with(
+            chunk.fill_with(
                 rows,
                 after,
                 |(key, index)| (key.clone(), index),
@@ -405,54 +405,54 @@ fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             )
         }
         Next::HistoryMarks(after) => {
-            piece.fill(history::mark_rows(store, after.as_ref()), after, Next::HistoryMarks, Next::ExpiryClock)
+            chunk.fill(history::mark_rows(store, after.as_ref()), after, Next::HistoryMarks, Next::ExpiryClock)
         }
         other => unreachable!("{other:?} is not a row of key history"),
     }
 }
 
-/// Adds the expiry clock and key TTLs to the chunk `piece`, as far as they fit. Returns the position at which encoding
+/// Adds the expiry clock and key TTLs to the chunk `chunk`, as far as they fit. Returns the position at which encoding
 /// continues.
-fn expiry_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+fn expiry_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     let Clock { time, changed } = store.kv.expiries.clock;
     match next {
         Next::Expiries(after) => {
             let rows = store.kv.expiries.after(after.as_ref()).map(|(key, &Expiry { deadline, lifetime })| {
                 (key, Row::Expiry { deadline, ttl: lifetime.ttl, expires_after: lifetime.expires_after, key })
             });
-            piece.fill(rows, after, Next::Expiries, Next::Results)
+            chunk.fill(rows, after, Next::Expiries, Next::Results)
         }
         _ if changed == Index(0) => Next::Results,
-        _ => piece.fill_one(Row::ExpiryClock { time, changed }, Next::ExpiryClock, Next::Expiries(None)),
+        _ => chunk.fill_one(Row::ExpiryClock { time, changed }, Next::ExpiryClock, Next::Expiries(None)),
     }
 }
 
-/// Adds the results of forwarded writes to `piece` until the chunk is full. Returns the next position.
-fn result_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+/// Adds the results of forwarded writes to `chunk` until the chunk is full. Returns the next position.
+fn result_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
     let results = &store.results;
     match next {
         Next::Writers(after) => {
             let rows = table::after(&results.writers, after.as_ref());
             let rows = rows.map(|(id, writer)| (id, Row::Writer { id: *id, writer: Cow::Borrowed(writer) }));
-            piece.fill(rows, after, Next::Writers, Next::Epochs(None))
+            chunk.fill(rows, after, Next::Writers, Next::Epochs(None))
         }
         _ if results.writers.is_empty() => Next::Epochs(None),
         _ => {
             let totals = Row::Results { has_dropped_writers: results.has_dropped_writers };
-            piece.fill_one(totals, Next::Results, Next::Writers(None))
+            chunk.fill_one(totals, Next::Results, Next::Writers(None))
         }
     }
 }
 
-/// Adds the epochs after the one with the number `after` to `piece` until the chunk is full. Returns the next position.
-fn epoch_rows(store: &Store, after: Option<usize>, piece: &mut Piece) -> Next {
+/// Adds the epochs after the one with the number `after` to `chunk` until the chunk is full. Returns the next position.
+fn epoch_rows(store: &Store, after: Option<usize>, chunk: &mut Chunk) -> Next {
     let epochs = store.epochs.0.iter().enumerate().skip(after.map_or(0, |number| number + 1));
     let rows = epochs.map(|(number, epoch)| (number, Row::Epoch { start: epoch.start, id: epoch.id }));
-    piece.fill(rows, &after, Next::Epochs, Next::End)
+    chunk.fill(rows, &after, Next::Epochs, Next::End)
 }
 
 /// A chunk that is being filled.
-struct Piece {
+struct Chunk {
     protocol: Protocol,
     bytes: Vec<u8>,
     /// The maximum size of the payload in bytes. A single row may exceed it.
@@ -462,7 +462,7 @@ struct Piece {
     full: bool,
 }
 
-impl Piece {
+impl Chunk {
     fn new(protocol: Protocol, limit: usize) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + limit.max(128));
         bytes.resize(HEADER_BYTES, 0);

@@ -1,11 +1,11 @@
 //! A server's record of recent activity: elections, membership changes, health changes, locks and remote execution
 //! jobs.
 //!
-//! The journal observes the log entries that the server applies. The journal is kept in memory only, and has no timers
+//! The activity log observes the raft entries that the server applies. It is kept in memory only, and has no timers
 //! and no outputs.
 //!
 //! A server that is catching up receives entries that are already committed, and cannot tell when they took effect.
-//! These entries update the journal's state but create no events.
+//! These entries update the activity log's state but create no events.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -50,7 +50,7 @@ type Failing = (Arc<Check>, Option<Duration>);
 
 /// The recent events, and the state that is needed to detect further ones.
 #[derive(Debug, Default)]
-pub(super) struct Journal {
+pub(super) struct ActivityLog {
     started: Option<Duration>,
     /// The index of the last entry that is treated as a replay. An entry is a replay if it was already committed when
     /// this server received it, or if it was already on disk at startup.
@@ -61,27 +61,27 @@ pub(super) struct Journal {
     serial: u64,
     /// The store's failing checks by node and check ID.
     failing: BTreeMap<Name, BTreeMap<String, Failing>>,
-    /// The live sessions that the journal tracks so that it can record when they end. These are remote execution
+    /// The live sessions that the activity log tracks so that it can record when they end. These are remote execution
     /// sessions and sessions that may hold locks.
     sessions: BTreeMap<SessionId, Arc<Session>>,
 }
 
-impl Journal {
-    /// Creates a server's journal at startup. `last` is the index of the last entry in the server's log.
+impl ActivityLog {
+    /// Creates the activity log at startup. `last` is the index of the last entry in the server's log.
     pub(super) fn new(store: &Store, last: Index, now: Option<Duration>) -> Self {
-        let mut journal = Self { started: now, replayed: last, ..Self::default() };
-        journal.reload(store);
-        journal
+        let mut log = Self { started: now, replayed: last, ..Self::default() };
+        log.reload(store);
+        log
     }
 
-    /// Marks the log entries up to `commit` as replayed. They create no journal events, because the time at which they
+    /// Marks the log entries up to `commit` as replayed. They create no events, because the time at which they
     /// took effect is unknown.
     pub(super) fn note_replay(&mut self, commit: Index) {
         self.replayed = self.replayed.max(commit);
     }
 
-    /// Rebuilds the journal's lists of failing checks and sessions after the whole store was replaced. If a failing
-    /// check is unchanged, the journal keeps the time at which it began to fail.
+    /// Rebuilds the activity log's lists of failing checks and sessions after the whole store was replaced. If a failing
+    /// check is unchanged, the activity log keeps the time at which it began to fail.
     pub(super) fn reload(&mut self, store: &Store) {
         let before = std::mem::take(&mut self.failing);
         for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING)
@@ -305,27 +305,27 @@ mod tests {
     use super::*;
     use crate::api::catalog::{Node, Registration};
 
-    /// Registers a node check and records the change in the journal. The change uses the next log index, and its
+    /// Registers a node check and records the change in the activity log. The change uses the next log index, and its
     /// timestamp in seconds equals that index.
-    fn report(journal: &mut Journal, store: &mut Store, id: &str, status: &str, output: &str) {
+    fn report(log: &mut ActivityLog, store: &mut Store, id: &str, status: &str, output: &str) {
         let (node, index) =
             (Node { name: "a".into(), address: "10.0.0.1".into(), ..Node::default() }, store.index().next());
         let check =
             Check { node: "a".into(), id: id.into(), status: status.into(), output: output.into(), ..Check::default() };
         let registration = Registration { node, checks: vec![check], ..Registration::default() };
         let applied = store.apply(index, Command::Register(Box::new(registration)));
-        journal.observe(store, Some(Duration::from_secs(index.0)), Vec::new(), &applied.touched);
+        log.observe(store, Some(Duration::from_secs(index.0)), Vec::new(), &applied.touched);
     }
 
     #[test]
     fn times_reflect_only_status_changes_that_the_server_observed() {
         let mut store = Store::default();
-        let mut journal = Journal::new(&store, Index(1), None);
-        report(&mut journal, &mut store, "replayed", "critical", "old output");
-        report(&mut journal, &mut store, "disk", "critical", "95 %");
-        report(&mut journal, &mut store, "disk", "critical", "96 %");
-        report(&mut journal, &mut store, "replayed", "critical", "new output");
-        let activity = journal.read(&Authority::everything(), 10, true);
+        let mut log = ActivityLog::new(&store, Index(1), None);
+        report(&mut log, &mut store, "replayed", "critical", "old output");
+        report(&mut log, &mut store, "disk", "critical", "95 %");
+        report(&mut log, &mut store, "disk", "critical", "96 %");
+        report(&mut log, &mut store, "replayed", "critical", "new output");
+        let activity = log.read(&Authority::everything(), 10, true);
         let times: Vec<_> = activity.failing.iter().map(|it| (&*it.check, it.time.as_secs())).collect();
         assert_eq!((times, activity.events.len()), (vec![("disk", 2)], 1));
     }
@@ -333,12 +333,12 @@ mod tests {
     #[test]
     fn flapping_check_does_not_displace_other_subjects() {
         let mut store = Store::default();
-        let mut journal = Journal::default();
-        report(&mut journal, &mut store, SERF_CHECK_ID, "passing", "");
+        let mut log = ActivityLog::default();
+        report(&mut log, &mut store, SERF_CHECK_ID, "passing", "");
         for status in ["critical", "passing"].repeat(EVENTS) {
-            report(&mut journal, &mut store, "disk", status, "");
+            report(&mut log, &mut store, "disk", status, "");
         }
-        let events = journal.read(&Authority::everything(), usize::MAX, false).events;
+        let events = log.read(&Authority::everything(), usize::MAX, false).events;
         assert_eq!(
             (events.len(), events[0].kind, events[EVENTS].kind),
             (EVENTS + 1, Kind::CheckPassing, Kind::MemberJoined)
