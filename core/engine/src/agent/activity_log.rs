@@ -80,7 +80,7 @@ impl ActivityLog {
         self.replayed = self.replayed.max(commit);
     }
 
-    /// Rebuilds the activity log's lists of failing checks and sessions after the whole store was replaced. If a failing
+    /// Rebuilds the lists of failing checks and sessions after the whole store was replaced. If a failing
     /// check is unchanged, the activity log keeps the time at which it began to fail.
     pub(super) fn reload(&mut self, store: &Store) {
         let before = std::mem::take(&mut self.failing);

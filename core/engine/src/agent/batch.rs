@@ -68,7 +68,9 @@ impl Agent {
             self.raft.save_commit();
         }
         let ready = self.raft.poll_ready(self.storage.last_seq().next());
-        ready.events.into_iter().for_each(|event| self.report_raft_event(event));
+        for event in ready.events {
+            self.report_raft_event(event);
+        }
 
         // 6. Publish the view before sending replies. The previous view may still claim a lease that this server has
         //    given up. It may also lack a write that is about to be acknowledged.
@@ -90,9 +92,11 @@ impl Agent {
     /// Updates the open calls and the leader's tasks if the leader or the term has changed since the last batch.
     fn follow_leader(&mut self) {
         let Some(known) = self.leadership.observe_leader(&RaftView::new(&self.raft)) else { return };
+
         // Run this even if this server was not the leader after the last batch, because leadership can be won and lost
         // within one batch.
         self.handle_leadership_lost();
+
         if known.is_us {
             let unapplied = self.raft.log().from(self.raft.applied().index.next());
             let needed_by_id = self.own_log.identity().map_or_else(Protocol::default, |_| Protocol::V11);
@@ -102,6 +106,7 @@ impl Agent {
             self.calls.settling.clear();
         }
         self.led_since = self.cx.now;
+
         if known.leader.is_some() {
             self.handle_new_leader();
             // This server may have been cut off, and may therefore list healthy members as failed.
@@ -115,8 +120,10 @@ impl Agent {
         if !self.view.has_state() && self.raft.has_state() {
             self.advance_held();
         }
-        self.is_replacing =
-            self.raft.is_on_probation() || self.is_replacing && self.view.readiness(self.cx.now).is_err();
+
+        // A replacement lasts beyond the probation, until the server is ready for the first time.
+        let is_catching_up = || self.is_replacing && self.view.readiness(self.cx.now).is_err();
+        self.is_replacing = self.raft.is_on_probation() || is_catching_up();
     }
 
     /// Applies the committed entries, and answers the calls that proposed them.
@@ -130,6 +137,7 @@ impl Agent {
             {
                 self.record_result(entry.index, annotation, &reply, has_discarded);
             }
+
             for (term, ticket) in self.calls.proposed_at(entry.index) {
                 if term == entry.term {
                     self.answer_applied(ticket, reply.clone(), has_discarded);
@@ -139,15 +147,20 @@ impl Agent {
                     self.restart(ticket);
                 }
             }
+
             if matches!(entry.payload, Payload::Noop) {
                 // No entry of an earlier term can follow this one.
                 let is_void = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if at.term < entry.term);
-                self.calls.in_stage(is_void).into_iter().for_each(|ticket| self.restart(ticket));
+                for ticket in self.calls.in_stage(is_void) {
+                    self.restart(ticket);
+                }
             }
         }
+
         self.advance_caught_up();
     }
 
+    /// Applies an entry to the store, and returns the reply for the call that proposed it.
     fn apply(&mut self, entry: &Entry) -> Reply {
         match &entry.payload {
             Payload::Noop => {
@@ -172,11 +185,13 @@ impl Agent {
                     }
                     self.apply_command(entry.index, command)
                 }
+                // Skipping a committed entry would make this server's store differ from the others.
                 Err(error) => panic!("log entry {} is not a valid command: {error}", entry.position()),
             },
         }
     }
 
+    /// Applies a command to the store, and informs the parts of the agent that follow the store.
     fn apply_command(&mut self, index: Index, command: Command) -> Reply {
         if let Command::EndLockDelays(_) = command {
             self.leadership.lock_delays.note_ended(self.cx.now);
@@ -197,26 +212,39 @@ impl Agent {
             let is_own = self.raft.term_start_index().is_some_and(|start| index > start);
             self.logins.keys.handle_shared(&self.cx, keys, stamp.time, is_own);
         }
+
         self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
         if let Some(changes) = &mut self.change_journal {
             changes.note_command(&command);
         }
+
+        // The command may overwrite these values, so take them first.
         let holders = ActivityLog::holders(&self.store, &command);
         let may_replace_store =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
-        let before = may_replace_store.then(|| self.store.clone());
+        let old_store = may_replace_store.then(|| self.store.clone());
         let restored_at = self.store.restored_at();
+
         let applied = self.store.apply(index, command);
-        if self.store.restored_at() != restored_at && self.raft.is_leader() {
+
+        let has_restored = self.store.restored_at() != restored_at;
+        if has_restored && self.raft.is_leader() {
             events::announce_restore(&self.cx, &mut self.membership.gossip, &mut self.rng);
             // Gossip sends the event when its timer runs, so make the timers run again.
-            (self.open_batch, self.timers_deferred) = (true, true);
+            self.open_batch = true;
+            self.timers_deferred = true;
         }
-        self.storage.snapshots.retire(before);
-        if !holders.is_empty() || !matches!(applied.touched[..], [StoreChange::Key(_)]) {
+        self.storage.snapshots.retire(old_store);
+
+        // Most writes change one key and no lock, which the activity log does not record.
+        let is_plain_write = holders.is_empty() && matches!(applied.touched[..], [StoreChange::Key(_)]);
+        if !is_plain_write {
             self.activity_log.observe(&self.store, self.cx.config.time_of_day(self.cx.now), holders, &applied.touched);
         }
-        applied.touched.iter().for_each(|change| self.handle_change(change));
+        for change in &applied.touched {
+            self.handle_change(change);
+        }
+
         applied.response
     }
 
@@ -233,10 +261,12 @@ impl Agent {
     fn publish(&mut self) {
         self.membership.refresh_view(&mut self.cx);
         self.cx.protocols = Arc::clone(&self.membership.view().protocols);
+
         let mut view = self.take_view();
         if self.cx.chooses_rarely(&mut self.rng, Choice::HideLease) {
             view = view.without_lease();
         }
+
         if std::mem::take(&mut self.has_swept) || !view.is_equivalent_to(&self.view) {
             self.view = Arc::new(view);
             self.cx.output(Output::Publish(Arc::clone(&self.view)));
@@ -246,8 +276,10 @@ impl Agent {
     fn send_replies(&mut self) {
         for Answered { caller, reply, verdict, source } in self.calls.take_replies() {
             self.access.report_refusal(&mut self.cx, &reply);
+
             let mut cost = Cost { rows: load::rows_of(&reply), ..Cost::default() };
             let attribution = if self.calls.audited.is_empty() { None } else { self.calls.audited.remove(&caller) };
+
             match caller {
                 Caller::Client(id) => self.cx.reply_to_client(id, reply, attribution),
                 Caller::Internal(id) => {
@@ -259,6 +291,7 @@ impl Agent {
                     cost.bytes = self.send_reply(caller, reply, notes) as u64;
                 }
             }
+
             if let Some(source) = source.filter(|_| cost != Cost::default()) {
                 self.calls.load.add(self.cx.now, source, cost);
             }
@@ -271,13 +304,17 @@ impl Agent {
     /// `published` is the last index that was applied before the current batch of inputs. Later entries are not trimmed
     /// yet, so an observer that inspects the agent between batches never misses a committed entry.
     fn maybe_sweep(&mut self, published: Index) {
-        if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
-            let bytes = if self.cx.chooses_rarely(&mut self.rng, Choice::TrimLog) { 0 } else { LOG_BYTES };
-            let has_entries = self.raft.trim(published, bytes, self.cx.config.snapshots.kept_bytes);
-            let limits = &self.cx.config.limits;
-            let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });
-            self.has_swept = self.next_sweep.is_some();
-            self.next_sweep = (has_more || has_entries).then(|| self.cx.now + SWEEP_PAUSE);
+        if self.next_sweep.is_some_and(|due| self.cx.now < due) {
+            return;
         }
+
+        let bytes = if self.cx.chooses_rarely(&mut self.rng, Choice::TrimLog) { 0 } else { LOG_BYTES };
+        let has_entries = self.raft.trim(published, bytes, self.cx.config.snapshots.kept_bytes);
+        let limits = &self.cx.config.limits;
+        let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });
+
+        // Only a scheduled sweep had a backlog, whose rows the published view may still hold.
+        self.has_swept = self.next_sweep.is_some();
+        self.next_sweep = (has_more || has_entries).then(|| self.cx.now + SWEEP_PAUSE);
     }
 }

@@ -44,6 +44,19 @@ impl Interest {
         }
     }
 
+    /// Returns a key or prefix that covers a group of ranges. The group must be sorted and not empty.
+    fn covering(group: &[KeyRange]) -> Self {
+        if let [KeyRange { start, is_prefix: false }] = group {
+            return Self::Key(start.clone());
+        }
+
+        // In a sorted group, all keys share the common prefix of the first and the last.
+        let first = &group[0].start;
+        let last = &group[group.len() - 1].start;
+        let common = first.iter().zip(last).take_while(|(one, other)| one == other).count();
+        Self::Prefix(first.slice(..common))
+    }
+
     /// Returns the data that the read for a copy must watch.
     pub(crate) fn from_subject(subject: Subject) -> Self {
         match subject {
@@ -73,24 +86,21 @@ pub(crate) struct StreamWatch {
 impl StreamWatch {
     /// Returns a watch that is triggered by every change within the selection.
     pub(crate) fn new(selection: &Selection) -> Self {
-        let cover = |group: &[KeyRange]| match group {
-            [KeyRange { start, is_prefix: false }] => Interest::Key(start.clone()),
-            _ => {
-                let (first, last) = (&group[0].start, &group[group.len() - 1].start);
-                Interest::Prefix(first.slice(..first.iter().zip(last).take_while(|(one, other)| one == other).count()))
-            }
-        };
-        let keys = selection.ranges.chunks(selection.ranges.len().div_ceil(STREAM_INTERESTS).max(1)).map(cover);
+        let group_size = selection.ranges.len().div_ceil(STREAM_INTERESTS).max(1);
+        let keys = selection.ranges.chunks(group_size).map(Interest::covering);
+
         let has_any_service = selection.services.len() > STREAM_INTERESTS;
         let services = if has_any_service { &[] } else { &selection.services[..] };
         let services =
             services.iter().map(|name| Interest::Topic(Topic::Catalog(CatalogTopic::Health(Name::of(name)))));
+
         let mut interests = Vec::new();
         for interest in keys.chain(services) {
             if !interests.contains(&interest) {
                 interests.push(interest);
             }
         }
+
         Self { interests, has_any_service }
     }
 }
@@ -127,7 +137,9 @@ impl Watches {
     /// Registers the watch of a change stream for `call`, replacing the call's previous watch.
     pub(crate) fn add_stream(&mut self, call: Ticket, watch: StreamWatch) {
         self.remove(call);
-        watch.interests.iter().for_each(|interest| self.link(call, interest));
+        for interest in &watch.interests {
+            self.link(call, interest);
+        }
         if watch.has_any_service {
             self.any_service.insert(call);
         }
@@ -166,7 +178,9 @@ impl Watches {
             self.unlink(call, interest);
         } else if let Some(watch) = self.streams.remove(&call) {
             self.any_service.remove(&call);
-            watch.interests.into_iter().for_each(|interest| self.unlink(call, interest));
+            for interest in watch.interests {
+                self.unlink(call, interest);
+            }
         }
     }
 
@@ -182,8 +196,8 @@ impl Watches {
                 remove_from_set(&mut self.topics, &topic, call);
             }
             Interest::Prefix(prefix) => {
-                let last = remove_from_set(&mut self.prefixes, &prefix, call);
-                if last {
+                let was_last = remove_from_set(&mut self.prefixes, &prefix, call);
+                if was_last {
                     let count = self.lengths.get_mut(&prefix.len()).expect("each watched prefix is counted");
                     *count -= 1;
                     if *count == 0 {
@@ -207,7 +221,9 @@ impl Watches {
             StoreChange::Tree(prefix) => return self.touched_under(prefix, into),
             StoreChange::Everything => return into.extend(self.interests.keys().chain(self.streams.keys())),
         };
+
         into.extend(self.keys.get(key).into_iter().flatten());
+        // Look up only those prefixes of the key whose length some watch has.
         for &length in self.lengths.range(..=key.len()).map(|(length, _)| length) {
             into.extend(self.prefixes.get(&key[..length]).into_iter().flatten());
         }
@@ -222,8 +238,11 @@ impl Watches {
             let from = sets.range(prefix.clone()..);
             from.take_while(move |(key, _)| key.starts_with(prefix)).flat_map(|(_, calls)| calls.iter().copied())
         }
+
         into.extend(below(&self.keys, prefix));
         into.extend(below(&self.prefixes, prefix));
+
+        // A watch on a shorter prefix covers the whole tree.
         for &length in self.lengths.range(..prefix.len()).map(|(length, _)| length) {
             into.extend(self.prefixes.get(&prefix[..length]).into_iter().flatten());
         }
@@ -256,11 +275,12 @@ impl Watches {
 fn remove_from_set<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<Ticket>>, key: &K, call: Ticket) -> bool {
     let calls = sets.get_mut(key).expect("a blocked call is registered under the key that it watches");
     calls.remove(&call);
-    let last = calls.is_empty();
-    if last {
+
+    let was_last = calls.is_empty();
+    if was_last {
         sets.remove(key);
     }
-    last
+    was_last
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ const MARKER: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_
 pub(crate) fn read(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.check_method()?;
-    let key = || Key::copy_from_slice(form.name);
+
     if form.params.has("at") {
         return super::history::read_at(form);
     }
@@ -39,6 +39,8 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     if form.params.has("ttl") {
         return read_with_ttl(form, read);
     }
+
+    let key = || Key::copy_from_slice(form.name);
     if form.params.has("keys") {
         let separator = form.params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
         let shape = if form.name.is_empty() { Shape::Own(root_keys) } else { Shape::Json };
@@ -47,6 +49,7 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     if form.params.has("recurse") {
         return form.call(Request::List { prefix: key(), read }, Shape::Json);
     }
+
     require_key(form)?;
     let shape = if form.params.has("raw") { Shape::Own(raw) } else { Shape::Json };
     form.call(Request::Get { key: key(), read }, shape)
@@ -54,11 +57,14 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
 
 /// Parses a request for one page of a listing.
 fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
-    let (params, prefix) = (form.params, Key::copy_from_slice(form.name));
+    let params = form.params;
+    let prefix = Key::copy_from_slice(form.name);
     // A malformed limit becomes 0, which `PageRequest::check` rejects with a message that gives the valid range.
     let limit = params.first("limit").map_or(MAX_PAGE_KEYS, |limit| text(limit).parse().unwrap_or(0));
+
     let mut page = if params.has("keys") {
-        PageRequest::keys(prefix, params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default(), limit)
+        let separator = params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
+        PageRequest::keys(prefix, separator, limit)
     } else if params.has("recurse") {
         PageRequest::entries(prefix, limit)
     } else {
@@ -66,7 +72,9 @@ fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
     };
     page.check().map_err(|error| Refusal::of(&error))?;
     page.after = params.first("after").filter(|after| !after.is_empty()).map(Key::copy_from_slice);
-    let shape = if form.name.is_empty() && params.has("keys") { Shape::Own(root_keys) } else { Shape::Json };
+
+    let lists_root_keys = form.name.is_empty() && params.has("keys");
+    let shape = if lists_root_keys { Shape::Own(root_keys) } else { Shape::Json };
     form.call(Request::Page { page: Box::new(page), read }, shape)
 }
 
@@ -77,15 +85,20 @@ fn read_with_ttl(form: Form<'_>, read: ReadOptions) -> Parsing {
         return Err(Refusal::bad_request(text).into());
     }
     require_key(form)?;
+
     form.call(Request::GetWithTtl { key: Key::copy_from_slice(form.name), read }, Shape::Own(confirm_ttl))
 }
 
+/// Parses a request to write an entry.
 pub(crate) fn put(form: Form<'_>) -> Parsing {
     let params = form.params;
+    // A write has no read options, but Consul rejects malformed ones.
     params.read_options()?;
     require_key(form)?;
     params.exclusive(&["cas", "acquire", "release"])?;
-    let (flags, cas) = (params.number("flags")?.unwrap_or(0), params.number("cas")?);
+
+    let flags = params.number("flags")?.unwrap_or(0);
+    let cas = params.number("cas")?;
     let ttl = params.first("ttl").map(|ttl| parse_ttl(&text(ttl))).transpose().map_err(|error| Refusal::of(&error))?;
     let value = form.raw_body()?;
     let mode = if let Some(index) = cas {
@@ -97,11 +110,18 @@ pub(crate) fn put(form: Form<'_>) -> Parsing {
     } else {
         PutMode::Set
     };
+
     let key = Key::copy_from_slice(form.name);
-    let Some(ttl) = ttl else { return form.call(Request::Put { key, value, flags, mode }, Shape::Json) };
-    form.call(Request::PutWithTtl(Box::new(ExpiringPut::new(key, value, flags, mode, ttl))), Shape::Own(confirm_ttl))
+    match ttl {
+        None => form.call(Request::Put { key, value, flags, mode }, Shape::Json),
+        Some(ttl) => {
+            let put = ExpiringPut::new(key, value, flags, mode, ttl);
+            form.call(Request::PutWithTtl(Box::new(put)), Shape::Own(confirm_ttl))
+        }
+    }
 }
 
+/// Parses a request to delete an entry, or all entries with a prefix.
 pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.params.read_options()?;
     if let Some(name) = ["limit", "after", "ttl"].into_iter().find(|name| form.params.has(name)) {
@@ -112,13 +132,16 @@ pub(crate) fn delete(form: Form<'_>) -> Parsing {
     if form.params.has("purge") {
         return super::history::delete_and_purge(form);
     }
+
     form.params.exclusive(&["recurse", "cas"])?;
     let key = || Key::copy_from_slice(form.name);
     if form.params.has("recurse") {
         return form.call(Request::DeleteTree { prefix: key() }, Shape::Json);
     }
+
     require_key(form)?;
-    form.call(Request::Delete { cas: form.params.number("cas")?.map(Index), key: key() }, Shape::Json)
+    let cas = form.params.number("cas")?.map(Index);
+    form.call(Request::Delete { key: key(), cas }, Shape::Json)
 }
 
 pub(super) fn require_key(form: Form<'_>) -> Result<(), Refusal> {
@@ -172,6 +195,7 @@ fn page_body(Read { meta, value: page }: &Read<Box<Page>>, target: Target<'_>) -
     if page.entries().is_empty() {
         return response::read(meta, &page.names().map(|key| key_text(key)).collect::<Vec<_>>(), target);
     }
+
     let entries = page.entries().iter().map(|(entry, lifetime)| EntryWithTtlJson::new(entry, *lifetime));
     response::read(meta, &entries.collect::<Vec<_>>(), target)
 }
@@ -251,6 +275,7 @@ pub(crate) fn key_text(key: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(key) {
         return Cow::Borrowed(text);
     }
+
     let mut text = String::with_capacity(key.len() + 8);
     for chunk in key.utf8_chunks() {
         text.push_str(chunk.valid());

@@ -54,16 +54,14 @@ use dedup::Deduplication;
 use internal::InternalCalls;
 pub(super) use limits::check_copies;
 pub(super) use limits::memory::{Charge, SMALL_READ_BYTES};
-pub(super) use open::{Caller, OpenCall, Stage};
+pub(super) use open::{Caller, NewCall, OpenCall, Stage};
 use permissions::PermissionWatches;
 use resend::Attempt;
 use tokens::KnownTokens;
-use tracked::Tracked;
 
 use super::action::Served;
 use crate::api::audit::Attribution;
-use crate::api::refined::Refinement;
-use crate::api::{Call, Error, ReadOptions, Reply};
+use crate::api::{Error, ReadOptions, Reply};
 use crate::error::Busy;
 use crate::id::{Index, Round, Term, Ticket};
 use crate::peers::link::{Probe, Verdict, WriteId};
@@ -166,14 +164,8 @@ impl Calls {
     }
 
     /// Opens a call in the stage `Held`.
-    pub(super) fn open(
-        &mut self,
-        caller: Caller,
-        call: Call,
-        refinement: Option<Box<Refinement>>,
-        (opened, leader_deadline): (Instant, Instant),
-        (asked_in, write): (Option<Term>, Option<Tracked>),
-    ) -> Ticket {
+    pub(super) fn open(&mut self, new: NewCall) -> Ticket {
+        let NewCall { caller, call, refinement, opened, leader_deadline, asked_in, write } = new;
         let ticket = self.last.next();
         self.last = ticket;
         self.by_caller.insert(caller, ticket);

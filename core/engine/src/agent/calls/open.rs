@@ -102,6 +102,18 @@ pub(crate) enum Stage {
     Postponed,
 }
 
+/// The values that a call starts with. [`OpenCall`] describes the fields.
+#[derive(Debug)]
+pub(crate) struct NewCall {
+    pub(crate) caller: Caller,
+    pub(crate) call: Call,
+    pub(crate) refinement: Option<Box<Refinement>>,
+    pub(crate) opened: Instant,
+    pub(crate) leader_deadline: Instant,
+    pub(crate) asked_in: Option<Term>,
+    pub(crate) write: Option<Tracked>,
+}
+
 /// An open call.
 #[derive(Clone, Debug)]
 pub(crate) struct OpenCall {

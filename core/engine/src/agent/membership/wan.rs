@@ -123,6 +123,7 @@ impl Wan {
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>, seed: u64) {
         self.keyring.restore(cx, &mut self.gossip, files, seed);
         self.names.restore(cx, files);
+
         let file = format!("{FOLDER}{FILE}");
         let Some(bytes) = files.get(&file) else { return };
         match state_file::open::<WanFile>(bytes) {
@@ -154,6 +155,7 @@ impl Wan {
         }
         self.keyring.handle_timeout(cx, &self.gossip);
         self.joins.handle_timeout(&mut JoinContext { cx, gossip: &mut self.gossip }, is_leaving, true);
+
         if self.next_check <= cx.now {
             self.next_check = cx.now + CHECK_INTERVAL;
             if !is_leaving {
@@ -192,9 +194,10 @@ impl Wan {
     /// - The previously known remote servers that have not been seen since the restart. Their names are not persisted,
     ///   so each address doubles as the name.
     pub(super) fn unmet(&self, config: &Config, lan: &Gossip) -> Vec<(Name, SocketAddr)> {
-        let ours = lan.members().filter(|member| member.status() != Status::Left && member.name != *lan.name());
-        let ours =
-            ours.filter_map(|member| Some((config.wan_name(member.name.as_str()), wan_address(member, config)?)));
+        let ours = lan
+            .members()
+            .filter(|member| member.status() != Status::Left && member.name != *lan.name())
+            .filter_map(|member| Some((config.wan_name(member.name.as_str()), wan_address(member, config)?)));
         let remote = self.former.iter().map(|address| (address.to_string(), *address));
         ours.chain(remote).map(|(name, address)| (Name::from(name.as_str()), address)).collect()
     }
@@ -210,9 +213,11 @@ impl Wan {
     fn rejoin(&mut self, cx: &Context) {
         if !self.routes.is_empty() {
             // The servers reached so far may also have restarted, and may not know a third datacenter yet.
-            let (is_incomplete, gossip) = (self.names.has_unmet(), &self.gossip);
-            self.former.retain(|address| is_incomplete && gossip.members().all(|member| member.address != *address));
+            let is_incomplete = self.names.has_unmet();
+            let is_unknown = |address: &SocketAddr| self.gossip.members().all(|member| member.address != *address);
+            self.former.retain(|address| is_incomplete && is_unknown(address));
         }
+
         let mut chosen = self.former.clone();
         while chosen.len() > MAX_CONCURRENT_REJOINS {
             let at = usize::try_from(self.rng.below(chosen.len() as u64)).unwrap_or(0);
@@ -224,8 +229,9 @@ impl Wan {
     /// Updates the mapping from datacenter names to datacenter IDs, using the WAN pool's members. Returns whether the
     /// mapping changed.
     fn update_names(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> bool {
-        let (us, has_lost_conflict) = (self.gossip.name(), self.has_lost_conflict);
-        let members = self.gossip.members().filter(|member| !has_lost_conflict || member.name == *us);
+        // This repeats `pool`, which would borrow all of `self`.
+        let us = self.gossip.name();
+        let members = self.gossip.members().filter(|member| !self.has_lost_conflict || member.name == *us);
         self.names.update(cx, members, own)
     }
 
@@ -237,6 +243,7 @@ impl Wan {
         };
         let known = self.gossip.members().filter(is_elsewhere).map(|member| member.address);
         let servers = known.chain(self.former.iter().copied()).take(MAX_REMEMBERED).collect();
+
         let file = WanFile { left, servers };
         if self.written.as_ref() != Some(&file) {
             cx.write_state(FILE, &file, WhenDurable::WanServers);
@@ -258,6 +265,7 @@ impl Wan {
             if let Some(notice) = events::reported(&event, self.gossip.name().as_str()) {
                 Pool::Wan.notify(cx, notice);
             }
+
             match event {
                 GossipEvent::Joined(_)
                 | GossipEvent::Updated(_)
@@ -275,7 +283,8 @@ impl Wan {
                 GossipEvent::KeysAnswered { id, outcome } => answers.push((id, outcome)),
                 GossipEvent::LeaveDone => self.has_left = true,
                 GossipEvent::NameLost { .. } | GossipEvent::IdLost { .. } => {
-                    (self.has_lost_conflict, self.is_changed) = (true, true);
+                    self.has_lost_conflict = true;
+                    self.is_changed = true;
                 }
                 _ => {}
             }
@@ -293,11 +302,13 @@ impl Wan {
     /// Recomputes the routes if the members have changed. Returns the servers that were removed, or `None` if nothing
     /// changed.
     pub(super) fn update_routes(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> Option<Vec<PeerId>> {
-        if !std::mem::take(&mut self.is_changed) && !self.leaving_members.any_stays(&self.gossip) {
+        let is_changed = std::mem::take(&mut self.is_changed);
+        if !is_changed && !self.leaving_members.any_stays(&self.gossip) {
             return None;
         }
         self.leaving_members = LeavingMembers::of(&self.gossip);
         self.update_names(cx, own);
+
         let mut live: BTreeMap<String, Vec<ServerInfo>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status() == Status::Alive) {
             let datacenter = self.names.datacenter_of(member).filter(|name| *name != cx.config.datacenter);
@@ -306,6 +317,8 @@ impl Wan {
                 live.entry(datacenter.to_owned()).or_default().push(server);
             }
         }
+
+        // The servers of a datacenter may have founded separate logs. Route only to those of the prevailing log.
         for (datacenter, servers) in &mut live {
             let log_of = |server: &ServerInfo| Cluster::of(&self.gossip.member(server.name.as_str())?.tags).log;
             let in_use = self.routes.get(datacenter).and_then(ServerRouter::first);
@@ -314,6 +327,7 @@ impl Wan {
             let log = prevailing_log(all, current);
             servers.retain(|server| log_of(server).is_none_or(|own| Some(own) == log));
         }
+
         let members = self.gossip.live();
         let mut gone = Vec::new();
         for (datacenter, router) in &mut self.routes {
@@ -326,10 +340,12 @@ impl Wan {
                 self.routes.insert(datacenter, router);
             }
         }
+
         // Drop the routes of datacenters that have no members.
         let known: BTreeSet<String> =
             self.pool().filter_map(|member| self.names.datacenter_of(member)).map(str::to_owned).collect();
         self.routes.retain(|datacenter, _| known.contains(datacenter));
+
         Some(gone)
     }
 
@@ -369,14 +385,16 @@ impl Wan {
         let mut distances: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status() != Status::Left) {
             let Some(datacenter) = self.names.datacenter_of(member) else { continue };
-            let round_trip = self.gossip.coordinate_of(member.name.as_str());
-            let round_trip = round_trip.map_or(Duration::MAX, |place| distance(self.gossip.coordinate(), place));
+            let coordinate = self.gossip.coordinate_of(member.name.as_str());
+            let round_trip = coordinate.map_or(Duration::MAX, |theirs| distance(self.gossip.coordinate(), theirs));
             distances.entry(datacenter).or_default().push(round_trip);
         }
+
         let median = |mut all: Vec<Duration>| {
             all.sort_unstable();
             all[all.len() / 2]
         };
+        // `false` sorts first, which puts this datacenter before all others.
         let mut sorted: Vec<(bool, Duration, &str)> =
             distances.into_iter().map(|(name, all)| (name != config.datacenter, median(all), name)).collect();
         sorted.sort_unstable();
@@ -411,17 +429,20 @@ impl Wan {
 
     /// Returns the coordinates of the live servers, grouped by datacenter.
     pub(super) fn coordinates(&self) -> Vec<Datacenter> {
-        let mut places: BTreeMap<&str, Vec<NodeCoordinate>> = BTreeMap::new();
+        let mut by_datacenter: BTreeMap<&str, Vec<NodeCoordinate>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status().is_live()) {
             let Some(datacenter) = self.names.datacenter_of(member) else { continue };
-            let known = places.entry(datacenter).or_default();
+            // List the datacenter even if none of its servers has a coordinate yet.
+            let known = by_datacenter.entry(datacenter).or_default();
             let Some(coordinate) = self.gossip.coordinate_of(member.name.as_str()).cloned() else { continue };
+
             // Strip the datacenter suffix, because the datacenter is a separate field.
             let suffix = format!(".{datacenter}");
             let node = member.name.as_str().strip_suffix(&suffix).unwrap_or(member.name.as_str()).to_owned();
             known.push(NodeCoordinate { node, coordinate });
         }
-        places.into_iter().map(|(name, places)| Datacenter { name: name.to_owned(), places }).collect()
+
+        by_datacenter.into_iter().map(|(name, places)| Datacenter { name: name.to_owned(), places }).collect()
     }
 
     pub(super) fn members(&self) -> Vec<agent::Member> {

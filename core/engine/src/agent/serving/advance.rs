@@ -9,7 +9,7 @@ use crate::agent::calls::activity::Activity;
 use crate::agent::calls::resend::Attempt;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::tracked::Tracked;
-use crate::agent::calls::{Caller, OpenCall, Stage, check_copies};
+use crate::agent::calls::{Caller, NewCall, OpenCall, Stage, check_copies};
 use crate::agent::membership::router::ServerRouter;
 use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
@@ -95,21 +95,25 @@ impl Agent {
             call.request.name_this_agent(&self.cx.config.name);
             self.add_token(caller, &mut call);
         }
+
         let is_settling = write.as_ref().is_some_and(|write| write.is_settling);
         self.locate_token(caller, &mut call, is_settling);
         self.reveal_lag(&mut call);
         let source = self.count_call(caller, &call);
+
         // Only the record of results can answer a settlement.
-        if (!is_settling || self.remote_datacenter(&call).is_some())
-            && let Some(reply) = self.answer_immediately(caller, &call)
-        {
+        let needs_record = is_settling && self.remote_datacenter(&call).is_none();
+        if !needs_record && let Some(reply) = self.answer_immediately(caller, &call) {
             return self.calls.reply_to(caller, reply);
         }
+
         let limit = self.cx.config.limits.open_calls;
         if self.calls.busy_len() >= limit {
             let busy = Error::Busy { what: Busy::OpenCalls, limit: limit as u64 };
             return self.calls.reply_to(caller, Err(busy));
         }
+
+        // A settlement is exempt from rate limits, because it only finishes a write that was already sent.
         let mut start = self.cx.now;
         if self.cx.config.limits.rates.is_on() && !is_settling {
             match self.calls.check_rate(&self.cx, (&self.raft, &self.membership.gossip), caller, &call) {
@@ -117,18 +121,30 @@ impl Agent {
                 Err(busy) => return self.calls.reply_to(caller, Err(busy)),
             }
         }
-        let deadline = self.leader_deadline();
+
         let is_read = call.request.read_options().is_some();
-        let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), (asked_in, write));
+        let ticket = self.calls.open(NewCall {
+            caller,
+            call,
+            refinement,
+            opened: self.cx.now,
+            leader_deadline: self.leader_deadline(),
+            asked_in,
+            write,
+        });
         if self.calls.is_draining && self.calls.get(ticket).is_some_and(OpenCall::waits_in_stream) {
             return self.calls.reply(ticket, Err(Error::ShuttingDown));
         }
-        if is_read && let Some(open) = self.calls.get_mut(ticket) {
-            open.source = source;
+
+        if is_read {
+            if let Some(open) = self.calls.get_mut(ticket) {
+                open.source = source;
+            }
+            if let Err(busy) = self.charge_read(ticket) {
+                return self.calls.reply(ticket, Err(busy));
+            }
         }
-        if is_read && let Err(busy) = self.charge_read(ticket) {
-            return self.calls.reply(ticket, Err(busy));
-        }
+
         if start > self.cx.now {
             // The delay counts towards the wait time, because the forwarding agent's timeout is already running.
             self.block_until(ticket);
@@ -140,11 +156,16 @@ impl Agent {
     /// Advances a call as far as possible. This runs when the call is admitted and every time it is woken.
     pub(super) fn advance(&mut self, ticket: Ticket) {
         self.calls.unblock(ticket);
-        if self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Blocked | Stage::Queued(_))) {
+        let was_blocking =
+            self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Blocked | Stage::Queued(_)));
+        if was_blocking {
             self.exclude_blocking_time(ticket);
         }
+
         let Some(open) = self.calls.get(ticket) else { return };
         let step = self.next_step(ticket, open);
+
+        // Record the step first, because carrying it out may close the call.
         if self.calls.is_audited(ticket) {
             match &step {
                 Step::Local(authority) | Step::Read(authority) | Step::Write(authority) => {
@@ -162,6 +183,7 @@ impl Agent {
             }
             _ => {}
         }
+
         match step {
             Step::Forward(to, term) => self.forward(ticket, to, term),
             Step::Relay(to) => {
@@ -208,7 +230,8 @@ impl Agent {
 
     /// Returns the next step of a call. A call goes through the same checks in the same order every time it resumes.
     fn next_step(&self, ticket: Ticket, open: &OpenCall) -> Step {
-        let (config, call) = (&self.cx.config, &open.call);
+        let config = &self.cx.config;
+        let call = &open.call;
 
         // 1. Does the call run on this agent?
         let remote = self.remote_datacenter(call);
@@ -231,7 +254,9 @@ impl Agent {
             return self.relay_token_request(open).map_or_else(|| self.route_to_datacenter(datacenter), Step::Token);
         }
 
-        match open.refinement.as_ref().and_then(|refinement| refinement.load?.server).filter(|id| *id != config.id) {
+        // A request for a server's load may name the server that must answer it.
+        let named_server = open.refinement.as_ref().and_then(|refinement| refinement.load?.server);
+        match named_server.filter(|id| *id != config.id) {
             Some(id) if self.raft.members().is_member(id) => return Step::Forward(id, None),
             Some(id) => return Step::Fail(Error::NoSuchPeerId(id.0.to_string())),
             None => {}
@@ -246,6 +271,7 @@ impl Agent {
         if self.lacks_state_for(open.caller, &call.request) {
             return self.route_without_state(open);
         }
+
         let kind = call.request.kind();
         let is_write = matches!(kind, Kind::Write | Kind::Operate);
         let (needed, deadline) = match kind {
@@ -293,6 +319,7 @@ impl Agent {
         // intervals before it exits.
         let needs_confirmation = !open.call.request.is_idempotent()
             && !router.is_leader_confirmed(self.cx.now, self.cx.config.raft.heartbeat_interval);
+
         match (target, router.leader()) {
             // A client agent never forwards calls on behalf of other agents.
             _ if open.caller.is_agent() => Step::Refuse,
@@ -326,11 +353,13 @@ impl Agent {
         if let Some(cause) = self.leadership.failure_since_election(&self.cx.config, &RaftView::new(&self.raft)) {
             return Step::Fail(Error::CannotCommit { cause: cause.clone(), is_in_log: false });
         }
+
         let options = &self.cx.config.raft;
         match self.raft.leader_address() {
             _ if self.serves_as_leader() => Step::AwaitQuorum,
             // The built-in tokens or the leader's own node are not in the store yet.
             _ if self.raft.is_leader() => Step::AwaitLeader(options.heartbeat_interval),
+            // The caller took this server for the leader. A refusal tells the caller where to send its calls.
             _ if open.caller.is_neighbour() && open.asked_in.is_some() => Step::Refuse,
             // Wait instead of forwarding, because the leader may have restarted. A restarted leader cannot tell whether
             // it executed a write for its old term before the restart.
@@ -360,6 +389,7 @@ impl Agent {
             // The state may arrive within this batch.
             return Step::AwaitApplied(self.raft.log().commit(), None);
         }
+
         if open.caller.is_remote() && self.raft.leader_address().is_some() {
             // Released servers of other datacenters would retry a refused call at the same server.
             self.route_to_leader(open)
@@ -383,8 +413,9 @@ impl Agent {
     /// that newer tokens allow.
     fn is_certain(&self, open: &OpenCall) -> bool {
         let request = &open.call.request;
-        let has_passed = match open.stage {
+        let is_confirmed = match open.stage {
             Stage::Confirming(round) => self.raft.confirmed_round().is_some_and(|confirmed| round <= confirmed),
+            // A read reaches these stages only after it has passed this check.
             Stage::CatchingUp(_) | Stage::Queued(_) => request.read_options().is_some(),
             _ => false,
         };
@@ -396,7 +427,8 @@ impl Agent {
             // A session renewal writes nothing, but a server that is no longer the leader must not confirm it.
             _ => Consistency::Default,
         };
-        has_passed || self.serves_as_leader() && view::is_certain(consistency, self.cx.now, self.raft.lease_until())
+
+        is_confirmed || (self.serves_as_leader() && view::is_certain(consistency, self.cx.now, self.raft.lease_until()))
     }
 
     /// Requests a read-index round and makes the call wait for it.
@@ -424,11 +456,13 @@ impl Agent {
     /// call must stay, because nothing can tell whether it has taken effect.
     pub(super) fn withdraw(&mut self, ticket: Ticket) -> bool {
         let Some((open, attempt)) = self.calls.forwarded(ticket) else { return true };
+
         if attempt.is_inquiry || open.call.request.is_idempotent() {
             self.abandon(attempt.to, ticket);
             self.restart(ticket);
         } else if open.call.request.is_harmless() {
             self.abandon(attempt.to, ticket);
+            // A server would treat the old call ID as a duplicate.
             let ticket = self.calls.renumber(ticket);
             self.restart(ticket);
         } else if open.write.is_some() {
@@ -454,27 +488,35 @@ impl Agent {
         if let Err(error) = check_copies(&call.request) {
             return Some(Err(error));
         }
+
         let config = &self.cx.config;
         if let Some(datacenter) = self.remote_datacenter(call) {
             // A call is forwarded between datacenters at most once. A request about an agent is never forwarded.
             let stays = caller.is_remote() || !call.request.may_be_forwarded();
             // A restarted server may not have a route to the primary datacenter yet. It can still answer a request
             // about a single token from its replica.
-            let is_lost = stays
+            let lacks_route =
                 || config.server && self.membership.remote_router(datacenter).is_none() && !is_about_one_token(call);
-            return is_lost.then(|| Err(if stays { Error::NoPathToDatacenter } else { self.no_route(datacenter) }));
+            return if stays {
+                Some(Err(Error::NoPathToDatacenter))
+            } else {
+                lacks_route().then(|| Err(self.no_route(datacenter)))
+            };
         }
+
         if let Request::Acl(request) = &call.request
             && !self.considers_locally(request)
             && let Some(reply) = authorize::without_tokens(config, request)
         {
             return Some(reply);
         }
+
         let is_known_here =
             config.server && matches!(call.request, Request::Status(_)) && !self.lacks_state_for(caller, &call.request);
         if is_known_here || Target::of(&self.cx.config, &call.request) == Target::Here {
             return self.view.answer(self.cx.now, call);
         }
+
         config.limits.check_request(&call.request).err().map(Err)
     }
 
@@ -482,7 +524,9 @@ impl Agent {
     /// not been waiting for a leader meanwhile.
     pub(super) fn exclude_blocking_time(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
-        let (now, renewed) = (self.cx.now, self.leader_deadline());
+        let now = self.cx.now;
+        let renewed = self.leader_deadline();
+
         let deadline = match open.stage {
             Stage::Blocked | Stage::Queued(_) => renewed,
             Stage::Forwarded(Attempt { began, .. }) if open.block_until.is_some_and(|until| began < until) => {
@@ -492,6 +536,7 @@ impl Agent {
             }
             _ => return,
         };
+
         if let Some(open) = self.calls.get_mut(ticket) {
             open.leader_deadline = deadline;
         }

@@ -47,7 +47,7 @@ impl Agent {
         }
     }
 
-    /// Handles the deadline from [`set_fallback_deadline`](Self::set_fallback_deadline). Returns `false` for any other deadline.
+    /// Handles the [fallback deadline](Self::set_fallback_deadline). Returns `false` for any other deadline.
     pub(super) fn handle_fallback_deadline(&mut self, ticket: Ticket) -> bool {
         let Some(Request::Cached(cached)) = self.calls.get_mut(ticket).map(|open| &mut open.call.request) else {
             return false;

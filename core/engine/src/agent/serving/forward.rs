@@ -23,6 +23,7 @@ impl Agent {
         if blocks_until > self.cx.now && self.calls.share_stream(ticket) {
             return;
         }
+
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
         self.forward_until(ticket, to, term, blocks_until + self.forward_wait(call));
     }
@@ -44,16 +45,20 @@ impl Agent {
             request if request.changes_keyring() => key_operations::LONGEST / 3,
             _ => config.limits.forward_wait,
         };
+
         if is_relayed { wait * 5 / 4 } else { wait }
     }
 
     /// Starts an attempt to forward a call. The attempt times out at `give_up`.
     pub(super) fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>, give_up: Instant) {
         let Some(open) = self.calls.get(ticket) else { return };
-        let (sent, resend) = (self.cx.now, self.first_resend(&open.call));
+        let sent = self.cx.now;
+        let resend = self.first_resend(&open.call);
+        // A settlement does not extend the time that the caller waits.
         let give_up = open.settle_until.filter(|_| open.is_settling()).unwrap_or(give_up);
-        if open.write.is_none() && matches!(open.call.request.kind(), Kind::Write) && self.cx.reads(to) >= Protocol::V11
-        {
+
+        let is_untracked_write = open.write.is_none() && matches!(open.call.request.kind(), Kind::Write);
+        if is_untracked_write && self.cx.reads(to) >= Protocol::V11 {
             let datacenter = self.remote_datacenter(&open.call).unwrap_or_default();
             let tag = wire::cluster_tag(datacenter);
             if let Some(id) = self.calls.write_ids.assign(sent, tag, &mut self.rng)
@@ -63,6 +68,7 @@ impl Agent {
                 open.settle_until.get_or_insert(give_up);
             }
         }
+
         let attempt =
             Attempt { to, term, give_up, began: sent, sent, resend, is_inquiry: false, run: 0, address: None };
         self.calls.enter(ticket, Stage::Forwarded(attempt), Some(give_up));
@@ -75,19 +81,21 @@ impl Agent {
         let Stage::Forwarded(attempt) = &mut open.stage else { return };
         attempt.sent = self.cx.now;
         open.download = None;
+        let to = attempt.to;
+        let supported = self.cx.reads(to);
         let write = open.write.as_ref().map(Tracked::note);
+
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
             read.wait = Some(until.since(self.cx.now));
         }
-        call.request.fit(self.cx.reads(attempt.to));
+        call.request.fit(supported);
         // An older server returns every record and wakes on every change. That is still correct, because this agent
         // filters the reply in any case.
-        if let Some(refinement) = open.refinement.as_ref().filter(|_| self.cx.reads(attempt.to) >= Protocol::V10) {
+        if let Some(refinement) = open.refinement.as_ref().filter(|_| supported >= Protocol::V10) {
             refinement.add_filter_to(&mut call.request);
         }
-        let to = attempt.to;
-        let supported = self.cx.reads(to);
+
         // Finding the needed version encodes the whole call.
         let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
         if needed > supported && self.cx.protocol_of(to).is_none() {
@@ -109,6 +117,7 @@ impl Agent {
             self.membership.router_of(&self.cx.config, to).into_iter().for_each(|router| router.deprioritize(to));
             return self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
         }
+
         // If a call carries no term, it needs the server's run ID. Otherwise a delayed duplicate could take effect
         // again after the server has restarted.
         let needs_run = attempt.term.is_none() && !call.request.is_idempotent();
@@ -127,6 +136,7 @@ impl Agent {
             // release answer it with their run ID.
             call.request = operator::Request::AutopilotHealth.into();
         }
+
         let attempt = *attempt;
         let timeout = self.first_resend(&call);
         let probe_at = self.cx.now + if self.is_slow(&call, attempt) { timeout } else { timeout / 2 };
@@ -134,10 +144,12 @@ impl Agent {
         let forward = Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call };
         let position = self.cx.output_position();
         let address = self.send(to, Body::Forward(forward));
+
         let audit = (supported >= Protocol::V11 && self.calls.is_audited(ticket)).then_some(Audit::Requested);
         if audit.is_some() || write.is_some() {
             self.cx.amend(position, |header| header.notes = Notes { audit, write });
         }
+
         self.calls.links.note_call(to, address, timeout / 2, probe_at);
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.get_mut(ticket) {
             // Record no address for a resend. Even if the resend is never sent, the original may have arrived (see
@@ -164,10 +176,12 @@ impl Agent {
     /// Returns whether a call can be slow even on a healthy server. Such a call may have to wait for a change, for all
     /// agents, or for other servers.
     pub(super) fn is_slow(&self, call: &Call, attempt: Attempt) -> bool {
-        let (config, request) = (&self.cx.config, &call.request);
+        let config = &self.cx.config;
+        let request = &call.request;
         let is_relayed = !config.server
             && attempt.term.is_none()
             && (self.remote_datacenter(call).is_some() || Target::of(config, request) == Target::Leader);
+
         is_relayed || may_fail_over(request) || request.is_blocking() || request.changes_keyring()
     }
 
@@ -176,6 +190,7 @@ impl Agent {
     pub(super) fn block_until(&mut self, ticket: Ticket) -> Option<Instant> {
         let open = self.calls.get_mut(ticket).filter(|open| open.call.request.is_blocking())?;
         let wait = open.call.request.read_options()?.wait;
+
         Some(*open.block_until.get_or_insert_with(|| match wait {
             // The forwarding agent has already added the jitter, and gives up soon after this time.
             Some(wait) if open.caller.is_agent() => self.cx.now + wait.min(self.cx.longest_block()),
@@ -221,8 +236,8 @@ impl Agent {
         if let Some(OpenCall { caller, asked_in, .. }) = self.calls.close(ticket).map(|open| *open)
             && let Caller::Peer { peer, address, origin, id, .. } = caller
         {
-            let outcome =
-                ForwardOutcome::NotLeader { term: asked_in.unwrap_or(ANY_SERVER), leader: self.known_leader() };
+            let term = asked_in.unwrap_or(ANY_SERVER);
+            let outcome = ForwardOutcome::NotLeader { term, leader: self.known_leader() };
             self.cx.send_to(peer, address, Body::ForwardReply { id, origin, outcome });
         }
     }
@@ -231,6 +246,7 @@ impl Agent {
     pub(in crate::agent) fn hang_up(&mut self, caller: Caller) {
         self.calls.uploads.remove(caller);
         let Some(ticket) = self.calls.by_caller(&caller) else { return };
+
         self.copies.remove_call(ticket);
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.close(ticket).map(|open| *open) {
             self.abandon(attempt.to, ticket);

@@ -9,7 +9,7 @@ use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::calls::failover::{Failover, NEXT_DATACENTER_AFTER};
 use crate::agent::calls::{Caller, OpenCall, Stage};
 use crate::api::{
-    Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, health, kv, session, snapshot,
+    Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, health, kv, operator, session, snapshot,
 };
 use crate::id::{Index, Ticket};
 use crate::rules::acl::Authority;
@@ -25,13 +25,16 @@ impl Agent {
     /// Serves a read-only request that has passed authorization. The call either gets an answer now or starts to wait.
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(OpenCall { call, caller, refinement, .. }) = self.calls.get(ticket) else { return };
+
+        let asks_for_load = refinement.as_ref().is_some_and(|refinement| refinement.load.is_some());
         let served = match (&call.request, call.request.kind()) {
-            _ if refinement.as_ref().is_some_and(|it| it.load.is_some()) => Served::Now(self.report_load(authority)),
+            _ if asks_for_load => Served::Now(self.report_load(authority)),
             (Request::Changes(_), _) => return self.serve_changes(ticket, authority, self.read_meta()),
             (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
             (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),
-            (Request::Operator(crate::api::operator::Request::Activity { events, with_failing, .. }), _) => {
-                Served::Now(Ok(Response::Activity(Box::new(self.activity_log.read(authority, *events, *with_failing)))))
+            (Request::Operator(operator::Request::Activity { events, with_failing, .. }), _) => {
+                let activity = self.activity_log.read(authority, *events, *with_failing);
+                Served::Now(Ok(Response::Activity(Box::new(activity))))
             }
             (_, Kind::Read(Source::Cluster, _)) => return self.answer_from_view(ticket),
             (Request::Session(session::Request::Renew { id }), _) => {
@@ -55,14 +58,20 @@ impl Agent {
     fn answer_or_block(&mut self, ticket: Ticket, authority: &Authority) {
         let until = self.block_until(ticket).unwrap_or(self.cx.now);
         let Some(open) = self.calls.get(ticket) else { return };
-        let (store, request) = (&self.store, &open.call.request);
-        let block = IfUnchanged::Block { seen: open.seen, has_new_rules: open.is_outdated };
-        let if_unchanged = if until > self.cx.now { block } else { IfUnchanged::Answer };
+        let store = &self.store;
+        let request = &open.call.request;
+        let if_unchanged = if until > self.cx.now {
+            IfUnchanged::Block { seen: open.seen, has_new_rules: open.is_outdated }
+        } else {
+            IfUnchanged::Answer
+        };
         let reader = Reader {
             authority,
             secret: caller_token(&self.cx.config, &open.call),
             refinement: open.refinement.as_deref(),
         };
+
+        // A queued read is advanced only when its turn has come.
         let has_turn = matches!(open.stage, Stage::Queued(_));
         // History reads must be deferred here, because they never call `fetch`, which defers the other expensive reads.
         if (has_turn || matches!(request, Request::History(_))) && self.needs_offloading(request) {
@@ -83,21 +92,19 @@ impl Agent {
             });
             return self.offload(ticket, authority, task);
         }
+
         let long_rows = self.cx.config.limits.offload_rows.map_or(LONG_QUERY, |rows| rows.min(LONG_QUERY));
-        let evaluation = evaluate(store, reader, request, self.read_meta(), if_unchanged, |query| match has_turn {
-            true => self.shared_result.read(store, request, self.calls.has_others_queued()),
-            false if store.goes_through(query, long_rows) => None,
-            // A key listing builds its entries on every read, so share the result.
-            false if matches!(query, StoreQuery::Kv(kv::Request::List { .. })) => {
+        let meta = self.read_meta();
+        let fetch = |query: StoreQuery<'_>| match query {
+            _ if has_turn => self.shared_result.read(store, request, self.calls.has_others_queued()),
+            _ if store.goes_through(query, long_rows) => None,
+            // One change wakes all watchers of a prefix or a service, and these results are costly to build.
+            StoreQuery::Kv(kv::Request::List { .. }) | StoreQuery::Health(health::Request::Service { .. }) => {
                 self.shared_result.read(store, request, self.calls.has_only_woken())
             }
-            // A change to a service wakes all of its watchers, and each instance needs several lookups, so share the
-            // result.
-            false if matches!(query, StoreQuery::Health(health::Request::Service { .. })) => {
-                self.shared_result.read(store, request, self.calls.has_only_woken())
-            }
-            false => store.read(query),
-        });
+            _ => store.read(query),
+        };
+        let evaluation = evaluate(store, reader, request, meta, if_unchanged, fetch);
         self.settle_read(ticket, evaluation, until, Some(authority));
     }
 
@@ -107,8 +114,9 @@ impl Agent {
         let Some(open) = self.calls.get(ticket) else { return };
         let has_turn = matches!(open.stage, Stage::Queued(_));
         // A queued read already counts towards the limit on blocked queries.
-        let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
-        match (evaluation, room) {
+        let may_wait = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
+
+        match (evaluation, may_wait) {
             (Evaluation::Answer(mut reply), _) => {
                 self.name_token_datacenter(&mut reply);
                 self.restrict_resolved(&open.call.request, &mut reply);
@@ -138,14 +146,16 @@ impl Agent {
             Evaluated::Table(evaluation, result) => {
                 let is_current = self.shared_result.finish_read(result);
                 let Some((ticket, read_at)) = waiting else { return self.free_in_background(evaluation) };
-                let query = self.calls.get(ticket).and_then(|open| StoreQuery::of(&open.call.request));
+
                 // The call had no watch while the task ran, so it may have missed a change.
-                if matches!(evaluation, Evaluation::Block { .. })
+                let query = self.calls.get(ticket).and_then(|open| StoreQuery::of(&open.call.request));
+                let may_have_missed_change = matches!(evaluation, Evaluation::Block { .. })
                     && !is_current
-                    && query.is_some_and(|query| self.store.may_have_changed(query, read_at))
-                {
+                    && query.is_some_and(|query| self.store.may_have_changed(query, read_at));
+                if may_have_missed_change {
                     self.calls.wake_one(ticket);
                 }
+
                 let until = self.block_until(ticket).unwrap_or(self.cx.now);
                 self.settle_read(ticket, evaluation, until, None);
             }
@@ -185,12 +195,16 @@ impl Agent {
     fn execute(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let call = &open.call;
+
         let token = queries::own_token(&self.store, &call.request);
         let token = token.unwrap_or_else(|| caller_token(&self.cx.config, call).to_owned());
         let Some(authority) = self.authority_of(&token) else { return self.ask_for_token(ticket, token) };
         let authority = authority.and_then(|it| authorize::unless_blinded(&self.cx.config, &call.request, it));
+
         let meta = ReadMeta { index: queries::index_of(&self.store), ..self.read_meta() };
         let reply = queries::execute(&self.cx.config, &self.store, &mut self.rng, call, meta, authority);
+
+        // A query that came from another datacenter must not fail over again.
         let known = if open.caller.is_remote() { &[][..] } else { &self.membership.view().datacenters };
         match Failover::new(&self.store, &call.request, &reply, known) {
             Some(failover) => self.fail_over(ticket, Box::new(failover)),
@@ -226,7 +240,8 @@ impl Agent {
     /// Returns the metadata for a read, without its index.
     pub(super) fn read_meta(&self) -> ReadMeta {
         let last_contact = self.raft.staleness(self.cx.now);
-        let known_leader = self.serves_as_leader() || !self.raft.is_leader() && self.raft.leader().is_some();
+        let follows_leader = !self.raft.is_leader() && self.raft.leader().is_some();
+        let known_leader = self.serves_as_leader() || follows_leader;
         ReadMeta { known_leader, last_contact, ..ReadMeta::default() }
     }
 
@@ -245,9 +260,11 @@ impl Agent {
             sync_failure: self.services.registrations.sync_failure(),
             is_replacing: self.is_replacing,
         };
+
         // Reuse the published store if possible. Most batches apply nothing, and cloning the store touches every table.
         let is_current = self.view.store().index() == self.store.index() && !self.has_swept;
         let store = if is_current { Arc::clone(self.view.shared_store()) } else { Arc::new(self.store.clone()) };
+
         View::new(&self.cx.config, &self.raft, self.serves_as_leader(), store, self.membership.view(), statistics)
     }
 }

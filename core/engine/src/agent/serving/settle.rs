@@ -22,15 +22,22 @@ impl Agent {
     /// Continues with a write whose last reply must not reach the caller.
     pub(super) fn handle_unsettled(&mut self, ticket: Ticket) {
         // Servers treat a repeated call ID as a duplicate, so each attempt needs a new ticket.
-        let (now, ticket) = (self.cx.now, self.calls.renumber(ticket));
+        let ticket = self.calls.renumber(ticket);
         let Some(open) = self.calls.get_mut(ticket) else { return };
         let Some(write) = &mut open.write else { return };
-        let (id, was_settling, give_up) = (write.id, write.is_settling, open.settle_until.unwrap_or(now));
+
+        let now = self.cx.now;
+        let give_up = open.settle_until.unwrap_or(now);
+        let id = write.id;
+        let was_settling = write.is_settling;
         if was_settling {
             open.call.datacenter.clone_from(&write.datacenter);
         }
+
+        // If a server does not support the settlement, the original attempt may still have taken effect.
         let verdict = write.verdict.take();
-        if verdict == Some(Verdict::NotApplied) || verdict.is_some() && !was_settling {
+        let had_no_effect = verdict == Some(Verdict::NotApplied) || (verdict.is_some() && !was_settling);
+        if had_no_effect {
             open.write = None;
             self.calls.write_ids.release(id);
             if verdict == Some(Verdict::Unsupported) {
@@ -38,14 +45,17 @@ impl Agent {
             }
             return if now < give_up { self.restart(ticket) } else { self.calls.reply(ticket, Err(Error::NoLeader)) };
         }
+
         if give_up <= now {
             let call = open.call.clone();
             return self.calls.conclude(ticket, Verdict::Final, Err(self.lost_contact(&call)));
         }
+
         lictor_base::reached!("an agent asks for the outcome of a forwarded write");
         write.is_settling = true;
         write.datacenter.clone_from(&open.call.datacenter);
         open.leader_deadline = give_up;
+        // Pause between settlements, so that a server that fails at once does not cause a busy loop.
         if was_settling { self.hold(ticket) } else { self.advance(ticket) }
     }
 
@@ -74,6 +84,8 @@ impl Agent {
             let reply = self.present(ticket, reply, has_discarded);
             return self.calls.reply(ticket, reply);
         };
+
+        // The entry was a settlement, so its own reply is meaningless. The caller gets the original write's result.
         let (reply, has_discarded) = match self.store.results.outcome(*id) {
             Some(Outcome::Cancelled) if call.datacenter.is_none() && self.may_have_gone_to_primary(call) => {
                 self.direct_to_primary(ticket);
@@ -89,6 +101,7 @@ impl Agent {
             }
             Some(Outcome::Unknown) | None => (Err(Error::LeadershipLost), false),
         };
+
         lictor_base::reached!("a write gets its recorded result");
         let reply = self.present(ticket, reply, has_discarded);
         self.calls.conclude(ticket, Verdict::Final, reply);

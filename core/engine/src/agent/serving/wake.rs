@@ -32,11 +32,13 @@ impl Agent {
 
     /// Advances the blocked queries whose result may have changed, up to the per-batch limit.
     pub(in crate::agent) fn advance_woken(&mut self) {
+        // A spurious wake-up must be harmless. Simulations check that.
         if self.cx.chooses_rarely(&mut self.rng, Choice::SpuriousWake)
             && let Some(ticket) = self.calls.any_blocked(&mut self.rng)
         {
             self.advance(ticket);
         }
+
         for _ in 0..MAX_WOKEN_PER_BATCH {
             let Some(ticket) = self.calls.pop_woken() else { return };
             if self.may_have_changed(ticket) {
@@ -47,16 +49,17 @@ impl Agent {
 
     /// Returns whether a blocked call's result may have changed since the index that the call specified.
     fn may_have_changed(&self, ticket: Ticket) -> bool {
-        let Some(open) = self.calls.get(ticket) else { return false };
-        if open.is_outdated || matches!(open.call.request, Request::Changes(_)) {
-            return open.stage == Stage::Blocked;
+        let Some(open) = self.calls.get(ticket).filter(|open| open.stage == Stage::Blocked) else { return false };
+        let request = &open.call.request;
+
+        // The store's indexes reflect neither new permissions nor a stream's position.
+        if open.is_outdated || matches!(request, Request::Changes(_)) {
+            return true;
         }
-        let Some(read) = open.call.request.read_options() else {
-            return open.stage == Stage::Blocked && matches!(open.call.request, Request::Agent(_));
-        };
-        open.stage == Stage::Blocked
-            && StoreQuery::of(&open.call.request)
-                .is_some_and(|question| self.store.may_have_changed(question, read.index))
+        match request.read_options() {
+            Some(read) => StoreQuery::of(request).is_some_and(|query| self.store.may_have_changed(query, read.index)),
+            None => matches!(request, Request::Agent(_)),
+        }
     }
 
     /// Processes the next queued read. Each call handles only one read, so that other work can run between reads.
@@ -64,6 +67,7 @@ impl Agent {
         if let Some(ticket) = self.calls.next_queued() {
             self.advance(ticket);
         }
+
         if !self.calls.has_queued() {
             self.shared_result.forget();
         }
@@ -91,17 +95,18 @@ impl Agent {
     /// If the reply needs the leader's confirmation, queries the leader instead.
     pub(in crate::agent) fn handle_token_reply(&mut self, question: Question, reply: &Reply) {
         let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
-        if self.calls.tokens.handle_reply(sources, &question, reply) {
-            if self.calls.tokens.expects_no_leader(&self.cx.config, &question.id) {
-                let stage = Stage::Authorizing(question.id.clone());
-                for ticket in self.calls.in_stage(|open| open.stage == stage) {
-                    self.calls.enter(ticket, stage.clone(), Some(self.cx.now + tokens::LEADERLESS_WAIT));
-                }
-            }
-            self.resolve_token(question.id, true);
-        } else {
-            self.handle_token(&question.id);
+        let needs_leader = self.calls.tokens.handle_reply(sources, &question, reply);
+        if !needs_leader {
+            return self.handle_token(&question.id);
         }
+
+        if self.calls.tokens.expects_no_leader(&self.cx.config, &question.id) {
+            let stage = Stage::Authorizing(question.id.clone());
+            for ticket in self.calls.in_stage(|open| open.stage == stage) {
+                self.calls.enter(ticket, stage.clone(), Some(self.cx.now + tokens::LEADERLESS_WAIT));
+            }
+        }
+        self.resolve_token(question.id, true);
     }
 
     /// Applies the ACL down policy to a token after the attempt to resolve it has timed out.
@@ -114,6 +119,7 @@ impl Agent {
     /// Resumes the calls that were waiting for the token `id`. Call this once `authority_of` can resolve the token.
     fn handle_token(&mut self, id: &str) {
         self.recheck_token(id);
+
         let waiting =
             self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
         // This can run while a batch closes, after the services have been polled. A call may change them again.
@@ -161,7 +167,9 @@ impl Agent {
     pub(in crate::agent) fn handle_reset_file(&mut self, content: &[u8]) {
         let index = reset_index_in(content);
         for ticket in self.calls.in_stage(|open| open.stage == Stage::ReadingReset) {
-            self.calls.get_mut(ticket).into_iter().for_each(|open| open.reset_index = Some(index));
+            if let Some(open) = self.calls.get_mut(ticket) {
+                open.reset_index = Some(index);
+            }
             if index == self.store.reset_index() {
                 self.cx.change_files(
                     Purpose::State(WhenDurable::Nothing),
@@ -184,25 +192,26 @@ impl Agent {
 
     /// Restarts the calls that relied on this server's leadership in an earlier term.
     pub(in crate::agent) fn handle_leadership_lost(&mut self) {
-        let relied = |open: &OpenCall| match open.stage {
+        let relies_on_leadership = |open: &OpenCall| match open.stage {
             Stage::Confirming(_) | Stage::Blocked | Stage::Queued(_) => true,
             // This covers a write that was waiting for the first entry of the term.
             Stage::CatchingUp(_) => open.call.request.read_options().is_none(),
             _ => false,
         };
-        for ticket in self
-            .calls
-            .in_stage(|open| relied(open) && Target::of(&self.cx.config, &open.call.request) == Target::Leader)
-        {
+        let needs_leader = |open: &OpenCall| Target::of(&self.cx.config, &open.call.request) == Target::Leader;
+        for ticket in self.calls.in_stage(|open| relies_on_leadership(open) && needs_leader(open)) {
             self.restart(ticket);
         }
+
         self.answer_transfers();
+
         // The next leader may still commit or replace these proposals, so give them a deadline instead of failing them
         // now.
         let deadline = self.cx.now + self.cx.config.limits.leader_wait;
-        let (leads, term) = (self.raft.is_leader(), self.raft.status().term);
-        let left = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if !leads || at.term < term);
-        for ticket in self.calls.in_stage(left) {
+        let is_leader = self.raft.is_leader();
+        let term = self.raft.status().term;
+        let is_orphaned = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if !is_leader || at.term < term);
+        for ticket in self.calls.in_stage(is_orphaned) {
             self.calls.limit_deadline(ticket, deadline);
         }
     }
@@ -217,8 +226,10 @@ impl Agent {
                 _ => false,
             });
             let is_done = leader != self.cx.config.id && is_wanted;
-            let ends = self.calls.get(ticket).is_some_and(|open| open.call.request == agent::Request::StepDown.into());
-            if is_done && ends {
+            let is_stepping_down =
+                self.calls.get(ticket).is_some_and(|open| open.call.request == agent::Request::StepDown.into());
+
+            if is_done && is_stepping_down {
                 // Delay the reply, because the driver stops the agent as soon as it receives the reply. Until the other
                 // agents know the new leader, this server should stay up to reject their calls, which would otherwise
                 // be lost.
@@ -235,6 +246,7 @@ impl Agent {
         if self.handle_fallback_deadline(ticket) {
             return self.advance(ticket);
         }
+
         let Some(open) = self.calls.get(ticket) else { return };
         let reply = match (&open.stage, &open.call.request) {
             (Stage::Firing(_), _) => return self.answer_firing(ticket),
@@ -263,6 +275,7 @@ impl Agent {
             (Stage::Transferring, _) => Err(Error::NoSuccessor),
             (Stage::Pending, _) => Err(Error::NoAnswer),
         };
+
         self.calls.reply(ticket, reply);
     }
 }

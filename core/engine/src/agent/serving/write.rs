@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::agent::Agent;
 use crate::agent::access::RESET_FILE;
+use crate::agent::calls::tracked::Tracked;
 use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, OpenCall, Stage, write};
 use crate::agent::leadership::Leadership;
@@ -70,18 +71,22 @@ impl Agent {
     /// Proposes a write, unless an unapplied log entry would revoke the caller's permission for it. In that case, the
     /// call waits until the entry is applied, and is then authorized again.
     fn propose_unless_overtaken(&mut self, ticket: Ticket, authority: &Authority) {
-        let (log, term) = (self.raft.log(), self.raft.status().term);
+        let log = self.raft.log();
+        let term = self.raft.status().term;
         let last = log.last().index;
+
         if last > self.store.index() {
             let ahead = self.lookahead.store(term, &self.store, |index| log.from(index));
             let Some(open) = self.calls.get(ticket) else { return };
             let allows = |store| authorize::allows(&self.cx.config, store, &open.call.request, authority);
-            if !allows(ahead) && allows(&self.store) {
+            let is_overtaken = !allows(ahead) && allows(&self.store);
+            if is_overtaken {
                 lictor_base::reached!("a write waits for an entry that changes the rows that it would replace");
                 let deadline = open.leader_deadline;
                 return self.calls.enter(ticket, Stage::CatchingUp(last), Some(deadline));
             }
         }
+
         self.propose(ticket, authority);
     }
 
@@ -93,6 +98,7 @@ impl Agent {
         if self.store.protocol() < Protocol::V10 {
             return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
         }
+
         let stamp = Stamp::new(self.rng.uuid(), self.cx.config.time_of_day(self.cx.now));
         match self.logins.prepare(&mut self.cx, &self.store, (change, *opened), stamp) {
             Ok(command) => self.append(ticket, &Command::Acl(command)),
@@ -126,10 +132,14 @@ impl Agent {
 
     /// Asks the driver to read the ACL reset file, which may allow another bootstrap. All waiting calls share one read.
     fn read_reset_file(&mut self, ticket: Ticket) {
-        if self.calls.in_stage(|open| open.stage == Stage::ReadingReset).is_empty() {
+        let is_first = self.calls.in_stage(|open| open.stage == Stage::ReadingReset).is_empty();
+        if is_first {
             self.cx.output(Output::ReadFile { file: RESET_FILE.to_owned(), limit: 256 });
         }
-        self.calls.enter(ticket, Stage::ReadingReset, Some(self.cx.now + self.cx.config.limits.forward_wait / 2));
+
+        // Give up on the file early enough to answer before a forwarding agent times out.
+        let give_up = self.cx.now + self.cx.config.limits.forward_wait / 2;
+        self.calls.enter(ticket, Stage::ReadingReset, Some(give_up));
     }
 
     /// Validates a write and appends its command to the log.
@@ -138,17 +148,19 @@ impl Agent {
         if self.store.protocol() < Protocol::V10 && authorize::stores_command_rules(&open.call.request) {
             return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
         }
+
         open.call.request.fit(self.store.protocol());
         let request = &open.call.request;
+        // Coordinates are advisory, so the leader acknowledges them at once and writes them in batches.
         if let Request::Coordinate(coordinate::Request::Update(update)) = request
             && self.leadership.gather_coordinate(self.cx.now, update)
         {
             return self.calls.reply(ticket, Ok(Response::Done(true)));
         }
-        let limits = &self.cx.config.limits;
+
         let validator = write::WriteValidator {
             now: self.cx.now,
-            limits,
+            limits: &self.cx.config.limits,
             store: &self.store,
             lock_delays: &self.leadership.lock_delays,
             authority,
@@ -161,6 +173,8 @@ impl Agent {
             Ok(Validated::Answer(response)) => return self.calls.reply(ticket, Ok(response)),
             Err(error) => return self.calls.reply(ticket, Err(error)),
         };
+
+        // Add what only the leader knows, so that applying the command depends on nothing but the store.
         self.leadership.stamp_ttl(self.cx.now, &mut command);
         let caller = match open.caller {
             Caller::Internal(_) => Some(self.cx.config.id),
@@ -179,6 +193,7 @@ impl Agent {
         if self.leadership.is_stamping() {
             command = self.stamp(command, Some(authority));
         }
+
         self.append(ticket, &command);
     }
 
@@ -188,18 +203,23 @@ impl Agent {
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));
         }
-        let write = self.calls.get(ticket).and_then(|open| open.write.as_ref()).map(|it| (it.id, it.is_settling));
-        match write {
-            None => {}
-            Some(_) if self.store.protocol() < Protocol::V11 => {
+
+        let write = self.calls.get(ticket).and_then(|open| open.write.as_ref());
+        let settled_id = write.filter(|write| write.is_settling).map(|write| write.id);
+        if let Some(&Tracked { id, is_settling, .. }) = write {
+            if self.store.protocol() < Protocol::V11 {
                 return self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
             }
-            Some((id, true)) => bytes = Annotation::Settle(id).prepend_to(&bytes),
-            Some((id, false)) if self.calls.settling.contains(&id) || self.store.results.outcome(id).is_some() => {
+            // An attempt that arrives after its own settlement must not take effect.
+            let is_late =
+                !is_settling && (self.calls.settling.contains(&id) || self.store.results.outcome(id).is_some());
+            if is_late {
                 return self.calls.conclude(ticket, Verdict::NotApplied, Err(Error::NoLeader));
             }
-            Some((id, false)) => bytes = Annotation::Write(id).prepend_to(&bytes),
+            let annotation = if is_settling { Annotation::Settle(id) } else { Annotation::Write(id) };
+            bytes = annotation.prepend_to(&bytes);
         }
+
         let limit = self.cx.config.limits.uncommitted_bytes;
         if self.raft.uncommitted_bytes() + bytes.len() > limit {
             let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
@@ -208,9 +228,10 @@ impl Agent {
         if let Err(error) = self.claim_space(Entry::size_of(&bytes)) {
             return self.calls.reply(ticket, Err(error));
         }
+
         match self.propose_entry(bytes) {
             Some(position) => {
-                if let Some((id, true)) = write {
+                if let Some(id) = settled_id {
                     self.calls.settling.insert(id);
                 }
                 self.calls.enter(ticket, Stage::Proposed(position), None);
@@ -231,6 +252,7 @@ impl Agent {
         if result.is_ok() {
             self.peers.note(self.cx.now, id, (address, self.raft.address(id)), None);
         }
+
         self.await_change(ticket, result, Error::AddressTaken(address.to_string()));
     }
 
@@ -250,6 +272,7 @@ impl Agent {
             }
             operator::Peer::Id(text) => (servers.find(|(id, _)| id.0.to_string() == text), Error::NoSuchPeerId(text)),
         };
+
         let change = found.map(|(id, _)| Change::Remove(*id)).ok_or(ChangeError::Unknown);
         let result = change.and_then(|change| self.change_members(change));
         self.await_change(ticket, result, unknown);
@@ -260,6 +283,7 @@ impl Agent {
     fn await_change(&mut self, ticket: Ticket, result: Result<Position, ChangeError>, invalid: Error) {
         match result {
             Ok(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
+            // A leader that cannot commit also reports `TooSoon`. Waiting would only hide the cause.
             Err(ChangeError::TooSoon | ChangeError::NotLeader) => match self.claim_space(0) {
                 Err(error @ Error::CannotCommit { .. }) => self.calls.reply(ticket, Err(error)),
                 _ => self.hold(ticket),

@@ -58,11 +58,16 @@ pub(crate) fn evaluate(
         let Request::History(request) = request else { return Evaluation::Deferred };
         return Evaluation::Answer(authorize::read_history(authority, store, request, meta));
     };
+
+    // A request without an index never blocks.
     let if_unchanged = if read.index == Index(0) { IfUnchanged::Answer } else { if_unchanged };
     let is_filtered = request.selects_rows() || refinement.is_some_and(Refinement::has_filter);
     let sees_all = authority.may_manage() && !is_filtered;
     // A filtered result also changes when the caller's rules change.
     let rules_index = authorize::rules_index(store, secret, request);
+
+    // Try to decide from the indexes alone. A caller that sees only a part of the result cannot block before it has a
+    // fingerprint to compare later results with.
     let is_untouched = || rules_index <= read.index && !store.may_have_changed(query, read.index);
     match if_unchanged {
         IfUnchanged::Defer if is_untouched() => return Evaluation::Deferred,
@@ -80,6 +85,7 @@ pub(crate) fn evaluate(
         result = store.read_page(page, |key| authority.may_read_key(key));
     }
     result.index = result.index.max(rules_index);
+
     let is_new = || authorize::visible_change(authority, request, result.changed).max(rules_index) > read.index;
     // The caller must not be woken by a change that its token or filter hides. Compare only the visible part of the
     // result with the previous one.
@@ -89,16 +95,20 @@ pub(crate) fn evaluate(
         let is_behind = store.visible_index() < read.index && authorize::may_read_target(authority, request);
         authorize::fingerprint(authority, store, request, refinement, &result).wrapping_add(u64::from(is_behind))
     };
-    let visible = || (!sees_all).then(fingerprint);
+
     match if_unchanged {
         IfUnchanged::Defer if !is_new() => return Evaluation::Deferred,
         // The caller could read everything when it blocked, but has since lost that permission.
         IfUnchanged::Block { seen: None, has_new_rules: true } if !sees_all => {}
-        IfUnchanged::Block { seen: None, .. } if !is_new() => return Evaluation::Block { seen: visible() },
-        IfUnchanged::Block { seen: before @ Some(_), has_new_rules } => {
-            let seen = Some(fingerprint());
-            if seen == before || !has_new_rules && result.changed.max(rules_index) <= read.index {
-                return Evaluation::Block { seen: seen.filter(|_| !sees_all) };
+        IfUnchanged::Block { seen: None, .. } if !is_new() => {
+            return Evaluation::Block { seen: (!sees_all).then(fingerprint) };
+        }
+        IfUnchanged::Block { seen: Some(before), has_new_rules } => {
+            let seen = fingerprint();
+            let looks_the_same = seen == before;
+            let is_old = !has_new_rules && result.changed.max(rules_index) <= read.index;
+            if looks_the_same || is_old {
+                return Evaluation::Block { seen: (!sees_all).then_some(seen) };
             }
         }
         _ => {}

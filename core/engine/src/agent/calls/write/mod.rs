@@ -71,7 +71,7 @@ impl WriteValidator<'_> {
     /// # Errors
     /// Fails if the request is invalid.
     pub(crate) fn validate(&self, request: &Request) -> Result<Validated, Error> {
-        Ok(Validated::Propose(match request {
+        let command = match request {
             Request::Kv(request) => return self.kv(request),
             Request::Txn(request) => return Ok(self.txn(request)),
             // Any token is allowed to destroy a session that does not exist, so keep such requests out of the log.
@@ -111,11 +111,13 @@ impl WriteValidator<'_> {
                 Command::UpdateCoordinates(vec![update.clone()])
             }
             _ => unreachable!("{request:?} is not a write request"),
-        }))
+        };
+        Ok(Validated::Propose(command))
     }
 
+    /// Validates a write to the key-value store.
     fn kv(&self, request: &kv::Request) -> Result<Validated, Error> {
-        Ok(Validated::Propose(Command::Kv(match request {
+        let command = match request {
             kv::Request::Put { key, value, flags, mode } => match self.put_mode(key, mode)? {
                 Some(mode) => Kv::Put { key: key.clone(), value: value.clone(), flags: *flags, mode },
                 None => return Ok(Validated::Answer(Response::Done(false))),
@@ -124,7 +126,8 @@ impl WriteValidator<'_> {
             kv::Request::Delete { key, cas } => Kv::Delete { key: key.clone(), cas: *cas },
             kv::Request::DeleteTree { prefix } => Kv::DeleteTree { prefix: prefix.clone() },
             _ => unreachable!("{request:?} is not a write request"),
-        })))
+        };
+        Ok(Validated::Propose(Command::Kv(command)))
     }
 
     /// Validates a put with a TTL. The caller must then stamp the command with the current time of the leader's expiry
@@ -132,9 +135,12 @@ impl WriteValidator<'_> {
     fn put_with_ttl(&self, request: &kv::ExpiringPut) -> Result<Validated, Error> {
         let kv::ExpiringPut { key, value, flags, mode, ttl } = request;
         let Some(mode) = self.put_mode(key, mode)? else { return Ok(Validated::Answer(Response::Done(false))) };
+
         let put = Kv::Put { key: key.clone(), value: value.clone(), flags: *flags, mode };
-        let lifetime = kv::Lifetime { ttl: *ttl, expires_after: self.time_of_day.map(|now| now.saturating_add(*ttl)) };
-        Ok(Validated::Propose(Command::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp: None }))))
+        let expires_after = self.time_of_day.map(|now| now.saturating_add(*ttl));
+        let lifetime = kv::Lifetime { ttl: *ttl, expires_after };
+        let command = expiry::Command::Put { put, lifetime, stamp: None };
+        Ok(Validated::Propose(Command::Expiry(Box::new(command))))
     }
 
     /// Converts the mode of a put request to the `Mode` that is stored in the log entry. Returns `None` if the put is
