@@ -149,7 +149,8 @@ impl Resolver {
         }
 
         let (sender, receiver) = watch::channel(None);
-        let (resolver, own_name) = (self.clone(), name.to_owned());
+        let resolver = self.clone();
+        let own_name = name.to_owned();
         std::thread::Builder::new().name("lictor-lookup".to_owned()).spawn(move || {
             let found = (resolver.system)(&own_name);
             resolver.finish(own_name, found.is_ok());

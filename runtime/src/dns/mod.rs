@@ -212,12 +212,12 @@ impl Server {
         let server = Self { threads: Some(threads), counts, options, caching, own, draining };
         let within = server.threads.as_ref().map(Runtime::enter);
         let connections = Share::Dns.size().max(sockets.len());
-        let slots = (Arc::new(Semaphore::new(connections)), Addresses::new(connections, None));
+        let tcp_limits = (Arc::new(Semaphore::new(connections)), Addresses::new(connections, None));
         for Sockets { udp, tcp } in sockets {
             let (udp, tcp) = (Datagrams::new(udp)?, TcpListener::from_std(tcp)?);
             let draining = Draining(server.draining.subscribe());
             tokio::spawn(Arc::clone(&resolver).serve_udp(Arc::new(udp), draining.clone()));
-            tokio::spawn(Arc::clone(&resolver).serve_tcp(tcp, slots.clone(), draining));
+            tokio::spawn(Arc::clone(&resolver).serve_tcp(tcp, tcp_limits.clone(), draining));
         }
         drop(within);
         Ok(server)

@@ -416,7 +416,8 @@ mod tests {
 
     #[test]
     fn filter_affects_only_its_type_and_host() {
-        let (sent, delay) = (Instant::from_millis(1), Duration::from_secs(1));
+        let sent = Instant::from_millis(1);
+        let delay = Duration::from_secs(1);
         for (treatment, expected) in [
             (Treatment::Drop, [None, None]),
             (Treatment::Hold, [Some(sent + delay), None]),

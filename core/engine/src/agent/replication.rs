@@ -218,7 +218,8 @@ impl Agent {
     /// Returns the health of the servers, or `None` if this server is not the leader.
     #[must_use]
     pub fn server_health(&self) -> Option<Health> {
-        let (raft, term_at) = (RaftView::new(&self.raft), |index| self.raft.log().term(index));
+        let raft = RaftView::new(&self.raft);
+        let term_at = |index| self.raft.log().term(index);
         self.leadership.health(&self.cx, &raft, &self.store, self.membership.view(), term_at)
     }
 

@@ -129,8 +129,10 @@ impl Bystanders {
     }
 
     fn check_entry(&self, world: &World, host: usize) -> CheckOutcome {
-        let (model, index) = (&world.record.model, self.checked);
-        let (before, after) = (model.at(index.prev()), model.at(index));
+        let model = &world.record.model;
+        let index = self.checked;
+        let before = model.at(index.prev());
+        let after = model.at(index);
         let node = &world.hosts[host].config.name;
         let is_recent = |at: Instant| world.now().since(at) < AFTERMATH;
         let command = &model.step(index).command;
@@ -198,7 +200,8 @@ impl Bystanders {
     /// Checks that the leader reports the failures that its gossip knows of.
     fn check_failures(&mut self, world: &World, leader: usize) -> CheckOutcome {
         let Some(agent) = world.agent(leader) else { return Ok(()) };
-        let (now, status) = (world.now(), agent.raft_status());
+        let now = world.now();
+        let status = agent.raft_status();
         let is_able = self.connections.is_bystander(world, leader) && !world.hosts[leader].disk.is_limited();
         for (host, target) in world.hosts.iter().enumerate() {
             let node = &target.config.name;

@@ -87,7 +87,8 @@ fn age_counts_from_the_last_contact() {
     let cut = cluster.now();
     for _ in 0..6 {
         cluster.run(SECOND * 4);
-        let (age, outage) = (age(&mut cluster).unwrap(), cluster.now().since(cut));
+        let age = age(&mut cluster).unwrap();
+        let outage = cluster.now().since(cut);
         assert!(outage <= age && age <= outage + SECOND * 3, "{age:?} after {outage:?}");
     }
 }

@@ -59,7 +59,8 @@ fn returned_server_does_not_fail_healthy_agents() {
 #[test]
 fn returned_server_does_not_deregister_an_agent_that_has_rejoined() {
     let mut cluster = with_clients(1);
-    let (leader, server) = (cluster.leader().unwrap(), cluster.follower());
+    let leader = cluster.leader().unwrap();
+    let server = cluster.follower();
     cluster.call(9, agent::Request::Leave);
     cluster.wait_for("the agent has left", SECOND * 15, |cluster| sees(cluster, server, 9, Status::Left));
     cluster.isolate(server);

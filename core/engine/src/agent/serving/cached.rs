@@ -81,7 +81,8 @@ impl Agent {
     /// Returns when this agent last had contact with current data of a datacenter. Returns `None` while the contact
     /// lasts, as far as the probes of its pending calls can tell.
     pub(super) fn contact_lost_at(&self, datacenter: Option<&str>) -> Option<Instant> {
-        let (now, config) = (self.cx.now, &self.cx.config);
+        let now = self.cx.now;
+        let config = &self.cx.config;
         let router = match datacenter.filter(|name| *name != config.datacenter) {
             _ if !config.server => &self.membership.router,
             Some(remote) => self.membership.remote_router(remote)?,

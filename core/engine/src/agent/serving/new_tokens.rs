@@ -28,7 +28,8 @@ pub(super) enum Inquiry {
 impl Agent {
     /// Returns what this agent must do before it authorizes a call, or `None` if its knowledge of the token suffices.
     pub(super) fn inquiry_for(&self, open: &OpenCall) -> Option<Inquiry> {
-        let (config, call) = (&self.cx.config, &open.call);
+        let config = &self.cx.config;
+        let call = &open.call;
         if !config.acl.is_on() {
             return None;
         }

@@ -69,7 +69,9 @@ impl Agent {
 
     /// Handles a server's answer to a leader query. Servers before protocol 11 do not report their staleness.
     pub(in crate::agent) fn handle_staleness(&mut self, server: PeerId, has_leader: bool, reported: Option<Staleness>) {
-        let (now, fresh_for, limit) = (self.cx.now, self.timeout_of_routed(), staleness_limit(&self.cx.config));
+        let now = self.cx.now;
+        let fresh_for = self.timeout_of_routed();
+        let limit = staleness_limit(&self.cx.config);
         let staleness = Duration::from_millis(reported.map_or(0, |reported| reported.contact_ms));
         self.note_staleness(server, staleness);
         let freshness = match staleness {

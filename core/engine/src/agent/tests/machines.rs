@@ -82,7 +82,8 @@ fn leaving_leader_asks_for_a_transfer_until_the_timeout() {
 #[test]
 fn new_leader_proposes_its_own_node_once_it_has_caught_up() {
     let (mut cx, members) = server();
-    let (mut gossip, mut store) = (membership::gossip(&cx.config, Rng::seeded(1), cx.now), Store::default());
+    let mut gossip = membership::gossip(&cx.config, Rng::seeded(1), cx.now);
+    let mut store = Store::default();
     let (mut leadership, raft) = (Leadership::default(), leading(&members));
     leadership.become_leader(&cx, Protocol::default());
     assert_eq!(leadership.reconcile(&mut cx, &RaftView { is_caught_up: false, ..raft }, &mut gossip, &store), []);

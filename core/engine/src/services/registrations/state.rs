@@ -212,7 +212,8 @@ impl Registrations {
             } else {
                 Some(EXPIRED)
             };
-            let (status, output) = (check.entry.status.clone(), check.entry.output.clone());
+            let status = check.entry.status.clone();
+            let output = check.entry.output.clone();
             changes.push(persist_state(&PersistedState { id, status, output, until }));
         }
         if !changes.is_empty() {

@@ -36,7 +36,8 @@ impl Coordinator {
     /// Requests more output if the user has seen all earlier output. Also sends a keepalive when one is due.
     pub(super) fn continue_collecting(&mut self, now: Instant) {
         let keepalive_due = self.keepalive_at().is_some_and(|at| at <= now);
-        let (has_pending, acknowledged) = (self.has_pending_collect(), self.nodes.acknowledged_chunks());
+        let has_pending = self.has_pending_collect();
+        let acknowledged = self.nodes.acknowledged_chunks();
         if let Some(collecting) = &mut self.collecting
             && (keepalive_due || self.undelivered == 0 && (!has_pending || collecting.acknowledged < acknowledged))
         {
