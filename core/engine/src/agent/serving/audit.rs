@@ -14,7 +14,7 @@ impl Agent {
     /// Records the decision that has just been made about a call. `granted` holds the permissions of an allowed call.
     #[cold]
     pub(super) fn note_decision(&mut self, ticket: Ticket, granted: Option<&Authority>) {
-        let Some(&OpenCall { caller, ref call, .. }) = self.calls.get(ticket) else { return };
+        let Some(&OpenCall { caller, ref call, .. }) = self.calls.current(ticket) else { return };
         let config = &self.cx.config;
         let secret = caller_token(config, call);
         let accessor_of = |authority: &Authority| authority.holder().map(|holder| holder.accessor);

@@ -113,7 +113,7 @@ impl Agent {
 
     /// Asks a server to resolve a call's token.
     pub(super) fn ask_for_caller(&mut self, ticket: Ticket) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         let id = caller_token(&self.cx.config, &open.call).to_owned();
         self.ask_for_token(ticket, id);
     }

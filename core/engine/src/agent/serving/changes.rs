@@ -52,7 +52,7 @@ impl Agent {
     /// Sends a stale read of a stream to the leader if this server lacks the client's position, because only the leader
     /// knows whether the client's position exists. Returns whether the call is such a read.
     pub(super) fn reroute_if_behind_stream(&mut self, ticket: Ticket) -> bool {
-        let Some(Request::Changes(request)) = self.calls.get(ticket).map(|open| &open.call.request) else {
+        let Some(Request::Changes(request)) = self.calls.current(ticket).map(|open| &open.call.request) else {
             return false;
         };
         // The permissions do not affect the history.

@@ -24,7 +24,7 @@ impl Agent {
             return;
         }
 
-        let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
+        let Some(OpenCall { call, .. }) = self.calls.current(ticket) else { return };
         self.forward_until(ticket, to, term, blocks_until + self.forward_wait(call));
     }
 

@@ -22,7 +22,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 impl Agent {
     /// Serves an authorized request about this agent.
     pub(super) fn serve_local(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(open) = self.calls.get_mut(ticket) else { return };
+        let Some(open) = self.calls.current_mut(ticket) else { return };
         open.authority = Some(authority.clone());
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let Call { request, token, .. } = open.call.clone();
@@ -158,7 +158,7 @@ impl Agent {
     /// Answers a request to list user events, or blocks the request if the caller already has the current list. Pass
     /// `None` for `wait` after the query's deadline, to force an answer.
     fn list_events_or_block(&mut self, ticket: Ticket, authority: &Authority, wait: Option<Option<Duration>>) {
-        let Some(listing) = self.calls.get(ticket).and_then(|open| Listing::of(&open.call.request)) else { return };
+        let Some(listing) = self.calls.current(ticket).and_then(|open| Listing::of(&open.call.request)) else { return };
         let mut response = self.services.list_events(listing);
         authorize::filter_local(authority, &mut response);
         match wait {

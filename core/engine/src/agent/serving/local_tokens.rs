@@ -194,7 +194,7 @@ impl Agent {
     /// Sets a call's destination to the primary datacenter. The call must then be restarted for the new destination to
     /// take effect.
     pub(super) fn direct_to_primary(&mut self, ticket: Ticket) {
-        let Some(OpenCall { call, stage, .. }) = self.calls.get_mut(ticket) else { return };
+        let Some(OpenCall { call, stage, .. }) = self.calls.current_mut(ticket) else { return };
         call.datacenter.clone_from(&self.cx.config.acl.datacenter);
         // The query was watching a local token that has been deleted. The query's index is meaningless in the primary
         // datacenter.

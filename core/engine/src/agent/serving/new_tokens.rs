@@ -84,7 +84,7 @@ impl Agent {
 
     /// Carries out the step that [`inquiry_for`](Self::inquiry_for) has returned.
     pub(super) fn inquire(&mut self, ticket: Ticket, inquiry: Inquiry) {
-        let Some(open) = self.calls.get_mut(ticket) else { return };
+        let Some(open) = self.calls.current_mut(ticket) else { return };
         open.token_created.get_or_insert(Index(0));
         let deadline = open.leader_deadline;
         match inquiry {

@@ -24,7 +24,7 @@ use crate::time::Instant;
 impl Agent {
     /// Serves a read-only request that has passed authorization. The call either gets an answer now or starts to wait.
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(OpenCall { call, caller, refinement, .. }) = self.calls.get(ticket) else { return };
+        let Some(OpenCall { call, caller, refinement, .. }) = self.calls.current(ticket) else { return };
 
         let asks_for_load = refinement.as_ref().is_some_and(|refinement| refinement.load.is_some());
         let served = match (&call.request, call.request.kind()) {
@@ -57,7 +57,7 @@ impl Agent {
     /// Answers or blocks a read of the store's tables. An expensive read is queued first.
     fn answer_or_block(&mut self, ticket: Ticket, authority: &Authority) {
         let until = self.block_until(ticket).unwrap_or(self.cx.now);
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         let store = &self.store;
         let request = &open.call.request;
         let if_unchanged = if until > self.cx.now {
@@ -111,7 +111,7 @@ impl Agent {
     /// Answers, blocks or queues a read, depending on `evaluation`. If the read blocks, the agent starts watching for
     /// changes to the caller's permissions, given in `authority`. Pass `None` if the agent is already watching them.
     fn settle_read(&mut self, ticket: Ticket, evaluation: Evaluation, until: Instant, authority: Option<&Authority>) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         let has_turn = matches!(open.stage, Stage::Queued(_));
         // A queued read already counts towards the limit on blocked queries.
         let may_wait = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
@@ -169,7 +169,7 @@ impl Agent {
     /// Answers a read that concerns the cluster as a whole. Call this only after all committed entries have been
     /// applied.
     fn answer_from_view(&mut self, ticket: Ticket) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         let reply = match (&open.call.request, &open.caller) {
             (Request::Snapshot(snapshot::Request::Read { id, number, .. }), _) => {
                 let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta() };
@@ -193,7 +193,7 @@ impl Agent {
     /// Executes or explains a prepared query. If there are no local results, the query may fail over to other
     /// datacenters.
     fn execute(&mut self, ticket: Ticket) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         let call = &open.call;
 
         let token = queries::own_token(&self.store, &call.request);
@@ -214,7 +214,7 @@ impl Agent {
 
     /// Sends a prepared query to the next failover datacenter. The datacenters queried earlier may still answer.
     pub(super) fn fail_over(&mut self, ticket: Ticket, mut failover: Box<Failover>) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         if let Some((datacenter, request)) = failover.next() {
             let call = Call { datacenter: Some(datacenter), token: open.call.token.clone(), request };
             self.cx.act(Action::Call(InternalCall::Failover(ticket), call));

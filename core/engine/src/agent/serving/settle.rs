@@ -23,7 +23,7 @@ impl Agent {
     pub(super) fn handle_unsettled(&mut self, ticket: Ticket) {
         // Servers treat a repeated call ID as a duplicate, so each attempt needs a new ticket.
         let ticket = self.calls.renumber(ticket);
-        let Some(open) = self.calls.get_mut(ticket) else { return };
+        let Some(open) = self.calls.current_mut(ticket) else { return };
         let Some(write) = &mut open.write else { return };
 
         let now = self.cx.now;

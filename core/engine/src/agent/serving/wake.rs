@@ -247,7 +247,7 @@ impl Agent {
             return self.advance(ticket);
         }
 
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         let reply = match (&open.stage, &open.call.request) {
             (Stage::Firing(_), _) => return self.answer_firing(ticket),
             (Stage::Blocked | Stage::Copying, _) => return self.advance(ticket),

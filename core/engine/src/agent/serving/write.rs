@@ -26,7 +26,7 @@ use crate::state::store::results::Annotation;
 impl Agent {
     /// Serves an authorized write on the leader.
     pub(super) fn serve_write(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.current(ticket) else { return };
         match &open.call.request {
             // Refuse early, because preparing some writes has side effects.
             _ if open.write.is_some() && self.store.protocol() < Protocol::V11 => {
@@ -77,7 +77,7 @@ impl Agent {
 
         if last > self.store.index() {
             let ahead = self.lookahead.store(term, &self.store, |index| log.from(index));
-            let Some(open) = self.calls.get(ticket) else { return };
+            let Some(open) = self.calls.current(ticket) else { return };
             let allows = |store| authorize::allows(&self.cx.config, store, &open.call.request, authority);
             let is_overtaken = !allows(ahead) && allows(&self.store);
             if is_overtaken {
@@ -93,7 +93,7 @@ impl Agent {
     /// Proposes the command for an authorized [`acl::AuthChange`]. If the auth method's keys must be fetched first,
     /// makes the call wait for them.
     fn serve_auth(&mut self, ticket: Ticket) {
-        let Some(OpenCall { call, opened, .. }) = self.calls.get(ticket) else { return };
+        let Some(OpenCall { call, opened, .. }) = self.calls.current(ticket) else { return };
         let Request::Acl(acl::Request::Auth(change)) = &call.request else { return };
         if self.store.protocol() < Protocol::V10 {
             return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
@@ -144,7 +144,7 @@ impl Agent {
 
     /// Validates a write and appends its command to the log.
     fn propose(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(open) = self.calls.get_mut(ticket) else { return };
+        let Some(open) = self.calls.current_mut(ticket) else { return };
         if self.store.protocol() < Protocol::V10 && authorize::stores_command_rules(&open.call.request) {
             return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
         }
