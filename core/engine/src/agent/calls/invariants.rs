@@ -64,6 +64,7 @@ impl Calls {
                 | Stage::Queued(_)
                 | Stage::CatchingUp(_)
                 | Stage::FailingOver(_)
+                | Stage::Copying
                 | Stage::Pending => false,
                 Stage::Postponed => !joined.contains(ticket),
                 _ => true,
