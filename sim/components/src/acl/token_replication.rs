@@ -176,7 +176,7 @@ impl Replica {
         self.expect_request(STEP, false, Index(0))
     }
 
-    /// Checks that the leader requests the full list after `delay`. With protocol 10, the leader must first request a
+    /// Checks that the leader requests the full list after `delay`. Since protocol 10, the leader must first request a
     /// page `refusals` times, and the test refuses each request.
     fn expect_list_request(&mut self, mut delay: Duration, refusals: u32, index: Index) -> CheckOutcome {
         if self.store().protocol() >= Protocol::V10 {
@@ -200,7 +200,7 @@ fn pad(page: &mut Page, size: usize) {
 
 /// Answers with errors, and with valid, partial, inconsistent and oversized pages.
 pub(super) fn pages(rng: &mut Rng) -> CheckOutcome {
-    let mut replica = Replica::start(rng, Protocol::V10)?;
+    let mut replica = Replica::start(rng, Protocol::NEWEST)?;
     replica.expect_request(STEP, false, Index(0))?;
     for number in 0..16 {
         let choice = rng.below(10);
@@ -294,7 +294,8 @@ fn draw_token(rng: &mut Rng, number: u128, protocol: Protocol) -> (Token, Option
 
 /// Checks replication of the full token list. The leader must write only the differences, in batches of up to 64.
 pub(super) fn lists(rng: &mut Rng) -> CheckOutcome {
-    let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::V10]);
+    // Protocols 8 and 9 have no pages, and cannot store every token.
+    let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::NEWEST]);
     let mut replica = Replica::start(rng, protocol)?;
     replica.expect_list_request(STEP, 3, Index(0))?;
     let mut stored: BTreeMap<String, Token> = BTreeMap::new();
@@ -348,7 +349,7 @@ mod tests {
 
     #[test]
     fn wrong_digest_at_the_default_cursor_is_reported() -> CheckOutcome {
-        let mut replica = Replica::start(&mut Rng::seeded(1), Protocol::V10)?;
+        let mut replica = Replica::start(&mut Rng::seeded(1), Protocol::NEWEST)?;
         replica.expect_request(STEP, false, Index(0))?;
         let mut page = replica.fetch_page()?;
         assert_eq!(page.value.from, Cursor::default());

@@ -16,6 +16,7 @@ use crate::harness::interceptor::MockServer;
 pub(crate) fn boundaries(rng: &mut Rng) -> CheckOutcome {
     let cluster = Cluster::start(rng, Shape::LONE.with_remote(), |config| {
         (config.acl.datacenter, config.acl.replication_token) = (Some("dc2".to_owned()), Some("unknown".to_owned()));
+        // Protocol 9 is the last one that replicates the full token list, whose validation is the subject.
         config.protocol = Protocol::V9;
     })?;
     let token = |id: &str, rules: String| Token { id: id.to_owned(), rules, ..Token::default() };

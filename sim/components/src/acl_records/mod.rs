@@ -49,7 +49,7 @@ fn apply_to_both(store: &mut Store, tables: &mut Tables, command: &acl::Command)
 }
 
 fn new_tables() -> Tables {
-    Tables::of(&Contents::default(), Protocol::V10)
+    Tables::of(&Contents::default(), Protocol::NEWEST)
 }
 
 /// Applies a change that must succeed. A new record gets the ID `id`.
@@ -60,7 +60,7 @@ fn change(store: &mut Store, id: Uuid, change: Change) -> CheckOutcome {
 
 fn new_store() -> Store {
     let mut store = Store::default();
-    apply(&mut store, Command::Upgrade { to: Protocol::V10 });
+    apply(&mut store, Command::Upgrade { to: Protocol::NEWEST });
     store
 }
 

@@ -97,7 +97,8 @@ fn draw_history(rng: &mut Rng, protocol: Protocol) -> (Store, bool) {
 /// Checks that neither a restore nor an upgrade allows a second bootstrap.
 pub(super) fn bootstrap(rng: &mut Rng) -> CheckOutcome {
     const RULE: &str = "acl/stays-bootstrapped";
-    let protocol = Protocol(rng.between(8, 10) as u16);
+    // Protocols 8 and 9 record less about a bootstrap, and an upgrade must make up for that.
+    let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::NEWEST]);
     let ((mut store, was_bootstrapped), (snapshot, _)) = (draw_history(rng, protocol), draw_history(rng, protocol));
     compare(RULE, &store, &(store.reset_index() > Index(0)), &was_bootstrapped)?;
     let anonymous = store.authority(rng.one_in(2).then_some(""), true).map(|caller| caller.may_read_key(b"k"));
@@ -117,7 +118,7 @@ pub(super) fn bootstrap(rng: &mut Rng) -> CheckOutcome {
         Index(0) if store.token(ANONYMOUS).is_some() => store.restored_at(),
         index => index,
     };
-    apply(&mut store, Command::Upgrade { to: Protocol::V10 });
+    apply(&mut store, Command::Upgrade { to: Protocol::NEWEST });
     compare(RULE, &(protocol, &snapshot), &store.reset_index(), &expected)?;
     reload(&mut store)
 }

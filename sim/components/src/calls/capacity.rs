@@ -108,13 +108,9 @@ pub(super) fn read_memory(rng: &mut Rng) -> CheckOutcome {
         config.acl.master_token = Some("root".to_owned());
     })?;
     let read = ReadOptions::default();
-    let instances = health::Request::Service {
-        name: "none".to_owned(),
-        tag: None,
-        passing: false,
-        filter: Default::default(),
-        read,
-    };
+    // A client agent forwards a query that sorts by distance. It would keep any other, and wait for its copy.
+    let filter = catalog::Filter { near: Some("n1".to_owned()), ..catalog::Filter::default() };
+    let instances = health::Request::Service { name: "none".to_owned(), tag: None, passing: false, filter, read };
     let mut criteria = Criteria::default();
     // Each of these patterns is charged 3 MiB.
     criteria.expression = [r"Node.Node matches `\pL{16}`"; 5].join(" or ");
@@ -150,6 +146,8 @@ pub(super) fn read_memory(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn uncommitted_bytes(rng: &mut Rng) -> CheckOutcome {
     let write = put("k", rng.between(2_000, 3_000) as usize);
     let mut probe = Cluster::start(rng, Shape::LONE, |_| {})?;
+    // The first command of a term is larger, because it begins an epoch.
+    probe.must(0, put("k", 0))?;
     probe.must(0, write.clone())?;
     let log = probe.agents[0].raft().log();
     let sizes = log.from(log.last().index).find_map(|entry| match &entry.payload {
@@ -160,6 +158,7 @@ pub(super) fn uncommitted_bytes(rng: &mut Rng) -> CheckOutcome {
     let (earlier, lack) = (rng.between(1, 4) as usize, rng.below(2) as usize);
     let limit = earlier * entry + command - lack;
     let mut cluster = Cluster::start(rng, Shape::LONE, |config| config.limits.uncommitted_bytes = limit)?;
+    cluster.must(0, put("k", 0))?;
     for _ in 0..2 {
         cluster.is_holding = true;
         for number in 0..earlier + 2 {

@@ -4,8 +4,9 @@ use lictor_core::agent::Operation;
 use lictor_core::api::{Call, Consistency, Error, ReadOptions, Response, status};
 use lictor_core::id::CallId;
 use lictor_core::io::Input;
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
-use lictor_core::rpc::{Body, Envelope};
+use lictor_core::rpc::Body;
 use lictor_core::time::{Duration, Instant};
 
 use crate::harness::cluster::{Cluster, Shape, TICK, millis};
@@ -20,6 +21,18 @@ fn schedule(first: Duration, longest: Duration, end: Duration) -> Vec<Duration> 
     steps.map(|(at, _)| at).take_while(|at| *at < end).collect()
 }
 
+/// Returns the times of all attempts before `end`, if each of the probes at this interval reveals a loss.
+fn probe_schedule(interval: Duration, end: Duration) -> Vec<Duration> {
+    schedule(interval, interval, end)
+}
+
+/// Returns the times of a lost write and of its lost settlements before `end`. A probe reveals each loss after 250 ms, and
+/// the agent pauses for a heartbeat interval before it repeats a settlement.
+fn settlement_schedule(end: Duration) -> Vec<Duration> {
+    let settlements = std::iter::successors(Some(millis(250)), |at| Some(*at + millis(350)));
+    std::iter::once(Duration::ZERO).chain(settlements).take_while(|at| *at < end).collect()
+}
+
 /// Returns the times at which `host` forwarded a call, relative to `start`.
 fn attempts(cluster: &Cluster, host: usize, start: Instant) -> Vec<Duration> {
     cluster.forwards().filter(|(sent, _)| sent.from == host).map(|(sent, _)| sent.at.since(start)).collect()
@@ -29,10 +42,24 @@ fn cancellations(cluster: &Cluster) -> usize {
     cluster.sent.iter().filter(|sent| matches!(sent.envelope.body, Body::CancelForward { .. })).count()
 }
 
-/// Checks that a follower or a client agent resends a forwarded call when the request or the reply is lost.
+/// Checks that a follower or a client agent tries again after each probe while the requests or the replies are lost. The
+/// agent resends a read, and settles a write.
 pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
+    check_resends(rng, Protocol::NEWEST)
+}
+
+/// Checks the same losses with protocol 10, whose servers report no lost calls. The agent resends a read with backoff, and
+/// sends a write only once.
+pub(super) fn resends_without_reports(rng: &mut Rng) -> CheckOutcome {
+    check_resends(rng, Protocol::V10)
+}
+
+fn check_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
     let patience = millis(*rng.pick(&[1_500, 2_100, 3_700, 7_000, 12_000]));
-    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| config.limits.forward_wait = patience)?;
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
+        config.limits.forward_wait = patience;
+        config.protocol = protocol;
+    })?;
     let (leader, client) = (cluster.leader(), 3);
     let follower = (leader + 1) % 3;
     for size in 0..4 {
@@ -55,19 +82,25 @@ pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
         // The server answers probes, so a read lacks no leader.
         let error = if is_write { Error::LeaderUnreachable } else { Error::NoAnswer };
         same!("forward/timeout", cluster.wait(id)?, (patience, Err(error)), "the end of {what}");
-        same!("metrics/operations", cluster.operations(host), [Operation::Rpc, Operation::RpcFailed], "{what}");
         let (times, servers) =
             (attempts(&cluster, host, start), cluster.forwards().map(|(sent, _)| sent.to).collect::<Vec<_>>());
         let has_changed = cluster.agents[leader].store().kv_changed() != before;
         same!("forward/effect", has_changed, is_write && loses_reply, "whether {what} changed a key");
-        same!("forward/cancel", cancellations(&cluster), 1, "cancellations of {what}");
-        if is_write {
-            same!("forward/write-sent-once", times, [Duration::ZERO], "the attempts of {what}");
-        } else {
-            let stays = servers.iter().all(|server| *server == servers[0]);
-            require!(stays, "forward/next-server", "{what} left a server that answers probes: {servers:?}");
-            same!("forward/resend", times, schedule(millis(500), millis(4_000), patience), "the attempts of {what}");
-        }
+        let stays = servers.iter().all(|server| *server == servers[0]);
+        require!(stays, "forward/next-server", "{what} left a server that answers probes: {servers:?}");
+
+        let expected = match protocol {
+            Protocol::V10 if is_write => vec![Duration::ZERO],
+            Protocol::V10 => schedule(millis(500), millis(4_000), patience),
+            _ if is_write => settlement_schedule(patience),
+            _ => probe_schedule(millis(250), patience),
+        };
+        same!("forward/resend", times, expected, "the attempts of {what}");
+        // Each attempt of a write is a call of its own for the server.
+        let calls = if is_write { times.len() } else { 1 };
+        same!("forward/cancel", cancellations(&cluster), calls, "cancellations of {what}");
+        let operations = [vec![Operation::Rpc; calls], vec![Operation::RpcFailed]].concat();
+        same!("metrics/operations", cluster.operations(host), operations, "{what}");
     }
 
     // A client that disconnects frees its query on the server.
@@ -84,9 +117,20 @@ pub(super) fn resends(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks that a server or a client agent resends calls that are lost on the way to another datacenter.
 pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
+    check_remote_resends(rng, Protocol::NEWEST)
+}
+
+/// Checks the same losses with protocol 10, whose servers report no lost calls.
+pub(super) fn remote_resends_without_reports(rng: &mut Rng) -> CheckOutcome {
+    check_remote_resends(rng, Protocol::V10)
+}
+
+fn check_remote_resends(rng: &mut Rng, protocol: Protocol) -> CheckOutcome {
     let (patience, silence) = (millis(rng.between(2, 10) * 1_000), millis(rng.between(2, 8) * 1_000));
     let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
-        (config.limits.forward_wait, config.limits.leader_wait) = (patience, silence);
+        config.limits.forward_wait = patience;
+        config.limits.leader_wait = silence;
+        config.protocol = protocol;
     })?;
     let remote = |request| Call { datacenter: Some("DC2".to_owned()), token: None, request };
     let unreachable = || Err(Error::DatacenterUnreachable("dc2".to_owned()));
@@ -113,9 +157,17 @@ pub(super) fn remote_resends(rng: &mut Rng) -> CheckOutcome {
     }
     cluster.sent.clear();
     let (start, id) = (cluster.now, cluster.send(0, remote(get("k", stale()))));
-    let end = if is_silent { patience.min(silence) } else { patience };
+    // After two seconds, the search for another server shifts the following checks by a quarter of their interval.
+    let shift = millis(if protocol > Protocol::V10 && silence > millis(2_000) { 250 } else { 0 });
+    let end = if is_silent { patience.min(silence + shift) } else { patience };
     same!("forward/timeout", cluster.wait(id)?, (end, unreachable()), "the end of a remote read");
-    same!("forward/resend", attempts(&cluster, 0, start), schedule(millis(2_000), millis(4_000), end), "a remote read");
+    let expected = match protocol {
+        Protocol::V10 => schedule(millis(2_000), millis(4_000), end),
+        // Only a report causes a resend.
+        _ if is_silent => vec![Duration::ZERO],
+        _ => probe_schedule(millis(1_000), end),
+    };
+    same!("forward/resend", attempts(&cluster, 0, start), expected, "the attempts of a remote read");
 
     cluster.drops = Some(|body| matches!(body, Body::Forward(_)));
     let id = cluster.send(1, remote(get("k", stale())));
@@ -217,7 +269,7 @@ pub(super) fn duplicates(rng: &mut Rng) -> CheckOutcome {
     cluster.drops = Some(Body::is_reply);
     let mut answered = |ids: &mut dyn Iterator<Item = u64>| {
         let message = |id| {
-            let mut envelope: Envelope = original.clone();
+            let mut envelope = original.clone();
             if let Body::Forward(forward) = &mut envelope.body {
                 forward.id = CallId(1_000 + id);
             }

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use lictor_core::api::{Call, agent, keyring, operator};
 use lictor_core::id::{CallId, Term};
-use lictor_core::io::{Input, Notice, Output};
+use lictor_core::io::{Incoming, Input, Notice, Outgoing, Output};
 use lictor_core::raft::{Configuration, Entry, Message, MessageKind, Payload};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::wire::{self, Malformed};
 
-use crate::harness::cluster::{Cluster, Shape, TICK};
+use crate::harness::cluster::{Cluster, Shape, TICK, run_batch};
 use crate::harness::interceptor::envelope;
 use crate::harness::requests::{bytes, get, stale};
 use crate::harness::{CheckOutcome, RngExt as _, address, peer};
@@ -24,22 +24,24 @@ enum Reaction {
 }
 
 /// Passes a batch of inputs to an agent, and returns its reactions. No output is delivered.
-fn react(cluster: &mut Cluster, host: usize, inputs: Vec<Input>) -> Vec<Reaction> {
-    inputs.into_iter().for_each(|input| cluster.agents[host].handle_input(cluster.now, input));
-    let reaction = |output| match output {
-        Output::Notice(Notice::Dropped { reason, .. }) => Some(Reaction::Dropped(reason)),
-        Output::Message { to, envelope } => match envelope.body {
-            Body::Raft(Message { kind: MessageKind::PreVoteReply { .. }, .. }) => Some(Reaction::PreVoteReply(to)),
-            Body::Raft(_) => None,
-            body => Some(Reaction::Sent(to, Box::new(body))),
-        },
+fn react(cluster: &mut Cluster, host: usize, inputs: Vec<impl Into<Incoming>>) -> Vec<Reaction> {
+    let sent = |to, body| match body {
+        Body::Raft(Message { kind: MessageKind::PreVoteReply { .. }, .. }) => Some(Reaction::PreVoteReply(to)),
+        Body::Raft(_) => None,
+        body => Some(Reaction::Sent(to, Box::new(body))),
+    };
+    let reaction = |outgoing| match outgoing {
+        Outgoing::Output(Output::Notice(Notice::Dropped { reason, .. })) => Some(Reaction::Dropped(reason)),
+        Outgoing::Output(Output::Message { to, envelope }) => sent(to, envelope.body),
+        Outgoing::Packet(to, packet) => sent(to, packet.envelope().body.clone()),
         _ => None,
     };
-    std::iter::from_fn(|| cluster.agents[host].poll_output()).filter_map(reaction).collect()
+    run_batch(&mut cluster.agents[host], cluster.now, inputs).into_iter().filter_map(reaction).collect()
 }
 
 fn check(cluster: &mut Cluster, host: usize, message: &Envelope, expected: Option<Reaction>) -> CheckOutcome {
-    let actual = react(cluster, host, vec![Input::Message(message.clone())]);
+    let packet = cluster.packet_for(host, message.clone());
+    let actual = react(cluster, host, vec![packet]);
     same!("peers/reaction", actual, Vec::from_iter(expected), "the reaction of host {host} to {message:?}");
     Ok(())
 }
@@ -80,7 +82,8 @@ pub(crate) fn validation(rng: &mut Rng) -> CheckOutcome {
 
     let (last, candidates) = (cluster.agents[follower].raft().log().last(), 10..10 + rng.between(2, 16) as usize);
     let request = Body::Raft(Message { term: last.term.next(), kind: MessageKind::PreVote { last } });
-    let inputs = candidates.clone().map(|from| Input::Message(envelope(from, follower, request.clone()))).collect();
+    let packet = |from| cluster.packet_for(follower, envelope(from, follower, request.clone()));
+    let inputs: Vec<_> = candidates.clone().map(packet).collect();
     let expected: Vec<_> = candidates.map(|from| Reaction::PreVoteReply(address(from))).collect();
     same!("peers/candidates", react(cluster, follower, inputs), expected, "the replies to unknown candidates");
     Ok(())
@@ -113,7 +116,7 @@ pub(crate) fn moves(rng: &mut Rng) -> CheckOutcome {
     let (former, leader) = (leader, follower);
     for (pause, moves) in [(timeout - TICK, 0), (TICK, 1)] {
         cluster.run(pause);
-        cluster.feed(leader, Input::Message(announcement(mover, 1, leader)));
+        cluster.tell(leader, announcement(mover, 1, leader));
         let listed = cluster.agents[leader].raft().members().address(peer(mover));
         same!("peers/moved", listed, Some(moved_address(mover, moves)), "the address in a new leader's configuration");
     }

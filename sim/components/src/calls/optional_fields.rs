@@ -18,7 +18,7 @@ const RULE: &str = "upgrade/optional-fields";
 
 /// Checks that each write succeeds, and keeps its informational field if and only if the active protocol has the field.
 pub(super) fn writes(rng: &mut Rng) -> CheckOutcome {
-    let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::V10]);
+    let protocol = *rng.pick(&[Protocol::V8, Protocol::V9, Protocol::V10, Protocol::NEWEST]);
     let mut cluster = Cluster::start(rng, Shape::LONE, |config| {
         (config.acl.datacenter, config.acl.master_token) = (Some("dc1".to_owned()), Some("root".to_owned()));
         config.protocol = protocol;
@@ -61,7 +61,7 @@ pub(super) fn writes(rng: &mut Rng) -> CheckOutcome {
             }
             other => return Err(mismatch(RULE, "the reply to an ACL change", &other, &"the new record")),
         };
-        same!(RULE, is_kept, protocol == Protocol::V10, "whether protocol {protocol} keeps all fields of {change:?}");
+        same!(RULE, is_kept, protocol >= Protocol::V10, "whether protocol {protocol} keeps all fields of {change:?}");
     }
     Ok(())
 }

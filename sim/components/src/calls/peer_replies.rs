@@ -9,22 +9,26 @@ use lictor_core::io::{Input, Notice, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, ForwardOutcome};
+use lictor_core::time::Duration;
 use lictor_core::wire::{self, Frame};
 
 use crate::harness::CheckOutcome;
 use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::{blocking, get, index_of, instances, list, put, registration, stale};
 
-/// Checks that a server rejects exactly the replies that do not fit in one message.
+/// Checks that a server rejects exactly the replies that exceed the size limit of a message.
 pub(super) fn sizes(rng: &mut Rng) -> CheckOutcome {
     /// The part of a message that is reserved for its envelope.
     const RESERVE: usize = 96;
-    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |_| {})?;
+    // Protocol 10 has no chunks, so the driver must know which messages take long to encode.
+    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.protocol = protocol)?;
     for number in 1..=3 {
         cluster.must(0, put(&"k".repeat(200 + number), 400_000))?;
         cluster.must(1, list("k", stale()))?;
-        let is_long = cluster.sent.last().map(|sent| sent.envelope.body.is_long());
-        same!("reads/takes-long", is_long, Some(number == 3), "whether a reply with {number} values is long");
+        let is_long = cluster.sent.iter().any(|sent| sent.envelope.body.is_long());
+        let expected = number == 3 && protocol == Protocol::V10;
+        same!("reads/takes-long", is_long, expected, "whether a reply with {number} values has a long message");
     }
     let envelope = cluster.sent.pop().expect("the list should have a reply").envelope;
     check_encoding(rng, &envelope)?;
@@ -36,12 +40,14 @@ pub(super) fn sizes(rng: &mut Rng) -> CheckOutcome {
         cluster.must(0, catalog::Request::RegisterKeepingNode(registration("large", "-", &number.to_string())))?;
     }
     cluster.must(0, register("padding", 70_000))?;
+    // A client agent forwards a read that sorts by distance, instead of making a copy.
+    let read = instances(Some("n1".to_owned()), stale());
     let limit = wire::MAX_BODY_BYTES - RESERVE;
-    let missing = limit - wire::size(&cluster.ask(0, instances(None, stale()))?);
+    let missing = limit - wire::size(&cluster.ask(0, read.clone())?);
     for excess in [0, 1] {
         cluster.must(0, register("padding", 70_000 + missing + excess))?;
         let expected = (excess > 0).then_some(Error::AnswerTooLarge { size: limit + excess });
-        same!("limits/size", cluster.ask(1, instances(None, stale()))?.err(), expected, "the error of a large reply");
+        same!("limits/size", cluster.ask(1, read.clone())?.err(), expected, "the error of a large reply");
     }
     Ok(())
 }
@@ -53,7 +59,7 @@ fn check_encoding(rng: &mut Rng, template: &Envelope) -> CheckOutcome {
         Ok(Response::Tokens(Read { meta: ReadMeta::default(), value: vec![Arc::new(token)] }))
     };
     let body = |reply| Body::ForwardReply { id: CallId(250), origin: 251, outcome: ForwardOutcome::Reply(reply) };
-    for reads in (7..=10).map(Protocol) {
+    for reads in (7..=Protocol::NEWEST.0).map(Protocol) {
         let nanos = rng.u64().cast_signed() >> rng.below(64);
         let signed = Err(Error::SessionTtlOutOfBounds { nanos, min: millis(1), max: millis(2) });
         let leader = Ok(Response::Leader(Some((rng.uuid().into_bytes(), 8300).into())));
@@ -85,7 +91,7 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
         let execute = prepared::Request::Execute { name, limit: 0, near: None, agent, client: None, read };
         cluster.silent = rng.one_in(2).then_some(1);
         let id = cluster.send(0, Call::new(execute));
-        let delay = millis(if cluster.silent.take().is_some() { 2_000 } else { 0 });
+        let delay = millis(if cluster.silent.take().is_some() { 1_000 } else { 0 });
         let result = match cluster.wait(id)? {
             (took, Ok(Response::Executed(read))) => Some((took, read.value.datacenter, read.value.failovers)),
             _ => None,
@@ -99,7 +105,8 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
     same!("metrics/open-calls", cluster.agents[1].open_calls(), (1, 0), "the calls for a remote query");
     cluster.feed(0, Input::Hangup { id });
     same!("forward/cancel", cluster.agents[1].open_calls(), (0, 0), "the remote calls after a disconnection");
-    for event in [ServerEvent::NewLeader { name: "n1".to_owned() }, ServerEvent::InForce { version: Protocol::V10 }] {
+    for event in [ServerEvent::NewLeader { name: "n1".to_owned() }, ServerEvent::InForce { version: Protocol::NEWEST }]
+    {
         let notice = Notice::Servers(event);
         same!(
             "status/notices",
@@ -113,7 +120,10 @@ pub(super) fn remote(rng: &mut Rng) -> CheckOutcome {
 
 /// Checks that a client agent keeps a blocking query on a server until that server is silent after a probe.
 pub(super) fn silent_server(rng: &mut Rng) -> CheckOutcome {
-    let mut cluster = Cluster::start(rng, Shape::of(2, 1), |_| {})?;
+    // Protocol 10 does not wait for another server to answer first.
+    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
+    let search = if protocol == Protocol::V10 { Duration::ZERO } else { millis(250) / 4 };
+    let mut cluster = Cluster::start(rng, Shape::of(2, 1), |config| config.protocol = protocol)?;
     let index = index_of(cluster.must(2, get("k", stale()))?);
     cluster.run(millis(600));
     cluster.sent.clear();
@@ -125,8 +135,13 @@ pub(super) fn silent_server(rng: &mut Rng) -> CheckOutcome {
     cluster.must(2, get("k", stale()))?;
     let server = cluster.forwards().next().map(|(sent, _)| sent.to);
     cluster.silent = server;
-    cluster.run(millis(switch - healthy));
+    cluster.run(millis(switch - healthy) + search);
     let moved = cluster.forwards().find(|(sent, _)| Some(sent.to) != server).map(|(sent, _)| sent.at.since(start));
-    same!("forward/next-server", moved, Some(millis(switch)), "the switch from a server that fails at {healthy} ms");
+    same!(
+        "forward/next-server",
+        moved,
+        Some(millis(switch) + search),
+        "the switch from a server that fails at {healthy} ms"
+    );
     Ok(())
 }

@@ -153,6 +153,7 @@ pub(super) fn buckets(rng: &mut Rng) -> CheckOutcome {
     let (shape, is_old) = (Shape::of(*rng.pick(&[1, 3]), 1), rng.one_in(3));
     let mut cluster = Cluster::start(rng, shape, |config| {
         if is_old && !config.server {
+            // Before protocol 10, an agent gets a substitute for the error that names the rate limit.
             config.protocol = Protocol::V9;
         }
     })?;

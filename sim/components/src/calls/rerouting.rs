@@ -3,11 +3,13 @@
 use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, operator, snapshot};
 use lictor_core::id::{CallId, Term};
 use lictor_core::io::Input;
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::time::Duration;
 
-use crate::harness::cluster::{Cluster, Shape, TICK, millis};
+use crate::harness::cluster::{Cluster, Sent, Shape, TICK, millis};
+use crate::harness::packets::Signal;
 use crate::harness::requests::{blocking, get, index_of, list, put, stale};
 use crate::harness::{CheckOutcome, RngExt as _, address, peer};
 
@@ -52,11 +54,21 @@ fn read() -> Request {
     get("k", ReadOptions::default())
 }
 
+/// Returns whether a message is a probe. Before protocol 11, a probe is a plain leader query.
+fn is_probe(sent: &Sent) -> bool {
+    let is_old = sent.envelope.knows < Protocol::V11;
+    sent.envelope.body == Body::LeaderQuery && (is_old || matches!(sent.header.signal, Some(Signal::Probe(_))))
+}
+
 /// Runs the checks of this module on three servers and a client agent.
 pub(super) fn outcomes(rng: &mut Rng) -> CheckOutcome {
     let patience = millis(rng.between(300, 450));
+    // Protocol 10 has other rules for silent servers and lost writes.
+    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
     let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
-        (config.limits.leader_wait, config.limits.offload_rows) = (patience, Some(1_000));
+        config.limits.leader_wait = patience;
+        config.limits.offload_rows = Some(1_000);
+        config.protocol = protocol;
     })?;
     let follower = (cluster.leader() + 1) % 3;
     cluster.must(CLIENT, put("k", 1))?;
@@ -113,7 +125,9 @@ fn check_rejections(cluster: &mut Cluster, follower: usize, patience: Duration) 
         (put("k", 4), Duration::ZERO, (HEARTBEAT, None)),
     ] {
         let lost = LostCall::send(cluster, follower, request)?;
+        cluster.drops = Some(|body| matches!(body, Body::Forward(_)));
         cluster.run(delay);
+        cluster.drops = None;
         lost.reject(cluster);
         let (took, reply) = cluster.wait(lost.id)?;
         same!("forward/rejected", (took, reply.err()), expected, "{:?} after {delay:?}", lost.forward.call);
@@ -158,20 +172,21 @@ fn check_server_choice(cluster: &mut Cluster) -> CheckOutcome {
     let index = index_of(cluster.must(CLIENT, read())?);
     for answers_probes in [true, false] {
         let (start, lost) = (cluster.now, LostCall::send(cluster, CLIENT, blocking(get("k", stale()), index, None))?);
-        cluster.drops = Some(|body| matches!(body, Body::LeaderQuery));
+        cluster.intercepts = Some(is_probe);
         cluster.run(millis(501));
-        if answers_probes {
-            // Deliver the probe with some latency, as a real network does.
-            let mut probe = lost.envelope.clone();
-            probe.body = Body::LeaderQuery;
-            cluster.feed(lost.server, Input::Message(probe));
+        // Deliver the probe with some latency, as a real network does.
+        for probe in std::mem::take(&mut cluster.intercepted).iter().filter(|_| answers_probes) {
+            cluster.deliver(probe);
         }
-        cluster.run(millis(1_000));
+        cluster.run(millis(1_100));
+
         let moved = cluster.forwards().find(|(sent, _)| sent.to != lost.server).map(|(sent, _)| sent.at.since(start));
-        same!(RULE, moved, (!answers_probes).then_some(millis(1_500)), "when a blocking query moves to another server");
+        let search = if lost.envelope.knows < Protocol::V11 { Duration::ZERO } else { millis(250) / 4 };
+        let expected = (!answers_probes).then_some(millis(1_500) + search);
+        same!(RULE, moved, expected, "when a blocking query moves to another server");
         cluster.feed(CLIENT, Input::Hangup { id: lost.id });
     }
-    cluster.drops = None;
+    cluster.intercepts = None;
     Ok(())
 }
 
@@ -192,7 +207,8 @@ fn check_late_answers(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that reads move to a new leader immediately. A write waits two heartbeat intervals for the old leader.
+/// Checks that reads move to a new leader immediately, and that the new leader settles a lost write. Before protocol 11,
+/// the write waits two heartbeat intervals for the old leader instead.
 fn check_leader_change(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
     const RULE: &str = "forward/leader-change";
     let (old, new) = (cluster.leader(), (follower + 1) % 3);
@@ -210,7 +226,12 @@ fn check_leader_change(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
         [1, 1],
         "the blocked queries on both leaders"
     );
-    same!(RULE, cluster.wait(writing.id)?, (HEARTBEAT * 2, Err(Error::LeaderUnreachable)), "a lost write");
+    let expected = if cluster.agents[new].store().protocol() >= Protocol::V11 {
+        (Duration::ZERO, DONE)
+    } else {
+        (HEARTBEAT * 2, Err(Error::LeaderUnreachable))
+    };
+    same!(RULE, cluster.wait(writing.id)?, expected, "a lost write");
     Ok(())
 }
 

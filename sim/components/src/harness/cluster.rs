@@ -1,6 +1,8 @@
 //! The driver for tests of whole agents. All agents share one exact clock, and messages and disk writes take no time.
 //! Faults occur only when a test injects them, so the test can predict the time of each reply to the nanosecond.
 //!
+//! Agents run the newest protocol, unless a test lowers `Config::protocol`.
+//!
 //! The test itself can play the hosts that have no agent: see `peers.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,13 +17,15 @@ use lictor_core::config::{Config, Gossip, Wan};
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{Key, Received, Transmit};
 use lictor_core::id::{CallId, WriteSeq};
-use lictor_core::io::{Fetch, Input, JobOutcome, Notice, Output};
+use lictor_core::io::{Fetch, Incoming, Input, JobOutcome, Notice, Outgoing, Output, Packet};
+use lictor_core::protocol::Protocol;
 use lictor_core::raft::Configuration;
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
 
+use super::packets::Header;
 use super::peers::{US, received};
 use super::{CheckOutcome, address, host_at, peer};
 
@@ -36,6 +40,20 @@ const MAX_STEPS: u32 = 200_000;
 
 pub(crate) const fn millis(count: u64) -> Duration {
     Duration::from_millis(count)
+}
+
+/// Passes one batch of inputs to an agent, and returns all of its outputs. Panics if the agent then violates an invariant.
+pub(crate) fn run_batch(
+    agent: &mut Agent,
+    now: Instant,
+    inputs: impl IntoIterator<Item = impl Into<Incoming>>,
+) -> Vec<Outgoing> {
+    for input in inputs {
+        agent.handle(now, input.into());
+    }
+    let outputs = std::iter::from_fn(|| agent.poll()).collect();
+    agent.assert_invariants();
+    outputs
 }
 
 /// The topology of a test cluster. Hosts are numbered in this order: the servers of `dc1`, the client agents of `dc1`,
@@ -80,13 +98,15 @@ impl Shape {
     }
 }
 
-/// A message about a forwarded call.
-#[derive(Debug)]
+/// A message about forwarded calls.
+#[derive(Clone, Debug)]
 pub(crate) struct Sent {
     pub(crate) at: Instant,
     pub(crate) from: usize,
     pub(crate) to: usize,
     pub(crate) envelope: Envelope,
+    pub(crate) header: Header,
+    packet: Packet,
 }
 
 /// The running agents, by host.
@@ -128,6 +148,10 @@ pub(crate) struct Cluster {
     pub(crate) agents: Agents,
     /// Selects the messages that the network drops.
     pub(crate) drops: Option<fn(&Body) -> bool>,
+    /// Selects the messages about forwarded calls that go to `intercepted` instead of their receivers.
+    pub(crate) intercepts: Option<fn(&Sent) -> bool>,
+    /// The messages that arrive only if the test [delivers](Self::deliver) them.
+    pub(crate) intercepted: Vec<Sent>,
     /// A host that is cut off from the other hosts, except for gossip.
     pub(crate) silent: Option<usize>,
     /// A host that can neither send nor receive across datacenters.
@@ -140,6 +164,8 @@ pub(crate) struct Cluster {
     pub(crate) is_full: bool,
     /// The state files of the host [`US`]. A restart keeps these files, but not the log.
     pub(crate) files: BTreeMap<String, Vec<u8>>,
+    /// The host whose state files go to `files` instead of those of [`US`].
+    pub(crate) files_host: Option<usize>,
     /// The keys with which the host [`US`] authenticates connections.
     pub(crate) connection_keys: Vec<Key>,
     /// The first message of each gossip packet to a host without an agent.
@@ -155,8 +181,10 @@ pub(crate) struct Cluster {
     pub(crate) slow_disk: Option<usize>,
     /// The host of each store that an agent has discarded.
     pub(crate) discards: Vec<usize>,
-    /// The messages about forwarded calls, including dropped messages.
+    /// The forwarded calls, their replies and their cancellations, including dropped messages.
     pub(crate) sent: Vec<Sent>,
+    /// The leader queries and their answers, including dropped messages. Probes and pulls are among them.
+    pub(crate) queries: Vec<Sent>,
     /// The number of background tasks that evaluated a read.
     pub(crate) background_reads: usize,
     /// The number of other background tasks.
@@ -165,7 +193,9 @@ pub(crate) struct Cluster {
     pub(crate) last_write: WriteSeq,
     /// The notices of all agents, each with its time and host.
     pub(crate) notices: Vec<(Instant, usize, Notice)>,
-    inputs: VecDeque<(usize, Input)>,
+    /// The last raft packet of each server. Its header identifies the server's log.
+    raft_packets: BTreeMap<usize, Packet>,
+    inputs: VecDeque<(usize, Incoming)>,
     held: Vec<(usize, Input)>,
     pub(crate) replies: BTreeMap<CallId, (Instant, Reply)>,
     last_call: CallId,
@@ -186,15 +216,23 @@ impl Cluster {
         self.settle();
     }
 
-    fn create(&mut self, config: Config, rng: &mut Rng) {
+    /// Starts or restarts an agent, without running its first batch.
+    pub(crate) fn create(&mut self, config: Config, rng: &mut Rng) {
         let host = host_at(config.address);
         let kept = self
             .files
             .iter()
-            .filter(|(name, _)| host == US && (name.starts_with("agent/") || name.starts_with("serf/")));
+            .filter(|(name, _)| self.keeps_files_of(host) && (name.starts_with("agent/") || name.starts_with("serf/")));
         let files = kept.map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect();
-        self.agents.insert(host, Agent::new(config, rng.u64(), Recovered { files, ..Recovered::default() }, self.now));
-        self.inputs.push_back((host, Input::Timeout));
+        let recovered = Recovered { files, ..Recovered::default() };
+
+        self.agents.insert(host, Agent::start(config, rng.u64(), recovered, self.now));
+        self.raft_packets.remove(&host);
+        self.enqueue(host, Input::Timeout);
+    }
+
+    fn keeps_files_of(&self, host: usize) -> bool {
+        host == self.files_host.unwrap_or(US)
     }
 
     /// Starts the agents, and waits until they have formed a cluster.
@@ -206,6 +244,8 @@ impl Cluster {
             config
         });
         let mut cluster = Self::new(rng, now, configs);
+        let protocol_of = |host: usize| cluster.agents[host].view().config().protocol;
+        let local_protocol = (0..shape.servers).map(protocol_of).min();
         let is_ready = |host: usize, agent: &Agent| {
             let (config, store) = (agent.view().config(), agent.store());
             let mut names = (0..local).map(|other| format!("n{}", other + 1));
@@ -214,13 +254,16 @@ impl Cluster {
             };
             let has_route =
                 config.wan.is_none() || !agent.servers_of(if host < local { "dc2" } else { "dc1" }).is_empty();
-            (host == local || names.all(knows)) && has_route && (!config.server || store.protocol() == config.protocol)
+            let protocol = if host < local { local_protocol } else { Some(config.protocol) };
+            let is_upgraded = !config.server || Some(store.protocol()) == protocol;
+            (host == local || names.all(knows)) && has_route && is_upgraded
         };
         cluster.wait_until("a cluster forms", |cluster| {
             cluster.agents.iter().all(|(host, agent)| is_ready(*host, agent))
         })?;
         cluster.run(millis(1_500));
         cluster.sent.clear();
+        cluster.queries.clear();
         Ok(cluster)
     }
 
@@ -352,19 +395,43 @@ impl Cluster {
     pub(crate) fn release(&mut self) {
         self.is_holding = false;
         self.slow_disk = None;
-        self.inputs.extend(self.held.drain(..));
+        self.inputs.extend(self.held.drain(..).map(|(host, input)| (host, input.into())));
         self.settle();
     }
 
-    pub(crate) fn feed(&mut self, host: usize, input: Input) {
+    pub(crate) fn feed(&mut self, host: usize, input: impl Into<Incoming>) {
         self.feed_batch(host, [input]);
     }
 
     /// Passes several inputs to an agent in one batch.
-    pub(crate) fn feed_batch(&mut self, host: usize, inputs: impl IntoIterator<Item = Input>) {
-        inputs.into_iter().for_each(|input| self.agents[host].handle_input(self.now, input));
-        self.perform_outputs(host);
+    pub(crate) fn feed_batch(&mut self, host: usize, inputs: impl IntoIterator<Item = impl Into<Incoming>>) {
+        self.step(host, inputs);
         self.settle();
+    }
+
+    /// Passes a recorded message to its receiver, regardless of any faults.
+    pub(crate) fn deliver(&mut self, sent: &Sent) {
+        self.feed(sent.to, sent.packet.clone());
+    }
+
+    /// Passes a message to `host` as [`packet_for`](Self::packet_for) wraps it.
+    pub(crate) fn tell(&mut self, host: usize, envelope: Envelope) {
+        self.feed(host, self.packet_for(host, envelope));
+    }
+
+    /// Returns the packet in which a server that shares the log of `host` would send a message.
+    pub(crate) fn packet_for(&self, host: usize, envelope: Envelope) -> Packet {
+        let concerns_log = matches!(envelope.body, Body::Raft(_) | Body::Announce | Body::Moved { .. } | Body::NoSpace);
+        let has_header = concerns_log && envelope.knows >= Protocol::V11;
+        match has_header.then(|| self.identity(host)).filter(|identity| identity.log.is_some()) {
+            Some(identity) => identity.wrap(&envelope),
+            None => envelope.into(),
+        }
+    }
+
+    /// Returns the IDs with which a server has sent its last raft message.
+    pub(crate) fn identity(&self, host: usize) -> Header {
+        self.raft_packets.get(&host).map(Header::from_packet).unwrap_or_default().into_identity()
     }
 
     /// Runs the agents until none has an input or a due timer.
@@ -373,67 +440,73 @@ impl Cluster {
             let is_due = |agent: &Agent| agent.poll_timeout().is_some_and(|due| due <= self.now);
             let next = self.inputs.pop_front();
             let next = next.or_else(|| {
-                self.agents.iter().find(|(_, agent)| is_due(agent)).map(|(host, _)| (*host, Input::Timeout))
+                self.agents.iter().find(|(_, agent)| is_due(agent)).map(|(host, _)| (*host, Input::Timeout.into()))
             });
             let Some((host, input)) = next else { return };
-            self.agents[host].handle_input(self.now, input);
-            self.perform_outputs(host);
+            self.step(host, [input]);
         }
         panic!("the agents are in a busy loop");
     }
 
-    fn perform_outputs(&mut self, host: usize) {
-        while let Some(output) = self.agents[host].poll_output() {
-            match output {
-                Output::Reply { id, reply } => drop(self.replies.insert(id, (self.now, reply))),
-                Output::Message { to, envelope } => self.send_message(host, host_at(to), envelope),
-                Output::MessageAbroad { to, envelope, .. } if self.mocks_remote_servers => {
-                    self.messages.push((host_at(to), envelope.body));
-                }
-                Output::MessageAbroad { to, envelope, .. } if self.has_wan_link(host, to) => {
-                    self.send_message(host, host_at(to), envelope);
-                }
-                Output::Datagram { to, bytes } => self.send_packet(host, false, Transmit::Datagram { to, bytes }),
-                Output::Stream { to, bytes } => self.send_packet(host, false, Transmit::Stream { to, bytes }),
-                Output::Wan(transmit) => self.send_packet(host, true, transmit),
-                Output::Authenticate(encryption) if host == US => {
-                    self.connection_keys = encryption.keyring.keys().to_vec();
-                }
-                Output::Discover { command: text } | Output::Resolve { name: text } => self.lookups.push(text),
-                Output::Fetch(fetch) => self.fetches.push(fetch),
-                Output::Notice(notice) => self.notices.push((self.now, host, notice)),
-                Output::Discard(_) => self.discards.push(host),
-                Output::Persist(write) => {
-                    self.last_write = write.seq;
-                    self.finish(host, Input::Persisted(write.seq));
-                }
-                Output::Job(job) => {
-                    if host == US && !self.is_full {
-                        super::apply(&mut self.files, &job.ops);
-                    }
-                    let outcome = if self.is_full { JobOutcome::NoRoom } else { JobOutcome::Done };
-                    self.inputs.push_back((host, Input::JobDone { id: job.id, outcome }));
-                }
-                Output::Reserve { file, size } => {
-                    self.inputs.push_back((host, Input::Reserved { file, size, granted: true }));
-                }
-                Output::Background(task) => match task.run() {
-                    Some(outcome) => {
-                        self.background_reads += 1;
-                        self.finish(host, Input::ReadDone(outcome));
-                    }
-                    None => self.other_tasks += 1,
-                },
+    /// Runs one batch of an agent, and performs its outputs.
+    fn step(&mut self, host: usize, inputs: impl IntoIterator<Item = impl Into<Incoming>>) {
+        for outgoing in run_batch(&mut self.agents[host], self.now, inputs) {
+            match outgoing {
+                Outgoing::Output(output) => self.perform(host, output),
+                Outgoing::Packet(to, packet) => self.send_message(host, host_at(to), *packet),
+                Outgoing::RemotePacket(to, _, packet) => self.send_remote_message(host, to, *packet),
                 _ => {}
             }
         }
+    }
+
+    fn perform(&mut self, host: usize, output: Output) {
+        match output {
+            Output::Reply { id, reply } => drop(self.replies.insert(id, (self.now, reply))),
+            Output::Message { to, envelope } => self.send_message(host, host_at(to), envelope.into()),
+            Output::MessageAbroad { to, envelope, .. } => self.send_remote_message(host, to, envelope.into()),
+            Output::Datagram { to, bytes } => self.send_gossip(host, false, Transmit::Datagram { to, bytes }),
+            Output::Stream { to, bytes } => self.send_gossip(host, false, Transmit::Stream { to, bytes }),
+            Output::Wan(transmit) => self.send_gossip(host, true, transmit),
+            Output::Authenticate(encryption) if host == US => {
+                self.connection_keys = encryption.keyring.keys().to_vec();
+            }
+            Output::Discover { command: text } | Output::Resolve { name: text } => self.lookups.push(text),
+            Output::Fetch(fetch) => self.fetches.push(fetch),
+            Output::Notice(notice) => self.notices.push((self.now, host, notice)),
+            Output::Discard(_) => self.discards.push(host),
+            Output::Persist(write) => {
+                self.last_write = write.seq;
+                self.finish(host, Input::Persisted(write.seq));
+            }
+            Output::Job(job) => {
+                if self.keeps_files_of(host) && !self.is_full {
+                    super::apply(&mut self.files, &job.ops);
+                }
+                let outcome = if self.is_full { JobOutcome::NoRoom } else { JobOutcome::Done };
+                self.enqueue(host, Input::JobDone { id: job.id, outcome });
+            }
+            Output::Reserve { file, size } => self.enqueue(host, Input::Reserved { file, size, granted: true }),
+            Output::Background(task) => match task.run() {
+                Some(outcome) => {
+                    self.background_reads += 1;
+                    self.finish(host, Input::ReadDone(outcome));
+                }
+                None => self.other_tasks += 1,
+            },
+            _ => {}
+        }
+    }
+
+    fn enqueue(&mut self, host: usize, input: impl Into<Incoming>) {
+        self.inputs.push_back((host, input.into()));
     }
 
     fn finish(&mut self, host: usize, input: Input) {
         if self.is_holding || self.slow_disk == Some(host) {
             self.held.push((host, input));
         } else {
-            self.inputs.push_back((host, input));
+            self.enqueue(host, input);
         }
     }
 
@@ -441,19 +514,47 @@ impl Cluster {
         self.cut_off.is_none_or(|host| host != from && host != host_at(to))
     }
 
-    fn send_message(&mut self, from: usize, to: usize, envelope: Envelope) {
-        if matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. } | Body::CancelForward { .. }) {
-            self.sent.push(Sent { at: self.now, from, to, envelope: envelope.clone() });
-        }
-        let is_cut = self.silent.is_some_and(|host| host == from || host == to);
-        if !self.agents.contains_key(&to) {
-            self.messages.push((to, envelope.body));
-        } else if !is_cut && !self.drops.is_some_and(|drops| drops(&envelope.body)) {
-            self.inputs.push_back((to, Input::Message(envelope)));
+    fn send_remote_message(&mut self, from: usize, to: SocketAddr, packet: Packet) {
+        if self.mocks_remote_servers {
+            self.messages.push((host_at(to), packet.envelope().body.clone()));
+        } else if self.has_wan_link(from, to) {
+            self.send_message(from, host_at(to), packet);
         }
     }
 
-    fn send_packet(&mut self, host: usize, wan: bool, transmit: Transmit) {
+    fn send_message(&mut self, from: usize, to: usize, packet: Packet) {
+        let body = &packet.envelope().body;
+        if let Body::Raft(_) = body {
+            self.raft_packets.insert(from, packet.clone());
+        }
+        if let Some(sent) = self.record(from, to, &packet)
+            && self.intercepts.is_some_and(|intercepts| intercepts(&sent))
+        {
+            return self.intercepted.push(sent);
+        }
+
+        let is_cut = self.silent.is_some_and(|host| host == from || host == to);
+        if !self.agents.contains_key(&to) {
+            self.messages.push((to, body.clone()));
+        } else if !is_cut && !self.drops.is_some_and(|drops| drops(body)) {
+            self.enqueue(to, packet);
+        }
+    }
+
+    /// Records and returns a message if it is about forwarded calls.
+    fn record(&mut self, from: usize, to: usize, packet: &Packet) -> Option<Sent> {
+        let list = match packet.envelope().body {
+            Body::Forward(_) | Body::ForwardReply { .. } | Body::CancelForward { .. } => &mut self.sent,
+            Body::LeaderQuery | Body::LeaderReply(_) => &mut self.queries,
+            _ => return None,
+        };
+        let envelope = packet.envelope().clone();
+        let header = Header::from_packet(packet);
+        list.push(Sent { at: self.now, from, to, envelope, header, packet: packet.clone() });
+        list.last().cloned()
+    }
+
+    fn send_gossip(&mut self, host: usize, wan: bool, transmit: Transmit) {
         let from = super::peers::address(host, wan);
         let (to, bytes, packet) = match transmit {
             Transmit::Datagram { to, bytes } => (to, bytes.clone(), Received::Datagram { from, bytes }),
@@ -461,9 +562,9 @@ impl Cluster {
         };
         if !self.agents.contains_key(&host_at(to)) {
             let ack = self.receive_as_peer(to, wan, &bytes);
-            self.inputs.extend(ack.map(|ack| (host, ack)));
+            self.inputs.extend(ack.map(|ack| (host, ack.into())));
         } else if !wan || self.has_wan_link(host, to) {
-            self.inputs.push_back((host_at(to), received(wan, packet)));
+            self.enqueue(host_at(to), received(wan, packet));
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::harness::{CheckOutcome, address, peer};
 
 /// Returns a message between two hosts of `dc1`.
 pub(crate) fn envelope(from: usize, to: usize, body: Body) -> Envelope {
-    let (cluster, knows) = (wire::cluster_tag("dc1"), Protocol::V10);
+    let cluster = wire::cluster_tag("dc1");
+    let knows = Protocol::NEWEST;
     Envelope { from: peer(from), to: peer(to), address: address(from), cluster, body, knows, reads: knows }
 }
 

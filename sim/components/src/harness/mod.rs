@@ -7,6 +7,7 @@ pub(crate) mod table;
 
 pub(crate) mod cluster;
 pub(crate) mod interceptor;
+pub(crate) mod packets;
 pub(crate) mod peers;
 pub(crate) mod pool;
 pub(crate) mod requests;

@@ -153,7 +153,7 @@ impl Cluster {
         let Config { id, address, protocol, .. } = server(from);
         let cluster = wire::cluster_tag(datacenter);
         let envelope = Envelope { from: id, to: peer(US), address, cluster, body, knows: protocol, reads: protocol };
-        self.feed(US, Input::Message(envelope));
+        self.tell(US, envelope);
     }
 
     /// Takes the recorded RPC messages, and returns the forwarded calls with their receivers.

@@ -20,6 +20,8 @@ const DEAD_AFTER: Duration = secs(4);
 const STABLE_AFTER: Duration = secs(2);
 /// The interval between two health checks, which is a quarter of the stabilization time.
 const PAUSE: Duration = millis(500);
+/// The time by which a new server's probation has ended. It takes more than two heartbeats.
+const PROBATION: Duration = millis(500);
 /// The number of the server that joins later.
 const NEWCOMER: usize = 20;
 
@@ -54,8 +56,10 @@ impl Outage {
             let actual =
                 (server.node.clone(), server.leader, server.voter, server.healthy, server.dead, server.problem);
             let (name, is_voter) = (Some(format!("n{number}")), raft.members().is_voter(peer(number)));
-            let expected =
-                (name, number == self.leader, is_voter, !is_silent, is_dead, is_silent.then_some(Problem::Silent));
+            // An empty server lags until the leader has seen the end of its probation.
+            let is_on_probation = number == NEWCOMER && elapsed < PROBATION;
+            let problem = if is_silent { Some(Problem::Silent) } else { is_on_probation.then_some(Problem::Lagging) };
+            let expected = (name, number == self.leader, is_voter, problem.is_none(), is_dead, problem);
             // A silent server is also behind, but only the first problem is reported.
             same!(RULE, actual, expected, "the health of n{number} after {elapsed:?}");
             let changed = if is_silent { contact - self.silent_after } else { elapsed };
@@ -69,7 +73,7 @@ impl Outage {
             let is_current = number == self.victim || (server.last_index, server.last_term) == (last.index, last.term);
             require!(is_timed && is_current, RULE, "after {elapsed:?}, the leader reports {server:?}");
             healthy_voters += usize::from(is_voter && !is_silent);
-            are_healthy &= !is_silent;
+            are_healthy &= problem.is_none();
         }
         let tolerance = healthy_voters - raft.members().voter_count() / 2 - 1;
         let actual = (health.servers.len(), health.healthy, health.failure_tolerance);

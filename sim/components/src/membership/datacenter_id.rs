@@ -1,6 +1,7 @@
 //! Checks how servers agree on the ID of their datacenter.
 
 use lictor_core::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::state_file;
 use uuid::Uuid;
@@ -35,11 +36,25 @@ fn advertised(cluster: &Cluster) -> Result<Option<Id>, String> {
     Ok(tag(DATACENTER_ID_TAG).map(|id| (id, true)).or_else(|| Some((tag(PROPOSED_DATACENTER_ID_TAG)?, false))))
 }
 
+/// Checks that the founder of a cluster has a final ID from the start. It keeps a stored ID only if that ID was final.
+pub(super) fn founder(rng: &mut Rng) -> CheckOutcome {
+    let config = Config { bootstrap: Some(peers::voters(&[US])), ..peers::wan_server(US, "dc1") };
+    let id = rng.uuid();
+    for stored in [None, Some((id, false)), Some((id, true))] {
+        let cluster = start(&config, stored, rng);
+        let actual = advertised(&cluster)?.map(|(shown, is_agreed)| (shown == id, is_agreed));
+        let keeps_id = stored.is_some_and(|(_, is_agreed)| is_agreed);
+        same!(RULE, actual, Some((keeps_id, true)), "whether a founder keeps {stored:?}, and has a final ID");
+    }
+    Ok(())
+}
+
 /// Checks which datacenter ID a leader adopts when two other servers advertise random IDs.
 pub(super) fn leader(rng: &mut Rng) -> CheckOutcome {
     let mut members = peers::voters(&[US, 10, 11]);
     members.servers.iter_mut().for_each(|(id, server)| server.voter = *id == peer(US));
-    let config = Config { bootstrap: Some(members), ..peers::wan_server(US, "dc1") };
+    // Since protocol 11, the only voter would be a founder, and would not need an agreement.
+    let config = Config { bootstrap: Some(members), protocol: Protocol::V10, ..peers::wan_server(US, "dc1") };
     let mut own = draw(rng);
     let (mut cluster, mut shown) = (start(&config, own, rng), [None, None]);
     for incarnation in 1..=6 {

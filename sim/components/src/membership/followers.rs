@@ -8,7 +8,7 @@ use lictor_core::api::operator::{Autopilot, Problem};
 use lictor_core::api::{Call, Error, Response, agent};
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::error::CommitFailure;
-use lictor_core::io::{Input, Notice, ServerEvent};
+use lictor_core::io::{Notice, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Message, MessageKind};
 use lictor_core::rng::Rng;
@@ -87,13 +87,13 @@ impl Group {
                 }
                 _ => continue,
             };
-            let knows = if number == FIRST { self.protocol } else { Protocol::V10 };
+            let knows = if number == FIRST { self.protocol } else { Protocol::NEWEST };
             let (from, address, cluster) = (peer(number), SocketAddr::new(ip(number), 8300), wire::cluster_tag("dc1"));
             for body in
                 (mode == Mode::Full).then_some(Body::NoSpace).into_iter().chain([Body::Raft(Message { term, kind })])
             {
                 let envelope = Envelope { from, to: peer(US), address, cluster, body, knows, reads: knows };
-                self.cluster.feed(US, Input::Message(envelope));
+                self.cluster.tell(US, envelope);
             }
         }
     }
@@ -127,7 +127,7 @@ impl Group {
 pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
     let autopilot = Some(Autopilot { max_trailing_logs: 3, ..Autopilot::default() });
     let mut modes = vec![Mode::Healthy; *rng.pick(&[2, 2, 4])];
-    let mut group = Group::elect(Config { autopilot, ..config() }, &modes, Protocol::V10, rng)?;
+    let mut group = Group::elect(Config { autopilot, ..config() }, &modes, Protocol::NEWEST, rng)?;
     (FIRST..FIRST + modes.len()).for_each(|number| group.announce(number));
     group.run_to(millis(rng.between(500, 1_500)));
     modes.fill_with(|| *rng.pick(&[Mode::Healthy, Mode::Slow, Mode::Stuck, Mode::Stuck, Mode::Full, Mode::Full]));
@@ -202,7 +202,7 @@ pub(super) fn problems(rng: &mut Rng) -> CheckOutcome {
 /// Checks that a new leader steps down only if full disks block its first entry and the followers can elect a successor.
 pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
     let other = *rng.pick(&[Mode::Full, Mode::Full, Mode::Silent, Mode::Stuck, Mode::Healthy]);
-    let mut group = Group::elect(config(), &[Mode::Full, other], Protocol::V10, rng)?;
+    let mut group = Group::elect(config(), &[Mode::Full, other], Protocol::NEWEST, rng)?;
     let term = group.cluster.us().raft().status().term;
     for (time, expected) in [(999, true), (1_200, other != Mode::Full), (5_000, other != Mode::Full)] {
         group.run_to(millis(time));
@@ -217,7 +217,10 @@ pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn versions(rng: &mut Rng) -> CheckOutcome {
     let (mut config, base) = (config(), Protocol::default());
     (config.acl.datacenter, config.acl.by_default) = (Some("dc1".to_owned()), DefaultPolicy::Deny);
-    let (needed, other) = (*rng.pick(&[base, Protocol::V9, Protocol::V10]), *rng.pick(&[Mode::Healthy, Mode::Silent]));
+    let (needed, other) = (
+        *rng.pick(&[base, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::NEWEST]),
+        *rng.pick(&[Mode::Healthy, Mode::Silent]),
+    );
     let mut group = Group::elect(config, &[Mode::Healthy, other], needed, rng)?;
     group.announce(FIRST);
     group.run_to(millis(500));
@@ -250,7 +253,7 @@ pub(super) fn dead_voter(rng: &mut Rng) -> CheckOutcome {
     let (slow, has_failed) = (rng.below(voters - 1).saturating_sub(rng.below(2)), rng.one_in(2));
     modes[..=slow as usize].fill(Mode::Slow);
     modes[0] = Mode::Silent;
-    let mut group = Group::elect(config, &modes, Protocol::V10, rng)?;
+    let mut group = Group::elect(config, &modes, Protocol::NEWEST, rng)?;
     group.announce(FIRST);
     if has_failed {
         group.cluster.gossip(FIRST, false, &[peers::dead("n10", 1)]);
@@ -272,7 +275,7 @@ pub(super) fn outdated_pool(rng: &mut Rng) -> CheckOutcome {
     let mut config = config();
     (config.raft.election_timeout, config.raft.heartbeat_interval) = (secs(40), secs(4));
     let (mode, is_listed) = (*rng.pick(&[Mode::Healthy, Mode::Silent]), rng.one_in(2));
-    let mut group = Group::elect(config, &[Mode::Healthy; 2], Protocol::V10, rng)?;
+    let mut group = Group::elect(config, &[Mode::Healthy; 2], Protocol::NEWEST, rng)?;
     group.announce(FIRST + 1);
     if is_listed {
         let mut moved = peers::server(FIRST).identity();

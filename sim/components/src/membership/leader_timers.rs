@@ -1,7 +1,6 @@
 //! Checks exactly when the background tasks of a single server write to the log, and when they retry after a full disk.
 
 use bytes::Bytes;
-use lictor_core::agent::Agent;
 use lictor_core::api::acl::{self, ANONYMOUS, ANONYMOUS_ACCESSOR, TokenSpec};
 use lictor_core::api::coordinate::{self, NodeCoordinate};
 use lictor_core::api::kv::{self, ExpiringPut, PutMode};
@@ -14,7 +13,6 @@ use lictor_core::coordinate::Coordinate;
 use lictor_core::io::{Input, Notice};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Payload;
-use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
 use lictor_core::store::Command;
 use lictor_core::store::image::Encoder;
@@ -116,7 +114,7 @@ pub(super) fn coordinates(rng: &mut Rng) -> CheckOutcome {
         writes_after(&mut cluster, "coordinates", std::mem::replace(&mut delay, secs(5)), 1)?;
         let written =
             cluster.us().raft().log().from(cluster.us().store().index()).find_map(|entry| match &entry.payload {
-                Payload::Command(bytes) => Command::decode(bytes, Protocol::V10).ok(),
+                Payload::Command(bytes) => Command::decode(bytes, Protocol::NEWEST).ok(),
                 _ => None,
             });
         require!(
@@ -226,8 +224,15 @@ pub(super) fn expiring_keys(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn retention(rng: &mut Rng) -> CheckOutcome {
     let mut config = config_with_acls();
     config.limits.token_ttl_min = secs(1);
+    let is_history = rng.one_in(2);
+    if is_history {
+        // Only protocol 10 prunes versions by the wall clock. `history_ageing` covers the later protocols.
+        config.protocol = Protocol::V10;
+    }
+
     let mut cluster = start(&config, rng);
-    let (is_history, age, gap) = (rng.one_in(2), secs(rng.between(3, 6)), millis(rng.between(1, 1_200)));
+    let age = secs(rng.between(3, 6));
+    let gap = millis(rng.between(1, 1_200));
     let (what, pause) = if is_history { ("old versions", millis(500)) } else { ("expired tokens", secs(1)) };
     if is_history {
         let mut settings = history::Settings::default();
@@ -246,14 +251,40 @@ pub(super) fn retention(rng: &mut Rng) -> CheckOutcome {
     writes_within(&mut cluster, what, secs(2), 0)
 }
 
+/// Checks that the leader writes a reading of the expiry clock at a fixed interval, but only until the last change has
+/// reached its age limit.
+pub(super) fn history_ageing(rng: &mut Rng) -> CheckOutcome {
+    const WHAT: &str = "readings of the expiry clock";
+    let mut cluster = start(&config(), rng);
+    let mut settings = history::Settings::default();
+    let age = secs(*rng.pick(&[3, 6, 64]));
+    settings.max_age = age;
+    must(&mut cluster, history::Request::Enable { prefix: "1".into(), settings }.into())?;
+    must(&mut cluster, put(1, PutMode::Set))?;
+
+    // A change begins to age at the first reading.
+    let interval = (age / 64).max(millis(500));
+    for _ in 0..=age.as_millis() / interval.as_millis() {
+        writes_after(&mut cluster, WHAT, interval, 1)?;
+    }
+    // The expiry clock allows for a drift of a tenth.
+    cluster.run(age / 9 + interval);
+    writes_within(&mut cluster, WHAT, secs(5), 0)
+}
+
 /// Starts a new cluster on a full disk. Checks when the leader retries its initial writes, and what it writes.
 pub(super) fn initial_writes(rng: &mut Rng) -> CheckOutcome {
     let mut config = Config { autopilot: Some(Autopilot::default()), ..config_with_acls() };
-    (config.acl.refuses_openly, config.protocol) = (rng.one_in(2), *rng.pick(&[Protocol::default(), Protocol::V10]));
-    let mut cluster = Cluster::single(&config, rng);
-    cluster.agents.insert(US, Agent::new(config.clone(), rng.u64(), Recovered::default(), cluster.now));
+    config.acl.refuses_openly = rng.one_in(2);
+    // The base protocol needs no upgrade, and its tokens have no details.
+    let upgrades = rng.one_in(2);
+    config.protocol = if upgrades { Protocol::NEWEST } else { Protocol::default() };
+
+    let mut cluster = Cluster::new(rng, START, []);
+    cluster.create(config.clone(), rng);
     set_space(&mut cluster, false);
-    let (seconds, rest, upgrades) = (rng.between(1, 4), millis(rng.between(1, 999)), config.protocol == Protocol::V10);
+    let seconds = rng.between(1, 4);
+    let rest = millis(rng.between(1, 999));
     cluster.run(secs(seconds) - rest);
     set_space(&mut cluster, true);
     writes_after(&mut cluster, "the settings, the tokens and the upgrade", rest, 3 + u64::from(upgrades))?;

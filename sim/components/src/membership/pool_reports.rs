@@ -118,7 +118,7 @@ pub(super) fn upgrade_blockers(rng: &mut Rng) -> CheckOutcome {
     for number in 10..16 {
         // Server 10 is the leader. The other servers are alive (0), have failed (1) or have left (2).
         let (is_old, state) = if number == 10 { (true, 0) } else { (rng.one_in(2), rng.below(3) as usize) };
-        let config = Config { protocol: if is_old { Protocol::V9 } else { Protocol::V10 }, ..peers::server(number) };
+        let config = Config { protocol: if is_old { Protocol::V9 } else { Protocol::NEWEST }, ..peers::server(number) };
         let claims = [peers::alive(config.identity(), 1), peers::dead(&config.name, 1), peers::left(&config.name, 1)];
         cluster.gossip(9, false, &claims[..=state]);
         if state == 1 || state == 0 && is_old {

@@ -120,7 +120,9 @@ pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
         // The jitter makes a wait time of 30 s up to 1.9 s longer.
         reads.map(|(at, read)| (at, read.index, read.wait.unwrap_or_default().as_secs().min(30))).collect()
     };
-    let (request, first, start) = (instances(None, stale()), register(&mut cluster, "a")?, cluster.now);
+    // A read that sorts by distance bypasses the copies, so the cache's own calls reach the server.
+    let request = instances(Some("n1".to_owned()), stale());
+    let (first, start) = (register(&mut cluster, "a")?, cluster.now);
     let strict = freshness(Some(TICK), Duration::ZERO);
     same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(None), "the first read");
     cluster.run(millis(rng.between(50, 99)));

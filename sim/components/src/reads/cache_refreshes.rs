@@ -42,9 +42,11 @@ fn refresh(mock: &mut MockServer, index: u64, seconds: u64, clients: usize) -> R
 
 /// Follows one cache entry through errors, shared fetches and blocking queries.
 pub(crate) fn refreshes(rng: &mut Rng) -> CheckOutcome {
-    let (filter, options) = (catalog::Filter::default(), ReadOptions::default());
+    // A read that sorts by distance bypasses the copies, so the cache's own calls reach the server.
+    let filter = catalog::Filter { near: Some("n1".to_owned()), ..catalog::Filter::default() };
+    let options = ReadOptions::default();
     let request: Request = match rng.below(3) {
-        0 => instances(None, options),
+        0 => instances(filter.near, options),
         1 => catalog::Request::Services { node_meta: Default::default(), read: options }.into(),
         _ => {
             health::Request::Service { name: "web".to_owned(), tag: None, passing: false, filter, read: options }.into()

@@ -3,6 +3,7 @@
 mod blocking;
 mod cache;
 mod cache_refreshes;
+mod copies;
 mod pages;
 mod response_sizes;
 mod view_reads;
@@ -12,6 +13,7 @@ tests! {
     blocking: wait_times, wake_ups, streams;
     cache: polled, watched, idle, full;
     cache_refreshes: refreshes, capacity;
+    copies: shared_read, freshness, idle, tokens;
     pages: check_page_bytes * 2, check_ttl_text * 4;
     response_sizes: thresholds;
     view_reads: answers, prepared_queries, staleness, filtered_waits;

@@ -6,9 +6,6 @@ use lictor_core::api::acl::{self, NewToken};
 use lictor_core::api::agent::{CheckDefinition, LaterKinds, Request, ServiceDefinition};
 use lictor_core::api::{Call, Error, Reply, Response};
 use lictor_core::config::{ApiScripts, Config, DefaultPolicy};
-use lictor_core::file::FileOp;
-use lictor_core::id::CallId;
-use lictor_core::io::{Input, JobOutcome, Output};
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 
@@ -117,24 +114,13 @@ fn check_script_after_restart(rng: &mut Rng, mut cluster: Cluster) -> CheckOutco
             Request::RegisterCheck(Box::new(CheckDefinition { service_id: "web2".to_owned(), ..script })),
         ],
     };
-    // The cluster does not keep files, so this test collects the agent's writes itself.
-    let (agent, mut files) = (&mut cluster.agents[0], BTreeMap::new());
-    let calls = requests.into_iter().zip(1_000..);
-    let mut inputs =
-        Vec::from_iter(calls.map(|(request, id)| Input::Call { id: CallId(id), call: with_token(token, request) }));
-    while !inputs.is_empty() {
-        agent.handle_input(cluster.now, inputs.remove(0));
-        while let Some(output) = agent.poll_output() {
-            let Output::Job(job) = output else { continue };
-            inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done });
-            for pair in job.ops.windows(2) {
-                if let [FileOp::Write { bytes, .. }, FileOp::Rename { to, .. }] = pair {
-                    files.insert(to.clone(), bytes.clone());
-                }
-            }
-        }
+    cluster.files_host = Some(0);
+    for request in requests {
+        same!(RULE, cluster.call(0, with_token(token, request))?, DONE, "the registration of a script by {token}");
     }
-    let mut config = Config::clone(agent.view().config());
+
+    let files: BTreeMap<_, _> = cluster.files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect();
+    let mut config = Config::clone(cluster.agents[0].view().config());
     for (policy, is_kept) in [(ApiScripts::Allowed, true), (ApiScripts::NeedAgentWrite, token != WEB)] {
         config.local.api_scripts = policy;
         let restored = Registrations::new(&config, &files, Rng::seeded(0), cluster.now);

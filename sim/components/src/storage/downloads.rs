@@ -1,24 +1,20 @@
 //! Tests chunked snapshot downloads from a single server. The test retries chunks, skips chunks, pauses, and exceeds
 //! the limit on concurrent downloads.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lictor_core::agent::Agent;
 use lictor_core::api::snapshot::{Piece, Request};
-use lictor_core::api::{Call, Error, ReadOptions, Reply, Response};
-use lictor_core::config::Config;
+use lictor_core::api::{Error, ReadOptions, Response};
 use lictor_core::error::Busy;
-use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Input, JobOutcome, Output};
-use lictor_core::raft::{Configuration, Position};
-use lictor_core::recovery::Recovered;
+use lictor_core::raft::Position;
 use lictor_core::rng::Rng;
 use lictor_core::snapshot::Decoder;
 use lictor_core::time::{Duration, Instant};
 use uuid::Uuid;
 
-use crate::harness::{CheckOutcome, RngExt as _, address};
+use crate::harness::cluster::{Cluster, Shape, TICK};
+use crate::harness::{CheckOutcome, RngExt as _};
 
 /// The maximum number of concurrent downloads.
 const MOST: usize = 8;
@@ -32,26 +28,6 @@ struct Download {
     chunks: Vec<Bytes>,
     is_finished: bool,
     asked: Instant,
-}
-
-/// Passes `input` to the agent, and immediately completes all resulting disk operations. Returns the agent's last
-/// reply, if any. Adds the number of stores that the agent discards to `discarded`.
-fn feed(agent: &mut Agent, now: Instant, input: Input, discarded: &mut usize) -> Option<Reply> {
-    let (mut inputs, mut answer) = (VecDeque::from([input]), None);
-    while let Some(input) = inputs.pop_front() {
-        agent.handle_input(now, input);
-        while let Some(output) = agent.poll_output() {
-            match output {
-                Output::Persist(write) => inputs.push_back(Input::Persisted(write.seq)),
-                Output::Job(job) => inputs.push_back(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
-                Output::Reserve { file, size } => inputs.push_back(Input::Reserved { file, size, granted: true }),
-                Output::Reply { reply, .. } => answer = Some(reply),
-                Output::Discard(_) => *discarded += 1,
-                _ => {}
-            }
-        }
-    }
-    answer
 }
 
 /// Updates the model for a chunk request. Returns the download that the chunk must come from, or the error that the
@@ -94,24 +70,19 @@ fn record(download: &mut Download, number: usize, piece: &Piece) -> CheckOutcome
 
 /// Sends random requests for chunks to a new server.
 pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
-    let mut config = Config::new(PeerId::numbered(1), "server", address(0));
-    (config.server, config.bootstrap) = (true, Some(Configuration::new([(config.id, config.address)])));
-    let (mut now, mut open) = (Instant::ZERO, BTreeMap::<Uuid, Download>::new());
-    let mut agent = Agent::new(config, rng.u64(), Recovered::default(), now);
-    let (mut started, mut discarded) = (0, 0);
-    feed(&mut agent, now, Input::Timeout, &mut discarded);
-    for call in 1..=120 {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
+    let mut open = BTreeMap::<Uuid, Download>::new();
+    let mut started = 0;
+    for _ in 0..120 {
         if rng.one_in(15) {
-            now = now + IDLE / 3;
-            open.retain(|_, download| now < download.asked + IDLE);
-            feed(&mut agent, now, Input::Timeout, &mut discarded);
+            cluster.skip(IDLE / 3);
+            open.retain(|_, download| cluster.now < download.asked + IDLE);
         }
         let id = Uuid::from_u128(rng.between(1, 12).into());
         let served = open.get(&id).map_or(0, |download| download.chunks.len());
         let number = (served + *rng.pick(&[0, 1, 1, 2, 2, 2, 3])).saturating_sub(2);
-        let request = Request::Read { id, number: number as u32, read: ReadOptions::default() }.into();
-        let input = Input::Call { id: CallId(call), call: Call { datacenter: None, token: None, request } };
-        match (feed(&mut agent, now, input, &mut discarded), admit(&mut open, id, number, now)) {
+        let request = Request::Read { id, number: number as u32, read: ReadOptions::default() };
+        match (cluster.try_call(0, request), admit(&mut open, id, number, cluster.now)) {
             (Some(Ok(Response::SnapshotPiece(read))), Ok(download)) => {
                 started += usize::from(download.chunks.is_empty());
                 record(download, number, &read.value)?;
@@ -135,17 +106,18 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
             }
         }
         let ended = started - open.len();
+        let discarded = cluster.discards.len();
         require!(discarded == ended, "downloads/released", "{ended} downloads released {discarded} stores");
     }
+
     // The server must wake up by itself to drop the next idle download. The offset avoids its periodic timers.
-    now = now + IDLE + Duration::from_nanos(rng.between(1, 999_999));
-    feed(&mut agent, now, Input::Timeout, &mut discarded);
-    now = now + Duration::from_nanos(1);
-    let call = Call::new(Request::Read { id: Uuid::nil(), number: 0, read: ReadOptions::default() });
-    feed(&mut agent, now, Input::Call { id: CallId(121), call }, &mut discarded);
-    feed(&mut agent, now + (IDLE - Duration::from_nanos(1)), Input::Timeout, &mut discarded);
-    let (found, due) = (agent.poll_timeout(), now + IDLE);
-    let is_timely = found.is_some_and(|found| found <= due);
-    require!(is_timely, "downloads/timeout", "the next timeout is {found:?}, but a download ends at {due}");
+    cluster.skip(IDLE + Duration::from_nanos(rng.between(1, 999_999)));
+    cluster.run(TICK);
+    cluster.must(0, Request::Read { id: Uuid::nil(), number: 0, read: ReadOptions::default() })?;
+    cluster.discards.clear();
+    cluster.skip(IDLE - TICK);
+    same!("downloads/timeout", cluster.discards.len(), 0, "the stores released before a download's timeout");
+    cluster.run(TICK);
+    same!("downloads/timeout", cluster.discards.len(), 1, "the stores released at a download's timeout");
     Ok(())
 }

@@ -8,22 +8,27 @@ use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::config::Config;
 use lictor_core::id::{Index, JobId, Round, Term, WriteSeq};
-use lictor_core::io::{FileOp, Input, JobOutcome, Notice, Output, SnapshotEvent, Write};
+use lictor_core::io::{FileOp, Incoming, Input, JobOutcome, Notice, Outgoing, Output, SnapshotEvent, Write};
+use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Message, MessageKind, Payload, Piece, Position, SnapshotMeta};
 use lictor_core::recovery::Recovered;
 use lictor_core::rng::Rng;
-use lictor_core::rpc::{Body, Envelope};
+use lictor_core::rpc::Body;
 use lictor_core::snapshot::{self, Decoder, Encoder};
-use lictor_core::store::Store;
+use lictor_core::store::{Command, Store};
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wal;
+use uuid::Uuid;
 
 use super::directory::{Directory, OWNER};
 use super::history::members;
+use crate::harness::cluster::run_batch;
 use crate::harness::interceptor::envelope;
+use crate::harness::packets::Header;
 use crate::harness::{CheckOutcome, RngExt as _};
 
 const TERM: Term = Term(2);
+const UPGRADE: Command = Command::Upgrade { to: Protocol::NEWEST };
 /// How long a follower pauses its work on snapshots after a failure.
 const PAUSE: Duration = Duration::from_secs(5);
 
@@ -67,7 +72,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
         ..config.wal
     };
     let now = Instant::from_millis(1_000);
-    let agent = Agent::new(config, rng.u64(), Recovered::default(), now);
+    let agent = Agent::start(config, rng.u64(), Recovered::default(), now);
     let mut test =
         Test { agent, now, disk: Disk::default(), reports_full: false, paused_until: now, transfers: Vec::new() };
     test.append(rng)?;
@@ -94,7 +99,8 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
 
 impl Test {
     fn send(&mut self, kind: MessageKind) -> CheckOutcome {
-        self.feed(Input::Message(envelope(1, 0, Body::Raft(Message { term: TERM, kind }))))
+        let envelope = envelope(1, 0, Body::Raft(Message { term: TERM, kind }));
+        self.feed(Header::founded(Uuid::max(), 1).wrap(&envelope))
     }
 
     fn wait(&mut self, time: Duration) -> CheckOutcome {
@@ -113,7 +119,13 @@ impl Test {
     fn append(&mut self, rng: &mut Rng) -> CheckOutcome {
         let prev = self.agent.raft().log().last();
         let is_noop = prev.index.0 > 0 && rng.one_in(2);
-        let payload = if is_noop { Payload::Noop } else { Payload::Configuration(members(2)) };
+        let payload = if is_noop {
+            Payload::Noop
+        } else if prev.index.0 > 0 && self.agent.store().protocol() < Protocol::NEWEST {
+            Payload::Command(UPGRADE.encode().0)
+        } else {
+            Payload::Configuration(members(2))
+        };
         let entries = vec![Entry { index: prev.index.next(), term: TERM, payload }];
         let commit = Index(rng.between(self.agent.store().index().0, prev.index.0));
         self.send(MessageKind::Append { prev, entries, commit })?;
@@ -134,7 +146,7 @@ impl Test {
         let flaw = may_be_damaged.then(|| rng.below(12));
         let position = Position { index: Index(snapshot.index.0 + u64::from(flaw == Some(0))), term: TERM };
         let mut store = Store::default();
-        store.note_applied(position.index);
+        store.apply(position.index, UPGRADE);
         let meta = SnapshotMeta { position, configuration: members(2), configuration_index: Index(1) };
         let mut bytes: Vec<u8> = Encoder::new(&meta, store, 4096).flatten().collect();
         bytes[0] ^= u8::from(flaw == Some(1));
@@ -182,12 +194,24 @@ impl Test {
         self.disk.directory.files.iter().filter_map(|(name, bytes)| Some((snapshot::position_of(name)?, bytes)))
     }
 
-    fn feed(&mut self, input: Input) -> CheckOutcome {
+    fn feed(&mut self, input: impl Into<Incoming>) -> CheckOutcome {
+        let input: Incoming = input.into();
         let was_full = self.reports_full;
         // A reply that has waited for a write describes an earlier state.
-        let must_tell = was_full && self.disk.writes.is_empty() && matches!(input, Input::Message(_));
-        self.agent.handle_input(self.now, input);
-        while let Some(output) = self.agent.poll_output() {
+        let must_tell = was_full && self.disk.writes.is_empty() && matches!(input, Incoming::Packet(_));
+        for outgoing in run_batch(&mut self.agent, self.now, [input]) {
+            let output = match outgoing {
+                Outgoing::Output(output) => output,
+                Outgoing::Packet(_, packet) => {
+                    let claims_health = matches!(
+                        packet.envelope().body,
+                        Body::Raft(Message { kind: MessageKind::HeartbeatReply { hampered: false, .. }, .. })
+                    );
+                    require!(!(must_tell && claims_health), "follower/full-disk", "the leader is not told");
+                    continue;
+                }
+                _ => continue,
+            };
             match output {
                 Output::Persist(write) => self.disk.writes.push_back(write),
                 Output::Reserve { file, size } => self.disk.reservation = Some((file, size)),
@@ -209,10 +233,6 @@ impl Test {
                     exercised!("storage/follower: snapshots refused");
                 }
                 Output::Notice(Notice::Snapshot(SnapshotEvent::NoRoom)) => self.paused_until = self.now + PAUSE,
-                Output::Message { envelope: Envelope { body: Body::Raft(message), .. }, .. } => {
-                    let claims_health = matches!(message.kind, MessageKind::HeartbeatReply { hampered: false, .. });
-                    require!(!(must_tell && claims_health), "follower/full-disk", "the leader is not told");
-                }
                 _ => {}
             }
         }
@@ -239,7 +259,7 @@ impl Test {
             self.disk.directory.files.keys()
         );
         let recovered = self.disk.directory.clone().recover()?;
-        let restarted = Agent::new(Config::clone(self.agent.view().config()), 0, recovered, self.now);
+        let restarted = Agent::start(Config::clone(self.agent.view().config()), 0, recovered, self.now);
         let ends = |agent: &Agent| (agent.raft().log().last(), agent.raft().log().commit());
         same!("follower/durable", ends(&restarted), ends(&self.agent), "the log after a restart");
         Ok(())

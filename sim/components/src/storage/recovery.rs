@@ -210,7 +210,7 @@ fn fail_a_read(rng: &mut Rng, mut case: Case) -> CheckOutcome {
 /// must refuse to start.
 fn raise_protocol(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
-    let (needed, last) = (Protocol(rng.between(7, 10) as u16), case.last());
+    let (needed, last) = (Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16), case.last());
     if needed > Protocol::V7 && rng.one_in(2) {
         let first = case.frames.iter().rfind(|frame| frame.offset == HEADER).map_or(1, |frame| frame.seq);
         case.write(last.segment, 0, format::header(needed.0.into(), last.segment, first));
@@ -219,8 +219,8 @@ fn raise_protocol(rng: &mut Rng, mut case: Case) -> CheckOutcome {
         case.append(false, last.stable, format::body((None, None, None), &[entry]));
     }
     let (recovered, mut config) = (case.recover()?, crate::harness::config(0));
-    (config.protocol, config.server) = (Protocol(rng.between(7, 10) as u16), !rng.one_in(4));
-    let (found, verdict) = (recovered.protocol(), recovered.check(&config));
+    (config.protocol, config.server) = (Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16), !rng.one_in(4));
+    let (found, verdict) = (recovered.protocol(), recovered.check_config(&config));
     require!(
         found == needed && verdict.is_err() == (config.server && config.protocol < needed),
         "recovery/protocol",

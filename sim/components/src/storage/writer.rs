@@ -63,7 +63,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
             42..49 => test.now = test.now + Duration::from_millis(250),
             49..53 => test.has_space = rng.one_in(2),
             53..58 => test.discard(),
-            58 => test.protocol = test.protocol.max(Protocol(rng.between(7, 10) as u16)),
+            58 => test.protocol = test.protocol.max(Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16)),
             _ => test.restart(rng)?,
         }
         test.poll()?;
