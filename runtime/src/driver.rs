@@ -219,6 +219,7 @@ impl Driver {
                 // The inspector may have stopped.
                 let _ = inspector.send(self.agent.conditions().to_vec());
             }
+            Event::Quota(settings) => self.agent.handle(now, Incoming::Quota(settings)),
             Event::Drain => self.agent.handle(now, Incoming::Drain),
             Event::Wake => {}
             Event::Input(input) => {

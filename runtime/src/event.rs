@@ -39,6 +39,8 @@ pub(crate) enum Event {
     /// A signal that makes the agent's thread recompute how long to sleep. Other threads can also run the agent, and
     /// they send this signal if doing so has moved the agent's next timeout earlier.
     Wake,
+    /// The server's memory limit and configured quota.
+    Quota(lictor_core::api::storage::Settings),
     /// The announcement of a restart.
     Drain,
     /// A request for a graceful shutdown.

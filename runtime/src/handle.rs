@@ -191,6 +191,12 @@ impl Handle {
         conditions.await.ok()
     }
 
+    /// Sets the server's memory limit and its configured quota for stored data.
+    pub fn set_quota(&self, settings: lictor_core::api::storage::Settings) {
+        // The agent may have stopped.
+        let _ = self.events.send(Event::Quota(settings));
+    }
+
     /// Returns the agent's clock.
     #[must_use]
     pub fn clock(&self) -> Clock {

@@ -164,6 +164,7 @@ impl Instance {
             process.log.set_level(plan.log_level);
         }
         self.apply_to_listeners(&plan);
+        self.running.handle().set_quota(plan.quota());
         // The trusted CAs or the agent token may have changed.
         self.running.certificates.renew();
         let lacks_tls = self.running.certificates.needs_restart_for(&wanted);

@@ -33,6 +33,7 @@ mod inputs;
 mod inspector;
 mod instance;
 mod log;
+mod memory_limit;
 mod metrics;
 mod notify;
 mod pid_file;

@@ -83,7 +83,10 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Dial { .. } | Self::Broken { .. } => true,
-            Self::Status { status, .. } => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
+            Self::Status { status, .. } => {
+                status.is_server_error() && *status != StatusCode::INSUFFICIENT_STORAGE
+                    || *status == StatusCode::TOO_MANY_REQUESTS
+            }
             Self::Tls { .. } | Self::Unsupported(_) | Self::Output(_) => false,
         }
     }

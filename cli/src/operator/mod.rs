@@ -3,6 +3,7 @@
 mod autopilot;
 mod raft;
 mod recover;
+mod storage;
 mod top;
 
 use std::process::ExitCode;
@@ -30,6 +31,7 @@ pub(crate) struct Args {
 enum Commands {
     Raft(Box<raft::Args>),
     Autopilot(Box<autopilot::Args>),
+    Storage(Box<storage::Args>),
     Top(Box<top::Args>),
 }
 
@@ -37,6 +39,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     match args.command {
         Some(Commands::Raft(args)) => raft::run(*args),
         Some(Commands::Autopilot(args)) => autopilot::run(*args),
+        Some(Commands::Storage(args)) => error::status(storage::run(*args)),
         Some(Commands::Top(args)) => error::status(top::run(*args)),
         None => error::status(Err(help::after("A subcommand must be specified", &["operator"]))),
     }

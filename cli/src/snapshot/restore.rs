@@ -21,6 +21,9 @@ use crate::error::{self, CommandError};
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
+    /// Restore the snapshot even if it exceeds the storage quota. The servers may run out of memory.
+    #[arg(long)]
+    force: bool,
     /// Snapshot file, or - for standard input.
     file: Vec<OsString>,
 }
@@ -36,12 +39,12 @@ fn restore(args: Args) -> Result<(), CommandError> {
         if std::io::stdin().lock().fill_buf().is_ok_and(<[u8]>::is_empty) {
             return Err(failed(Error::Unsupported("standard input is empty".to_owned())));
         }
-        Client::new(args.client).and_then(|client| upload(&client, std::io::stdin(), None))
+        Client::new(args.client).and_then(|client| upload(&client, std::io::stdin(), None, args.force))
     } else {
         let file = open(&name)?;
         // Only regular files have a known length.
         let length = file.metadata().ok().filter(std::fs::Metadata::is_file).map(|data| data.len());
-        Client::new(args.client).and_then(|client| upload(&client, file, length))
+        Client::new(args.client).and_then(|client| upload(&client, file, length, args.force))
     };
     let left_out = answer.map_err(failed)?;
     say!("Restored snapshot");
@@ -52,6 +55,14 @@ fn restore(args: Args) -> Result<(), CommandError> {
 }
 
 /// Uploads the archive. Returns a description of any data that the agent did not import.
-fn upload(client: &Client, archive: impl Read + Send + 'static, length: Option<u64>) -> Result<Option<String>, Error> {
+fn upload(
+    client: &Client,
+    archive: impl Read + Send + 'static,
+    length: Option<u64>,
+    is_forced: bool,
+) -> Result<Option<String>, Error> {
+    if is_forced {
+        return client.call(|api| api.operator().force_restore_snapshot(client::body_from(archive), length));
+    }
     client.call(|api| api.operator().restore_snapshot(client::body_from(archive), length))
 }

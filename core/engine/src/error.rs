@@ -324,7 +324,7 @@ pub enum Error {
         /// The rule that would allow the request.
         rule: String,
     },
-    /// The leader cannot commit entries. Reads still work, unless the leader has been in this state since its election.
+    /// The leader cannot commit this write. Reads still work, unless the leader has committed nothing since its election.
     #[error("{cause}{}", if *is_in_log { "; the write may still be committed later" } else { "" })]
     CannotCommit {
         /// The cause.
@@ -381,6 +381,29 @@ pub enum CommitFailure {
         .0.join(", ")
     )]
     Stalled(Vec<String>),
+    /// The write would grow the stored data beyond its quota. Writes that do not grow the data still commit.
+    #[error(
+        "storage quota exceeded: the servers store {stored} bytes, and this write does not fit into the quota of {quota} \
+         bytes; delete or purge data (`lictor operator storage` shows the largest), give the servers more memory, or \
+         raise limits.storage_quota_bytes"
+    )]
+    #[non_exhaustive]
+    OverQuota {
+        /// The quota in bytes.
+        quota: u64,
+        /// The size of the stored data in bytes, including uncommitted writes.
+        stored: u64,
+    },
+    /// The snapshot to restore does not fit into the quota for stored data.
+    #[error(
+        "storage quota exceeded: the snapshot was not restored, because it does not fit into the quota of {quota} bytes; \
+         give the servers more memory, raise limits.storage_quota_bytes, or restore with -force"
+    )]
+    #[non_exhaustive]
+    RestoreOverQuota {
+        /// The quota in bytes.
+        quota: u64,
+    },
 }
 
 impl Error {
@@ -388,6 +411,16 @@ impl Error {
     #[must_use]
     pub const fn is_rate_limit(&self) -> bool {
         matches!(self, Self::Busy { what: Busy::ClientRate | Busy::ServerRate | Busy::LeaderRate, .. })
+    }
+
+    /// Returns whether the [quota](crate::api::storage::Quota) for stored data has refused the write. Such a write had no
+    /// effect, and a retry fails until the data shrinks.
+    #[must_use]
+    pub const fn is_over_quota(&self) -> bool {
+        matches!(
+            self,
+            Self::CannotCommit { cause: CommitFailure::OverQuota { .. } | CommitFailure::RestoreOverQuota { .. }, .. }
+        )
     }
 
     /// Returns whether the token exists but lacks a permission. This is true for

@@ -60,6 +60,9 @@ pub enum Incoming {
     /// return their current result at once, and a change stream fails with
     /// [`Error::ShuttingDown`](crate::api::Error::ShuttingDown). All other calls are served as before.
     Drain,
+    /// A server's memory limit and configured quota. A driver sends them before the first call, and after a reload.
+    /// Without this input, the server's memory limit counts as unknown.
+    Quota(crate::api::storage::Settings),
 }
 
 impl From<Input> for Incoming {

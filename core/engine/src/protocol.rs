@@ -27,6 +27,7 @@
 //!   Forwarded writes have IDs, under which log entries and snapshots record their results. Agents probe their servers
 //!   instead of resending calls, and large replies travel in chunks.
 //! - Version 12 adds a random ID to the first command of a term. Snapshots and the cursors of change streams record it.
+//!   It also enforces the default [quota](crate::api::storage::Quota), and adds the quota's errors.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see

@@ -34,6 +34,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} free disk space"
+      - alert: LictorStorageQuotaAlmostFull
+        expr: lictor_store_quota_used_ratio >= 0.8 < 0.95
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota. Run lictor operator storage."
+      - alert: LictorStorageQuotaFull
+        expr: lictor_store_quota_used_ratio >= 0.95
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota, at which new keys are refused"
       - alert: LictorCertificateExpiresSoon
         # Lower both thresholds if your certificates are short-lived.
         expr: lictor_tls_expiry_seconds < 30 * 86400 >= 7 * 86400

@@ -156,6 +156,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::TxnTooLong { .. }
         | Error::TxnTooLarge { .. }
         | Error::TxnValueTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        _ if error.is_over_quota() => StatusCode::INSUFFICIENT_STORAGE,
         Error::KeyTooLarge { .. } => StatusCode::URI_TOO_LONG,
         Error::Busy { what: Busy::UncommittedBytes | Busy::LeaderRate, .. }
         | Error::ShuttingDown
@@ -169,7 +170,8 @@ fn status_of(error: &Error) -> StatusCode {
 /// code.
 pub fn is_transient(error: &Error) -> bool {
     let status = status_of(error);
-    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+    let is_full = status == StatusCode::INSUFFICIENT_STORAGE;
+    status.is_server_error() && !is_full || status == StatusCode::TOO_MANY_REQUESTS
 }
 
 /// Returns the response to a failed call.

@@ -267,6 +267,9 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "operator/top", operator::top, "dc stale consistent id", "`operator:read`", "guide/monitoring.md#finding-the-source-of-load",
             "Returns the callers that cause the most load on the leader, or on the server with this `?id`. Token \
              accessors need `acl:read`."),
+        row("GET", "operator/storage", operator::storage, "dc stale consistent prefix limit", "`key:read` filters the keys", "guide/monitoring.md#finding-what-fills-the-store",
+            "Returns the sizes of the `?limit` (20) largest folders and keys below `?prefix`. With `operator:read`, also \
+             returns the sizes of all tables and the quota."),
         row("GET", "operator/visibility", operator::visibility, "dc stale consistent", "", "guide/monitoring.md",
             "Reports in `Filtered` whether the token's rules can hide nodes or services."),
         row("GET", "operator/autopilot/state", operator::state, "dc", "`operator:read`", "guide/operating.md",
@@ -285,8 +288,8 @@ pub(crate) static SUBJECTS: Table = &[
             "Removes a gossip encryption key from all nodes. The body is the same as for `POST /v1/operator/keyring`."),
         row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/recovery.md#backup-and-restore",
             "Returns a snapshot of the servers' state as an archive."),
-        row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation", "`acl:write`", "guide/recovery.md#backup-and-restore",
-            "Replaces the servers' state with the snapshot archive in the body."),
+        row("PUT", "snapshot", server_tasks::restore_snapshot, "dc generation force", "`acl:write`", "guide/recovery.md#backup-and-restore",
+            "Replaces the servers' state with the snapshot archive in the body. `?force` overrides the storage quota."),
     ]),
     ("Access control", &[
         row("PUT", "acl/bootstrap", records::bootstrap, "", "", "guide/acl.md#the-first-token",

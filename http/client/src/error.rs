@@ -56,7 +56,9 @@ impl Error {
             Self::Transport(error) => error.failure() == Failure::Interrupted,
             // A server responds with 500 if it loses leadership or fails to forward the request. In both cases, the
             // entry may already be in the log.
-            Self::Status { status, .. } => !status.is_client_error() && !status.is_redirection(),
+            Self::Status { status, .. } => {
+                !status.is_client_error() && !status.is_redirection() && *status != StatusCode::INSUFFICIENT_STORAGE
+            }
             Self::Timeout(_) | Self::Decode(_) | Self::TtlIgnored(_) => true,
             Self::Invalid(_) | Self::Unsupported(_) => false,
         }
@@ -67,7 +69,10 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Transport(error) => error.failure() != Failure::Rejected,
-            Self::Status { status, .. } => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
+            Self::Status { status, .. } => {
+                status.is_server_error() && *status != StatusCode::INSUFFICIENT_STORAGE
+                    || *status == StatusCode::TOO_MANY_REQUESTS
+            }
             Self::Timeout(_) => true,
             Self::Decode(_) | Self::Invalid(_) | Self::Unsupported(_) | Self::TtlIgnored(_) => false,
         }

@@ -94,6 +94,7 @@ fn refusal(response: &HttpResponse) -> Option<&'static str> {
         (Some(Error::UnknownToken), _) => "unknown_token",
         (Some(Error::NoLeader | Error::NoServers), _) => "no_leader",
         (Some(Error::DiskFull | Error::CannotCommit { cause: CommitFailure::NoSpace(_), .. }), _) => "disk_full",
+        (Some(error), _) if error.is_over_quota() => "disk_full",
         (Some(Error::NotYet { .. }), _) => "not_upgraded",
         (Some(Error::ShuttingDown), _) => return None,
         (_, 403) => "denied",

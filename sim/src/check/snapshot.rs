@@ -25,6 +25,22 @@ pub(crate) fn saved_equals_model(store: &Store, world: &World) -> CheckOutcome {
     compare(store, &world.record.model, if world.plan.is_secondary() { Tables::without_replica } else { Tables::clone })
 }
 
+/// Compares the counters from which the quota is computed with a recount of the rows.
+fn check_sizes(store: &Store) -> CheckOutcome {
+    // A clone leaves the store's deferred history alone.
+    let store = store.clone();
+    let bound = store.stored_bytes();
+    let counted = store.sizes();
+    let recounted = store.recount_sizes();
+    require!(
+        counted == recounted && bound >= recounted.total(),
+        "store/size-matches-rows",
+        [],
+        "the store counts {counted:?} and at most {bound} bytes, but its rows have {recounted:?}"
+    );
+    Ok(())
+}
+
 fn compare(store: &Store, model: &Model, acl_records: fn(&Tables) -> Tables) -> CheckOutcome {
     let at = store.index();
     require!(
@@ -34,6 +50,7 @@ fn compare(store: &Store, model: &Model, acl_records: fn(&Tables) -> Tables) -> 
         "the store has applied entries beyond the commit index {}",
         model.applied()
     );
+    check_sizes(store)?;
     let state = model.at(at);
     if crate::tally::exempts("store/tables-match-log", state.is_incomplete) {
         return Ok(());

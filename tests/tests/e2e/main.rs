@@ -52,6 +52,7 @@ mod migrate;
 mod netns;
 mod operator;
 mod paging;
+mod quota;
 mod ready;
 mod recovery;
 mod refusals;

@@ -52,6 +52,7 @@ pub(super) struct Catalog {
     pub(super) sessions: usize,
     pub(super) sessions_with_ttl: usize,
     pub(super) tokens: usize,
+    pub(super) sizes: lictor_core::api::storage::Sizes,
 }
 
 impl Catalog {
@@ -68,6 +69,7 @@ impl Catalog {
             sessions: store.sessions().count(),
             sessions_with_ttl: store.sessions().filter(|session| session.ttl.duration().is_some()).count(),
             tokens: store.tokens().count(),
+            sizes: store.sizes(),
         }
     }
 }

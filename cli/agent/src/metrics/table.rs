@@ -153,6 +153,12 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of health checks in the catalog, by state: `passing`, `warning` or `critical`."),
         row(Gauge, "consul.state.kv_entries", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.keys)),
             "Number of keys in the key-value store."),
+        row(Gauge, "lictor.store.bytes", "table", |r| each(r.catalog.iter().flat_map(|all| all.sizes.tables()).map(|(name, bytes)| ([name], bytes))),
+            "Estimated memory of the stored data, by table."),
+        row(Gauge, "lictor.store.quota_bytes", "", |r| maybe(r.agent.view.quota().map(|quota| quota.bytes)),
+            "Quota for the stored data while this server leads."),
+        row(Gauge, "lictor.store.quota_used_ratio", "", |r| maybe(r.agent.view.quota().zip(r.catalog).map(|(quota, all)| all.sizes.charged() as f64 / quota.bytes.max(1) as f64)),
+            "Fraction of the quota that the stored data uses. New keys are refused at 1."),
         row(Gauge, "lictor.store.tombstones", "", |r| maybe(r.catalog.map(|all| all.tombstones)),
             "Number of tombstones, which record the indexes of deletions."),
         row(Gauge, "lictor.store.sessions", "", |r| maybe(r.catalog.map(|all| all.sessions)),
@@ -222,8 +228,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
              the wait."),
         row(Counter, "lictor.http.refusals_total", "reason", refusals,
             "Number of rejected requests, by reason: `denied` (missing permission), `unknown_token`, `too_large`, \
-             `overloaded`, `no_leader`, `disk_full`, `not_upgraded` (a feature requires newer servers), or \
-             `connections` (too many open connections)."),
+             `overloaded`, `no_leader`, `disk_full` (also for the storage quota), `not_upgraded` (a feature requires \
+             newer servers), or `connections` (too many open connections)."),
         row(Gauge, "lictor.http.connections", "", |r| maybe(r.connections.map(Connections::open)),
             "Number of open HTTP connections."),
         row(Gauge, "lictor.http.max_connections", "", |r| maybe(r.connections.map(Connections::limit)),

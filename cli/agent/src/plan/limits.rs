@@ -1,8 +1,10 @@
 //! The limits on the size and the rate of requests.
 
 use lictor_core::api::rate_limit::{Rate, RateLimits};
+use lictor_core::api::storage;
 use lictor_core::config::Limits;
 
+use crate::memory_limit;
 use crate::settings::{Decimal, PartialConfig};
 
 /// The factor that converts a server's rate limit to its burst size. As in Consul, a burst may contain this many
@@ -33,6 +35,14 @@ pub(super) fn plan(
     };
     let rates = rates(config, server, warnings)?;
     Ok((Limits { value_bytes, txn_bytes, session_ttl_min, rates, ..default }, body_bytes))
+}
+
+/// Returns the configured quota for stored data, and the current memory limit.
+pub(super) fn quota(config: &PartialConfig) -> storage::Settings {
+    let mut settings = storage::Settings::default();
+    settings.memory_limit = memory_limit::detect();
+    settings.quota = config.storage_quota_bytes.map(|bytes| bytes as u64);
+    settings
 }
 
 /// Returns the configured size, or `None` if the default applies. A size above `max` is reduced to `max` with a

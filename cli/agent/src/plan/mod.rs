@@ -117,6 +117,11 @@ pub(crate) struct Ports {
 }
 
 impl Plan {
+    /// Returns the inputs to the quota for stored data.
+    pub(crate) fn quota(&self) -> lictor_core::api::storage::Settings {
+        limits::quota(&self.given.0)
+    }
+
     /// Returns whether the agent-to-agent ports are reachable from the network and accept unauthenticated peers.
     pub(crate) fn accepts_unauthenticated_peers(&self, has_keyring: bool) -> bool {
         let verifies = self.tls.policy.verify_incoming || has_keyring && self.core.gossip.encryption.verify_incoming;

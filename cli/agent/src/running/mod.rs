@@ -138,6 +138,7 @@ impl Running {
         let guard = process.map(|process| process.guard.clone());
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
         let runtime = Runtime::start_within(options, plan.networks.clone()).map_err(|error| error.to_string())?;
+        runtime.handle().set_quota(plan.quota());
         let handle = runtime.handle();
         let call = move |call, extensions| {
             let handle = handle.clone();

@@ -20,7 +20,7 @@ use crate::rare::Choice;
 use crate::recovery::needed;
 use crate::state::store::kv::Sweeping;
 use crate::state::store::results::Annotation;
-use crate::state::store::{Command, StoreChange, acl, split_epoch};
+use crate::state::store::{Command, StoreChange, acl, ends_grace, split_epoch};
 use crate::time::Duration;
 
 /// The interval between sweeps. A sweep processes part of the store's backlog of deferred work, and trims the in-memory
@@ -182,6 +182,9 @@ impl Agent {
                 Ok(command) => {
                     if let (Some(id), _) = split_epoch(bytes) {
                         self.store.begin_epoch(id);
+                    }
+                    if ends_grace(bytes) {
+                        self.store.has_quota_grace = false;
                     }
                     self.apply_command(entry.index, command)
                 }

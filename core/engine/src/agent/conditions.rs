@@ -1,6 +1,7 @@
 //! Determines this agent's problems, which it advertises to the other members.
 
 use super::Agent;
+use crate::api::storage::WARNING_PERCENT;
 use crate::status::{Condition, Inspection, Kind, Level};
 
 impl Agent {
@@ -26,6 +27,7 @@ impl Agent {
                 conditions.push(Condition::new(Level::Warning, Kind::CatalogSync));
             }
         }
+        conditions.extend(self.quota_condition());
         for name in self.membership.unreachable_datacenters(&self.cx) {
             conditions.push(Condition { level: Level::Warning, kind: Kind::Datacenter, detail: name.to_owned() });
         }
@@ -34,5 +36,25 @@ impl Agent {
             self.membership.conditions = conditions;
             self.membership.update_tags(&self.cx);
         }
+    }
+
+    /// Returns the leader's warning about the size of the stored data, if one is due.
+    fn quota_condition(&self) -> Option<Condition> {
+        let quota = self.quota().filter(|_| self.raft.is_leader())?;
+        // The bound is cheaper than the exact size.
+        if quota.percent(self.store.size_bounds().charged()) < WARNING_PERCENT {
+            return None;
+        }
+
+        let stored = self.store.sizes().charged();
+        // Refusals begin below the quota, when the next value no longer fits.
+        let margin = (self.cx.config.limits.value_bytes as u64).min(quota.bytes / 20);
+        let (level, kind) = match quota.is_enforced {
+            _ if quota.percent(stored) < WARNING_PERCENT => return None,
+            true if stored + margin + margin / 4 >= quota.bytes => (Level::Failing, Kind::Quota),
+            false if stored >= quota.bytes => (Level::Warning, Kind::QuotaSuspended),
+            _ => (Level::Warning, Kind::Quota),
+        };
+        Some(Condition { level, kind, detail: quota.bytes.to_string() })
     }
 }

@@ -118,6 +118,7 @@ impl Agent {
             return self.raft.step_aside();
         }
         self.expire_results();
+        self.poll_quota();
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
             self.propose_command(&command);
         }

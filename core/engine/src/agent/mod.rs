@@ -51,6 +51,7 @@ mod membership;
 mod messages;
 mod own_log;
 mod peers;
+mod quota;
 mod raft_view;
 mod replication;
 mod services;
@@ -76,6 +77,7 @@ use login::Logins;
 use membership::Membership;
 use own_log::OwnLog;
 use peers::Peers;
+use quota::QuotaKeeper;
 use raft_view::RaftView;
 use services::Services;
 use storage::Storage;
@@ -118,6 +120,7 @@ pub struct Agent {
     /// The recent changes to the store. It is `None` if this server serves no change stream and no copy.
     change_journal: Option<Box<crate::state::changes::Journal>>,
     lookahead: Lookahead,
+    quota: QuotaKeeper,
     cache: ReadCache,
     copies: Copies,
     membership: Membership,
@@ -219,6 +222,7 @@ impl Agent {
             snapshot: storage.snapshots.newest(),
             registered: services.registrations.counts(),
             sync_failure: None,
+            quota: None,
             is_replacing: false,
         };
         let mut agent = Self {
@@ -232,6 +236,7 @@ impl Agent {
             shared_result: SharedResult::default(),
             change_journal: None,
             lookahead: Lookahead::default(),
+            quota: QuotaKeeper::default(),
             cache: ReadCache::default(),
             copies: Copies::default(),
             membership,
@@ -295,6 +300,11 @@ impl Agent {
             Incoming::Inspection(inspection) => {
                 self.cx.now = self.cx.now.max(now);
                 self.handle_inspection(&inspection);
+                self.dispatch(now, Input::Timeout, None);
+            }
+            Incoming::Quota(settings) => {
+                self.cx.now = self.cx.now.max(now);
+                self.configure_quota(settings);
                 self.dispatch(now, Input::Timeout, None);
             }
             Incoming::Drain => {

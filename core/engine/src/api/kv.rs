@@ -198,20 +198,29 @@ pub struct PageRequest {
     pub after: Option<Key>,
     /// The maximum number of names on the page, from 1 to [`MAX_PAGE_KEYS`].
     pub limit: u32,
+    /// Whether the page lists [sizes](Self::sizes).
+    pub(crate) lists_sizes: bool,
 }
 
 impl PageRequest {
     /// Creates a request for the first page of the entries under a prefix.
     #[must_use]
     pub const fn entries(prefix: Key, limit: u32) -> Self {
-        Self { prefix, separator: None, after: None, limit }
+        Self { prefix, separator: None, after: None, limit, lists_sizes: false }
     }
 
     /// Creates a request for the first page of the keys under a prefix. If `separator` is empty, keys are listed in
     /// full instead of being grouped into folders.
     #[must_use]
     pub const fn keys(prefix: Key, separator: Bytes, limit: u32) -> Self {
-        Self { prefix, separator: Some(separator), after: None, limit }
+        Self { prefix, separator: Some(separator), after: None, limit, lists_sizes: false }
+    }
+
+    /// Creates a request for the sizes of the largest folders and keys directly below a prefix. The listing has a single
+    /// page of [`PageItems::Sizes`], with at most `limit` and at most [`MAX_PARTS`](super::storage::MAX_PARTS) names.
+    #[must_use]
+    pub const fn sizes(prefix: Key, limit: u32) -> Self {
+        Self { prefix, separator: None, after: None, limit, lists_sizes: true }
     }
 
     /// Makes the page start after `name`, which is usually [`Page::next`] of the previous page.
@@ -252,6 +261,8 @@ pub enum PageItems {
     Entries(Vec<(Arc<Entry>, Option<Lifetime>)>),
     /// Keys and folders.
     Keys(Vec<Key>),
+    /// The sizes of folders and keys, largest first.
+    Sizes(Box<super::storage::Report>),
 }
 
 impl Page {

@@ -31,6 +31,7 @@ mod service;
 pub mod session;
 pub mod snapshot;
 pub mod status;
+pub mod storage;
 pub mod txn;
 
 use std::collections::BTreeMap;

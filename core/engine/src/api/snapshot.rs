@@ -35,7 +35,7 @@ pub enum Request {
     Restore {
         /// A unique ID that distinguishes this restore from concurrent restores. If the ID belongs to the last
         /// completed restore, the step is a repeat and has no effect. An ID from [`conditional_id`] also prevents this
-        /// restore from overwriting a newer restore.
+        /// restore from overwriting a newer restore. An ID from [`forced_id`] overrides the quota as well.
         id: Uuid,
         /// The step to perform.
         step: Step,
@@ -61,6 +61,21 @@ pub fn conditional_id(generation: Index, random: u64) -> Uuid {
 /// created in another way.
 pub(crate) fn generation_of(id: Uuid) -> Option<Index> {
     (id.get_version() == Some(uuid::Version::Custom)).then(|| Index(id.as_u64_pair().1 & GENERATION_MASK))
+}
+
+/// The first 32 bits of the ID of a forced restore.
+const FORCED: u32 = u32::from_be_bytes(*b"FORC");
+
+/// Returns an ID like [`conditional_id`], for a restore that is accepted even if it exceeds the
+/// [quota](super::storage::Quota).
+#[must_use]
+pub fn forced_id(generation: Index, random: u32) -> Uuid {
+    conditional_id(generation, u64::from(FORCED) << 32 | u64::from(random))
+}
+
+/// Returns whether a restore's ID comes from [`forced_id`].
+pub(crate) fn is_forced(id: Uuid) -> bool {
+    generation_of(id).is_some() && id.as_fields().0 == FORCED
 }
 
 /// One step of a restore.

@@ -13,6 +13,9 @@ pub const ROLE: &str = "role";
 /// The value of the role tag on servers.
 pub const ROLE_OF_SERVERS: &str = "consul";
 
+/// The name of the tag that holds a server's memory limit in bytes.
+pub(crate) const MEMORY_TAG: &str = "lictor_mem";
+
 /// A server, as described by its gossip tags. [`Config::identity`](crate::config::Config::identity) writes these tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
@@ -43,6 +46,11 @@ pub fn is_server(member: &Member) -> bool {
 #[must_use]
 pub fn protocol_of(member: &Member) -> Protocol {
     protocol_in(&member.tags)
+}
+
+/// Returns the memory limit that a server advertises, in bytes.
+pub(crate) fn memory_limit_of(member: &Member) -> Option<u64> {
+    member.tags.get(MEMORY_TAG)?.parse().ok()
 }
 
 pub(crate) fn protocol_in(tags: &Tags) -> Protocol {

@@ -134,6 +134,7 @@ pub(crate) struct TableRead {
     pub(crate) authority: Authority,
     pub(crate) secret: String,
     pub(crate) refinement: Option<Refinement>,
+    pub(crate) quota: Option<api::storage::Quota>,
     pub(crate) request: Request,
     pub(crate) meta: ReadMeta,
     pub(crate) if_unchanged: IfUnchanged,
@@ -147,7 +148,12 @@ pub(crate) struct TableRead {
 
 impl TableRead {
     fn run(&self) -> Evaluated {
-        let reader = Reader { authority: &self.authority, secret: &self.secret, refinement: self.refinement.as_ref() };
+        let reader = Reader {
+            authority: &self.authority,
+            secret: &self.secret,
+            refinement: self.refinement.as_ref(),
+            quota: self.quota,
+        };
         let mut fresh = None;
         let mut evaluation = evaluate(&self.store, reader, &self.request, self.meta, self.if_unchanged, |query| {
             if let Some(shared) = &self.shared {

@@ -72,9 +72,16 @@ pub(crate) struct AgentStatistics {
     pub(crate) sync_failure: Option<Arc<str>>,
     /// Whether this server may have a predecessor in the raft configuration.
     pub(crate) is_replacing: bool,
+    pub(crate) quota: Option<crate::api::storage::Quota>,
 }
 
 impl View {
+    /// Returns the quota for stored data, like [`Agent::quota`](crate::agent::Agent::quota).
+    #[must_use]
+    pub const fn quota(&self) -> Option<crate::api::storage::Quota> {
+        self.statistics.quota
+    }
+
     /// Returns the tokens whose rules name unknown resources. Such rules are ignored. Also returns the index of the
     /// last change to any token.
     pub fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
@@ -135,6 +142,7 @@ impl View {
             && Arc::ptr_eq(&self.pool_view, &other.pool_view)
             && (self.statistics.dropped, self.statistics.registered)
                 == (other.statistics.dropped, other.statistics.registered)
+            && self.statistics.quota == other.statistics.quota
             && self.statistics.sync_failure == other.statistics.sync_failure
     }
 
@@ -254,7 +262,12 @@ impl View {
             request.to_mut().name_this_agent(&self.config.name);
         }
         let fetch = |query: StoreQuery<'_>| self.store.read(query);
-        let reader = Reader { authority: &authority, secret: token.unwrap_or(acl::ANONYMOUS), refinement: None };
+        let reader = Reader {
+            authority: &authority,
+            secret: token.unwrap_or(acl::ANONYMOUS),
+            refinement: None,
+            quota: self.quota(),
+        };
         match read::evaluate(&self.store, reader, &request, self.read_meta(now), IfUnchanged::Defer, fetch) {
             Evaluation::Answer(Err(Error::Lacks { .. })) => None,
             Evaluation::Answer(reply) => Some(reply),

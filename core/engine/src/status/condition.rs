@@ -95,6 +95,10 @@ kinds! {
     AuditLoss = 'l', "audit-loss", "Lost audit records";
     /// The servers reject the agent's registrations.
     CatalogSync = 's', "catalog-sync", "Registrations";
+    /// The stored data is near its quota, or has reached it.
+    Quota = 'q', "storage-quota", "Storage quota";
+    /// The stored data exceeds the default quota, which is not enforced yet.
+    QuotaSuspended = 'w', "storage-quota-suspended", "Suspended storage quota";
 }
 
 /// A current problem of one agent. The most important conditions sort first.
@@ -105,7 +109,7 @@ pub struct Condition {
     pub level: Level,
     /// The type.
     pub kind: Kind,
-    /// A certificate's expiry in Unix seconds, a datacenter's name, or an empty string.
+    /// A certificate's expiry in Unix seconds, a datacenter's name, a quota in bytes, or an empty string.
     pub(crate) detail: String,
 }
 

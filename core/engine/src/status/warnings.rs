@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::backups::Backups;
 use super::condition::{Condition, Kind, Level};
 use super::summary::first_names;
+use crate::api::storage::{ByteSize, WARNING_PERCENT};
 use crate::backup::{self, Report};
 use crate::gossip::Tags;
 use crate::time::Duration;
@@ -36,6 +37,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::Audit | Kind::AuditRotation | Kind::AuditLoss => "An audit log is failing.",
         Kind::Datacenter => "A datacenter is unreachable.",
         Kind::CatalogSync => "Registrations are rejected.",
+        Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
     })
 }
 
@@ -143,7 +145,11 @@ impl Condition {
     /// Returns the remaining validity of the certificate that this condition is about, if there is one.
     #[must_use]
     pub fn time_left(&self, time_of_day: Duration) -> Option<Duration> {
-        let expiry = self.detail.parse().ok().filter(|_| self.kind != Kind::Datacenter)?;
+        let expiry = self
+            .detail
+            .parse()
+            .ok()
+            .filter(|_| !matches!(self.kind, Kind::Datacenter | Kind::Quota | Kind::QuotaSuspended))?;
         Some(Duration::from_secs(expiry).saturating_sub(time_of_day))
     }
 
@@ -189,7 +195,23 @@ impl Condition {
                 format!("{name} is unreachable from {who}. Run `lictor members -wan` there to list its servers.")
             }
             Kind::CatalogSync => format!("The servers reject the registrations of {who}. {ASK}"),
+            Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
         }
+    }
+
+    fn describe_quota(&self) -> String {
+        let quota = self.detail.parse().map_or_else(|_| "quota".to_owned(), |it| format!("quota of {}", ByteSize(it)));
+        let problem = match (self.kind, self.level) {
+            (Kind::QuotaSuspended, _) => {
+                format!("exceeds its {quota}, which is not enforced after the upgrade until the data fits")
+            }
+            (_, Level::Failing) => format!("has reached its {quota}, so new keys are refused"),
+            (_, Level::Warning) => format!("uses more than {WARNING_PERCENT} % of its {quota}"),
+        };
+        format!(
+            "The stored data {problem}. Run `lictor operator storage` to see what to delete, or give the servers more \
+             memory."
+        )
     }
 }
 

@@ -13,7 +13,8 @@ use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{AutopilotJson, ClusterHealthJson, RaftConfigurationJson, RaftServerJson, ServerHealthJson};
 use lictor_core::api::load::{Caller, Cost};
-use lictor_core::api::{Read, Response, refined};
+use lictor_core::api::storage::{MAX_PARTS, Part, Quota, Sizes};
+use lictor_core::api::{Read, Response, kv, refined};
 use lictor_core::duration;
 
 /// The raft protocol version in Consul's numbering. In version 3, servers are identified by ID.
@@ -137,6 +138,38 @@ pub(crate) fn top(form: Form<'_>) -> Parsing {
         Some(response::json(&body, target))
     });
     form.call(refined::Request::load(server_id(form.params)?, form.params.read_at_once()?.consistency), shape)
+}
+
+/// Parses a request for the sizes of the tables, and of the largest folders and keys below a prefix.
+pub(crate) fn storage(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let limit = u32::try_from(form.params.number("limit")?.unwrap_or(20)).unwrap_or(u32::MAX);
+    if !(1..=MAX_PARTS).contains(&limit) {
+        return Err(Refusal::bad_request(format!("?limit is invalid: use a number from 1 to {MAX_PARTS}")).into());
+    }
+
+    let shape = Shape::Own(|reply, target| {
+        let Ok(Response::KvPage(read)) = reply else { return None };
+        let kv::PageItems::Sizes(report) = &read.value.items else { return None };
+        let part = |part: &Part| {
+            let name = [&report.prefix[..], &part.name[..]].concat();
+            json!({ "Prefix": String::from_utf8_lossy(&name), "Keys": part.keys, "Bytes": part.bytes })
+        };
+        let quota = |it: Quota| json!({ "Bytes": it.bytes, "HardLimit": it.hard_limit(), "Enforced": it.is_enforced });
+        let tables =
+            |it: Sizes| it.tables().map(|(name, bytes)| (name.to_owned(), json!(bytes))).collect::<Map<_, _>>();
+        let body = json!({
+            "Bytes": report.tables.map(|tables| tables.charged()),
+            "Quota": report.quota.map(quota),
+            "Tables": report.tables.map(tables),
+            "Prefixes": Vec::from_iter(report.parts.iter().map(part)),
+            "Others": part(&report.others),
+        });
+        Some(response::read(&read.meta, &body, target))
+    });
+    let prefix = kv::Key::copy_from_slice(form.params.first("prefix").unwrap_or_default());
+    let page = Box::new(kv::PageRequest::sizes(prefix, limit));
+    form.call(kv::Request::Page { page, read: form.params.read_at_once()? }, shape)
 }
 
 pub(crate) fn usage_json(read: &Read<Usage>, target: Target<'_>) -> HttpResponse {

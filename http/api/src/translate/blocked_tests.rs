@@ -82,13 +82,20 @@ fn check(route: &Route, method: &str, params: &[&str], is_consul_route: bool) ->
 #[test]
 fn no_route_or_parameter_beyond_consul_reaches_a_blocked_object() {
     for route in routes::all() {
-        let is_consul_route = CONSUL_ROUTES.split(' ').any(|first| route.path.split('/').next() == Some(first));
+        let lists_sizes = route.path == "operator/storage";
+        let is_consul_route =
+            !lists_sizes && CONSUL_ROUTES.split(' ').any(|first| route.path.split('/').next() == Some(first));
         let all: Vec<&str> = route.params.split_whitespace().collect();
         for method in route.methods.split(", ") {
             let mut is_covered = is_consul_route;
             for subset in 0..1_u32 << all.len() {
                 let params: Vec<&str> =
                     (0..all.len()).filter(|bit| (subset >> bit) & 1 == 1).map(|bit| all[bit]).collect();
+                if lists_sizes && !params.contains(&"prefix") {
+                    // The request covers all keys.
+                    assert!(is_blocked("/v1/kv/other/", method, &target(route, &params)));
+                    continue;
+                }
                 is_covered |= check(route, method, &params, is_consul_route);
             }
             assert!(is_covered, "no valid request was generated for {method} {}: extend `target`", route.path);

@@ -98,7 +98,20 @@ impl Operator<'_> {
     ///
     /// If the archive is a Consul snapshot, the result describes any data that the agent could not import.
     pub async fn restore_snapshot(self, archive: Body, length: Option<u64>) -> Result<Option<String>> {
+        self.restore(archive, length, false).await
+    }
+
+    /// Restores a snapshot like [`restore_snapshot`](Self::restore_snapshot), even if it exceeds the servers' quota for
+    /// stored data. The servers may then run out of memory.
+    pub async fn force_restore_snapshot(self, archive: Body, length: Option<u64>) -> Result<Option<String>> {
+        self.restore(archive, length, true).await
+    }
+
+    async fn restore(self, archive: Body, length: Option<u64>, is_forced: bool) -> Result<Option<String>> {
         let mut request = self.0.put("snapshot");
+        if is_forced {
+            request = request.param("force", "true");
+        }
         // Read the current index, which lets Lictor reject a delayed duplicate of this restore. Every token may make
         // this read. If the read fails, the upload reports the cause.
         if let Ok(seen) = self.0.sessions().get(&uuid::Uuid::nil().to_string()).to_request().send().await

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use lictor_core::api::snapshot::{Image, Request, Step, conditional_id};
+use lictor_core::api::snapshot::{Image, Request, Step, conditional_id, forced_id};
 use lictor_core::api::{self, Call, Consistency, Error, Read, ReadOptions, Reply, Response, kv, session, status};
 use lictor_core::id::{Index, Term};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -112,6 +112,7 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
         call.call(known).await.map_err(|error| response::failed(&error))?;
     }
     let generation = exchange.params.number("generation").map_err(Refusal::into_response)?.map(Index);
+    let is_forced = exchange.params.text("force").is_some_and(|value| !matches!(&*value, "false" | "0"));
     let _permit = limits.restore().map_err(Refusal::into_response)?;
     let client = Arc::clone(exchange.client);
     let file = spool(exchange.body, exchange.announced, limits).await?;
@@ -126,7 +127,15 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
         }
         _ => call.call_with(next, extensions),
     });
-    Ok(restore_file(file, limits, generation, template, &call).await)
+    Ok(restore_file(file, limits, RestoreOptions { generation, is_forced }, template, &call).await)
+}
+
+/// The parameters of a restore.
+#[derive(Clone, Copy)]
+struct RestoreOptions {
+    generation: Option<Index>,
+    /// Whether the restore may exceed the quota for stored data.
+    is_forced: bool,
 }
 
 /// A guard that aborts a restore when dropped, unless the guard has been disarmed.
@@ -317,7 +326,7 @@ fn flatten<T>(ended: Result<io::Result<T>, tokio::task::JoinError>) -> io::Resul
 async fn restore_file(
     file: File,
     limits: &Limits,
-    generation: Option<Index>,
+    options: RestoreOptions,
     template: Call,
     call: &Backend,
 ) -> HttpResponse {
@@ -328,7 +337,7 @@ async fn restore_file(
         Ok(Err(error)) => return refused(&error),
         Err(error) => return refused(&archive::Error::Io(error)),
     };
-    let generation = match generation {
+    let generation = match options.generation {
         Some(generation) => generation,
         None => match current_generation(&template, call).await {
             Ok(generation) => generation,
@@ -336,6 +345,7 @@ async fn restore_file(
         },
     };
     let id = match random_id() {
+        Ok(random) if options.is_forced => forced_id(generation, random.as_fields().0),
         Ok(random) => conditional_id(generation, random.as_u64_pair().0),
         Err(error) => return refused(&archive::Error::Io(error)),
     };

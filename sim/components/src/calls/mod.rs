@@ -12,6 +12,7 @@ mod operator_calls;
 mod optional_fields;
 mod peer_replies;
 mod probes;
+mod quota;
 mod rates;
 mod rerouting;
 mod route;
@@ -33,6 +34,7 @@ tests! {
     optional_fields: writes;
     peer_replies: sizes, remote, silent_server;
     probes: schedule * 2, idle_links * 2, repairs, silence;
+    quota: tiers, uncommitted, tombstones, default_value, upgrade, restores, anti_entropy;
     rates: buckets, internal_calls;
     rerouting: outcomes, confirmations;
     settlement: lost_reply * 2, lost_request * 2, own_errors * 2, old_servers;

@@ -78,6 +78,9 @@ impl Tables {
         let decoded = decoder.feed(&image).and_then(|()| decoder.finish());
         let (_, store) = decoded.map_err(|why| violation!("tables/image", "cannot decode a store's image: {why}"))?;
         same("tables/image", &"the decoded image", &store, &self.store)?;
+        let mut swept = self.store.clone();
+        swept.sweep(Sweeping::default());
+        same("tables/size", &"the decoded image", &store.sizes(), &swept.sizes())?;
         (self.store, self.sweeping, self.is_swept) = (store, Sweeping::default(), true);
         Ok(image.into())
     }
@@ -145,6 +148,11 @@ impl Tables {
     fn check_totals(&self) -> CheckOutcome {
         let (store, model) = (&self.store, &self.model);
         same("tables/rows", &"all tables", &model.compare(store), &Ok(()))?;
+        // A clone leaves the store's deferred history alone.
+        let clone = store.clone();
+        let bound = clone.stored_bytes();
+        same("tables/size", &"the counters and a recount", &clone.sizes(), &clone.recount_sizes())?;
+        require!(bound >= clone.sizes().total(), "tables/size", "{bound} bytes are less than {:?}", clone.sizes());
         let all: Vec<Index> = model.tombstones.values().copied().chain(model.catalog.tombstones()).collect();
         same(
             "tables/totals",

@@ -111,6 +111,7 @@ const fn applied(request: &Request) -> Option<Operation> {
 const fn failure(error: &Error) -> Option<Operation> {
     match error {
         Error::Busy { .. } => Some(Operation::RpcExceeded),
+        _ if error.is_over_quota() => Some(Operation::RpcExceeded),
         Error::NoLeader
         | Error::NoServers
         | Error::NoAnswer

@@ -64,11 +64,11 @@ fn downgrade(reply: Reply, reads: Protocol) -> Reply {
     }
     match &reply {
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),
-        Err(Error::CannotCommit { cause, is_in_log }) if reads < Protocol::V10 => {
+        Err(error @ Error::CannotCommit { cause, is_in_log }) if reads < Protocol::V10 && !error.is_over_quota() => {
             return Err(match cause {
                 _ if *is_in_log => Error::LeadershipLost,
                 CommitFailure::NoSpace(_) => Error::DiskFull,
-                CommitFailure::Stalled(_) => Error::NoLeader,
+                _ => Error::NoLeader,
             });
         }
         // Substitute an error that older agents know. They retry after it too, and map it to the same HTTP status.

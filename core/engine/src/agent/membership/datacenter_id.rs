@@ -37,6 +37,7 @@ use crate::gossip::{Gossip, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
+use crate::peers::server_info::MEMORY_TAG;
 use crate::peers::server_info::ServerInfo;
 use crate::raft::Configuration;
 use crate::rng::Rng;
@@ -291,6 +292,12 @@ impl Membership {
             identity.tags.insert(SYNCING_TAG.to_owned(), "1".to_owned());
             if identity.check().is_err() {
                 identity.tags.remove(SYNCING_TAG);
+            }
+        }
+        if let Some(bytes) = self.memory_limit {
+            identity.tags.insert(MEMORY_TAG.to_owned(), bytes.to_string());
+            if identity.check().is_err() {
+                identity.tags.remove(MEMORY_TAG);
             }
         }
         for (name, id) in self.wan.iter().flat_map(|wan| wan.names.taken()) {

@@ -152,6 +152,8 @@ pub(super) struct Membership {
     backups: Option<crate::backup::Report>,
     /// The problems that this agent advertises in its gossip tags, most important first.
     pub(super) conditions: Vec<crate::status::Condition>,
+    /// The memory limit that this server advertises, in bytes.
+    pub(super) memory_limit: Option<u64>,
     /// Whether this agent advertises that it has not written its checks since it started.
     is_syncing: bool,
 }
@@ -207,6 +209,7 @@ impl Membership {
             sent_coordinate: None,
             backups: None,
             conditions: Vec::new(),
+            memory_limit: None,
             is_syncing: false,
             gossip,
         }

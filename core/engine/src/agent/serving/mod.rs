@@ -19,6 +19,7 @@
 //! | `load.rs` | attributes calls to their sources, and reports the heaviest ones |
 //! | `changes.rs` | serves reads of change streams |
 //! | `write.rs` | validates and proposes writes |
+//! | `quota.rs` | checks writes against the quota for stored data |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
 //! | `forward.rs` | forwards calls to other agents |
 //! | `offload.rs` | hands large reads to the driver, which runs them on another thread |
@@ -47,6 +48,7 @@ mod new_tokens;
 mod offload;
 mod outdated;
 mod probes;
+mod quota;
 mod read;
 mod resolution;
 mod retry;

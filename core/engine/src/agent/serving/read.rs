@@ -69,6 +69,7 @@ impl Agent {
             authority,
             secret: caller_token(&self.cx.config, &open.call),
             refinement: open.refinement.as_deref(),
+            quota: self.quota(),
         };
 
         // A queued read is advanced only when its turn has come.
@@ -83,6 +84,7 @@ impl Agent {
                 authority: reader.authority.clone(),
                 secret: reader.secret.to_owned(),
                 refinement: reader.refinement.cloned(),
+                quota: reader.quota,
                 request: request.clone(),
                 meta: self.read_meta(),
                 if_unchanged,
@@ -259,6 +261,7 @@ impl Agent {
             registered,
             sync_failure: self.services.registrations.sync_failure(),
             is_replacing: self.is_replacing,
+            quota: self.quota(),
         };
 
         // Reuse the published store if possible. Most batches apply nothing, and cloning the store touches every table.

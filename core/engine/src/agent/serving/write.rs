@@ -225,12 +225,17 @@ impl Agent {
             let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
             return self.calls.reply(ticket, Err(busy));
         }
+        let growth = match self.check_quota(command, bytes.len()) {
+            Ok(growth) => growth,
+            Err(error) => return self.calls.reply(ticket, Err(error)),
+        };
         if let Err(error) = self.claim_space(Entry::size_of(&bytes)) {
             return self.calls.reply(ticket, Err(error));
         }
 
         match self.propose_entry(bytes) {
             Some(position) => {
+                self.quota.note_proposed(&self.store, position.index, growth);
                 if let Some(id) = settled_id {
                     self.calls.settling.insert(id);
                 }

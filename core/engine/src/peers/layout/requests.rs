@@ -21,7 +21,7 @@ structs! {
     Call { datacenter, token, request }
     ReadOptions { consistency, index, wait }
     kv::ExpiringPut { key, value, flags, mode, ttl }
-    kv::PageRequest { prefix, separator, after, limit }
+    kv::PageRequest { prefix, separator, after, limit; V12: lists_sizes }
     Filter { near, node_meta }
     Criteria { expression, tags, node, selects_nothing }
     Registration { node, service, checks }

@@ -16,7 +16,7 @@ use crate::api::operator::{Health, Problem, RaftConfiguration, RaftServer, Serve
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
 use crate::api::txn::{OpError, OpResult, Outcome};
-use crate::api::{Read, ReadMeta, Response};
+use crate::api::{Read, ReadMeta, Response, storage};
 use crate::error::{Busy, CommitFailure, Error, EventFilter};
 use crate::id::UuidError;
 
@@ -45,6 +45,10 @@ impl Layout for Image {
 structs! {
     ReadMeta { index, known_leader, last_contact }
     kv::Page { items, next, store_index }
+    storage::Report { prefix, parts, others, tables, quota }
+    storage::Part { name, keys, bytes }
+    storage::Quota { bytes, is_enforced }
+    storage::Sizes { keys, history, sessions, catalog, coordinates, queries, acl, results, tombstones, restore }
     kv::Lifetime { ttl, expires_after }
     AgentInfo { config, member, coordinate, stats }
     Settings {
@@ -130,10 +134,10 @@ enums! {
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
         V10: 45 AclChanges(read), 46 History(read), 47 Changes(read), 52 Activity(activity), 60 KvPage(read)
     } => local(Cached, Refetched)
-    kv::PageItems { 0 Entries(entries), 1 Keys(keys) }
+    kv::PageItems { 0 Entries(entries), 1 Keys(keys); V12: 2 Sizes(report) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
-    CommitFailure { 0 NoSpace(servers), 1 Stalled(servers) }
+    CommitFailure { 0 NoSpace(servers), 1 Stalled(servers); V12: 2 OverQuota { quota, stored }, 3 RestoreOverQuota { quota } }
     Problem { 0 Silent, 1 DiskFull, 2 DiskSlow, 3 NotReplicating, 4 Lagging, 5 CannotCommit }
     activity::Kind {
         0 LeaderElected, 1 MemberJoined, 2 MemberFailed, 3 MemberRecovered, 4 NodeRemoved, 5 CheckPassing, 6 CheckWarning,

@@ -65,7 +65,7 @@ impl Registrations {
             }
             return;
         }
-        let Some(write) = self.sync.finish_write(number) else { return };
+        let Some(mut write) = self.sync.finish_write(number) else { return };
         match reply {
             Ok(_) => {
                 self.sync.handle_written(&write);
@@ -75,7 +75,15 @@ impl Registrations {
             }
             Err(error) if is_transient(&error) => self.fail(now, error),
             Err(error) if self.sync.try_fallback(&write, &error, self.tokens.default.is_some()) => {}
+            // The write may combine a new check with the results of existing ones, which the quota accepts.
+            Err(error) if error.is_over_quota() && matches!(write.items[..], [(Item::Check(_), _), _, ..]) => {
+                self.sync.splits_checks = true;
+            }
             Err(error) => {
+                if error.is_over_quota() {
+                    // Only the service counts as refused. Its checks stay dirty, and are written without it.
+                    write.items.truncate(1);
+                }
                 let what = write.items.first().map_or_else(|| "the node".to_owned(), |(item, _)| describe(item));
                 self.sync.handle_refused(now, &write, &error, &what, &mut self.rng);
                 self.notify(RegistrationEvent::Refused {
@@ -131,7 +139,11 @@ impl Registrations {
         }
         let mut items: Vec<Item> = Vec::new();
         items.extend(matches!(item, Item::Service(_)).then(|| item.clone()));
-        items.extend(self.checks_to_write(&service, &token));
+        if self.sync.splits_checks && items.is_empty() {
+            items.push(item.clone());
+        } else {
+            items.extend(self.checks_to_write(&service, &token));
+        }
         let registered = match &item {
             Item::Service(id) => self.registry.service(id).map(|service| service.entry.clone()),
             Item::Check(_) => None,

@@ -187,6 +187,9 @@ pub(super) struct Sync {
     /// Whether the servers rejected a write in the current sync period (first flag) and in the previous one (second
     /// flag). Each full comparison with the catalog starts a new period.
     refused: (bool, bool),
+    /// Whether each check gets a write of its own until the next comparison, because the quota has refused several checks
+    /// together.
+    pub(super) splits_checks: bool,
     next_comparison: Instant,
     revision: u64,
     number: u64,
@@ -209,6 +212,7 @@ impl Sync {
             is_consistent: false,
             unreachable_reported: false,
             refused: (false, false),
+            splits_checks: false,
             next_comparison: now,
             revision: 0,
             number: 0,
@@ -459,7 +463,7 @@ impl Sync {
             return is_denial(error) && has_token && !std::mem::replace(&mut first.uses_own_token, true);
         }
         let next = match write.node {
-            NodeRow::Refused if is_denial(error) => NodeRow::Keep,
+            NodeRow::Refused if is_denial(error) || error.is_over_quota() => NodeRow::Keep,
             NodeRow::Keep if matches!(error, Error::NotYet { .. }) => NodeRow::Repeat,
             _ => return false,
         };
@@ -524,6 +528,7 @@ impl Sync {
         self.is_consistent = true;
         (self.last_comparison, self.read_refusal) = (now, None);
         self.refused = (false, self.refused.0);
+        self.splits_checks = false;
         std::mem::take(&mut self.unreachable_reported)
     }
 
@@ -590,19 +595,21 @@ pub(super) enum ReadAnswer {
 
 /// Returns whether a request that failed with this error may succeed on retry.
 pub(super) fn is_transient(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::NoLeader
-            | Error::LeadershipLost
-            | Error::LeaderUnreachable
-            | Error::NoPathToDatacenter
-            | Error::Busy { .. }
-            | Error::DiskFull
-            | Error::CannotCommit { .. }
-            | Error::NoServers
-            | Error::NoAnswer
-            | Error::ShuttingDown
-    )
+    // A refusal by the quota concerns one item, and must not stop the results of other checks.
+    !error.is_over_quota()
+        && matches!(
+            error,
+            Error::NoLeader
+                | Error::LeadershipLost
+                | Error::LeaderUnreachable
+                | Error::NoPathToDatacenter
+                | Error::Busy { .. }
+                | Error::DiskFull
+                | Error::CannotCommit { .. }
+                | Error::NoServers
+                | Error::NoAnswer
+                | Error::ShuttingDown
+        )
 }
 
 /// Returns whether the servers rejected a request because of its token.

@@ -235,6 +235,10 @@ pub(crate) fn hash_reply(mut reply: Reply, refinement: Option<&Refinement>, rest
         Ok(Response::KvPage(Read { value: page, .. })) => {
             page.entries().iter().for_each(|(entry, _)| (&entry.key, entry.modify_index).hash(&mut hasher));
             (page.keys(), &page.next).hash(&mut hasher);
+            if let kv::PageItems::Sizes(report) = &page.items {
+                let parts = report.parts.iter().chain([&report.others]);
+                parts.for_each(|part| (&part.name, part.keys, part.bytes).hash(&mut hasher));
+            }
         }
         Ok(Response::Nodes(Read { value: nodes, .. })) => nodes.iter().for_each(|node| hash_node(node, &mut hasher)),
         Ok(Response::Checks(Read { value: checks, .. })) => {

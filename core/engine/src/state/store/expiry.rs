@@ -13,6 +13,7 @@ use std::fmt;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use super::size::{Count, EXPIRY_BYTES, keyed};
 use super::table::{after, under};
 use super::{Applied, Store, kv};
 use crate::api::Response;
@@ -90,9 +91,15 @@ pub(super) struct Expiries {
     pub(super) clock: Clock,
     by_key: OrdMap<Key, Expiry>,
     by_deadline: OrdSet<(Duration, Key)>,
+    /// The estimated memory of the TTLs.
+    bytes: u64,
 }
 
 impl Expiries {
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.by_key.keys().map(|key| keyed(EXPIRY_BYTES, key)))
+    }
+
     /// Returns the TTL of a key. The key must exist.
     pub(super) fn lifetime(&self, key: &[u8]) -> Option<Lifetime> {
         self.by_key.get(key).map(|expiry| expiry.lifetime)
@@ -105,6 +112,7 @@ impl Expiries {
 
     /// Adds a TTL to a key that has none. The key is copied, because it may be a slice of a much larger buffer.
     pub(super) fn insert(&mut self, key: &[u8], expiry: Expiry) {
+        self.bytes += keyed(EXPIRY_BYTES, key);
         let key = Key::copy_from_slice(key);
         self.by_deadline.insert((expiry.deadline, key.clone()));
         self.by_key.insert(key, expiry);
@@ -128,6 +136,7 @@ impl Expiries {
         // A lookup is cheaper than a removal, which copies a path of the tree even if the key is missing.
         if let Some(deadline) = self.by_key.get(key).map(|expiry| expiry.deadline) {
             self.by_key.remove(key);
+            self.bytes -= keyed(EXPIRY_BYTES, key);
             self.by_deadline.remove(&(deadline, key.clone()));
         }
     }

@@ -14,6 +14,7 @@ use super::expiry::Expiries;
 use super::lock::{Delay, Locks};
 use super::rows::{Fields, Row, Rows};
 use super::session::Sessions;
+use super::size::Count;
 use super::table::merge;
 use super::tombstone::Tombstones;
 use super::{Applied, StoreChange};
@@ -307,7 +308,7 @@ impl Table {
         if session.is_some() {
             self.locks.set_holder(&entry.owned_key(), None, session);
         }
-        self.rows.insert(entry);
+        self.rows.insert(entry, 0);
         Ok(())
     }
 
@@ -503,6 +504,11 @@ impl Table {
         self.tombstones.newest().max(self.backlog.newest_deletion().filter(|index| *index > self.floor()))
     }
 
+    /// Returns the estimated memory of the table without its tombstones.
+    pub(super) fn size(&self, count: Count) -> u64 {
+        self.rows.size(count) + self.locks.delays_size(count) + self.expiries.size(count)
+    }
+
     /// Returns the number of keys.
     pub(super) fn len(&self) -> usize {
         self.rows.len() - self.backlog.deleted_after(Index(0)).map(|(_, count)| count).sum::<usize>()
@@ -533,10 +539,12 @@ impl Table {
         }
         self.locks.set_holder(key, existing.and_then(|entry| entry.session), session);
         let create_index = existing.map_or(index, |entry| entry.create_index);
+        let replaced = existing.map_or(0, |entry| entry.size());
         if existing.is_none() {
             self.tombstones.remove(key);
         }
-        self.rows.insert(Fields { key, value, flags, create_index, modify_index: index, lock_index, session });
+        self.rows
+            .insert(Fields { key, value, flags, create_index, modify_index: index, lock_index, session }, replaced);
         Ok(())
     }
 

@@ -23,6 +23,19 @@ const ANNOTATED: [u8; 3] = [LATER, 11, 200];
 /// The start of an entry that begins an [epoch](super::epochs). The epoch's ID and the rest of the entry follow.
 const BEGINS_EPOCH: [u8; 3] = [LATER, 12, 201];
 
+/// The start of an entry that ends the suspension of the default quota. An encoded command follows.
+const ENDS_GRACE: [u8; 3] = [LATER, 12, 202];
+
+/// Returns a log entry that ends the suspension of the default quota, and has no other effect.
+pub(crate) fn grace_ending_entry() -> Bytes {
+    [&ENDS_GRACE[..], &encode(&Command::NOTHING).0].concat().into()
+}
+
+/// Returns whether a log entry ends the suspension of the default quota.
+pub(crate) fn ends_grace(entry: &[u8]) -> bool {
+    split_epoch(entry).1.starts_with(&ENDS_GRACE)
+}
+
 /// Returns a log entry that has the effect of `entry`, and also begins the epoch `id`.
 pub(crate) fn with_epoch(id: u64, entry: &[u8]) -> Bytes {
     [&BEGINS_EPOCH[..], &id.to_le_bytes(), entry].concat().into()
@@ -85,6 +98,7 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
 /// Fails if the bytes are not a valid command, or if the command has a newer version.
 pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> {
     let bytes = if knows >= Protocol::V12 { split_epoch(bytes).1 } else { bytes };
+    let bytes = bytes.strip_prefix(&ENDS_GRACE).filter(|_| knows >= Protocol::V12).unwrap_or(bytes);
     let bytes = Annotation::split(bytes).filter(|_| knows >= Protocol::V11).map_or(bytes, |(_, command)| command);
     match *bytes {
         [LATER, version, ref rest @ ..] => {

@@ -13,6 +13,7 @@
 use imbl::ordmap::Entry;
 use imbl::{OrdMap, OrdSet};
 
+use super::size::{Count, LOCK_BYTES, keyed};
 use super::table::after;
 use crate::api::kv::Key;
 use crate::api::session::Session;
@@ -52,6 +53,8 @@ pub(super) struct Locks {
     held: OrdMap<SessionId, OrdSet<Key>>,
     delays: OrdMap<Key, Delay>,
     delayed: OrdMap<Delay, OrdSet<Key>>,
+    /// The estimated memory of the lock delays. A held lock counts with its row.
+    delay_bytes: u64,
 }
 
 impl Locks {
@@ -82,6 +85,7 @@ impl Locks {
     pub(super) fn delay(&mut self, key: Key, delay: Delay) {
         self.clear_delay(&key);
         self.delayed.entry(delay).or_default().insert(key.clone());
+        self.delay_bytes += keyed(LOCK_BYTES, &key);
         self.delays.insert(key, delay);
     }
 
@@ -101,6 +105,7 @@ impl Locks {
     pub(super) fn clear_delay(&mut self, key: &Key) {
         if let Some(delay) = self.delay_of(key) {
             self.delays.remove(key);
+            self.delay_bytes -= keyed(LOCK_BYTES, key);
             remove_from_set(&mut self.delayed, delay, key);
         }
     }
@@ -113,6 +118,10 @@ impl Locks {
     /// Returns the lock delays that began after this index.
     pub(super) fn delays_since(&self, index: Index) -> impl Iterator<Item = Delay> {
         self.delayed.range(Delay::first_after(index)..).map(|(delay, _)| *delay)
+    }
+
+    pub(super) fn delays_size(&self, count: Count) -> u64 {
+        count.choose(self.delay_bytes, || self.delays.keys().map(|key| keyed(LOCK_BYTES, key)))
     }
 
     /// Returns whether any key has a lock delay.

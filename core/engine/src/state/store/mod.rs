@@ -48,6 +48,7 @@ pub mod command;
 mod contents;
 pub(crate) mod epochs;
 pub mod expiry;
+mod growth;
 pub mod history;
 pub mod image;
 pub mod kv;
@@ -61,6 +62,7 @@ mod restore;
 pub(crate) mod results;
 mod rows;
 mod session;
+mod size;
 mod table;
 mod tombstone;
 pub mod txn;
@@ -83,7 +85,8 @@ use crate::protocol::Protocol;
 pub use answer::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
-pub(crate) use layout::{split_epoch, with_epoch};
+pub(crate) use growth::Tier;
+pub(crate) use layout::{ends_grace, grace_ending_entry, split_epoch, with_epoch};
 pub use lock::Delay;
 pub use query::{StoreQuery, Topic};
 pub use restore::Candidate;
@@ -124,6 +127,9 @@ pub struct Store {
     pub(crate) results: results::WriteResults,
     /// The recent epochs of the log. The agent updates them too.
     pub(crate) epochs: epochs::Epochs,
+    /// Whether the default quota is suspended, because the data predates protocol 12 and has not been seen below the
+    /// quota since. The agent clears the flag when it applies a [`grace_ending_entry`].
+    pub(crate) has_quota_grace: bool,
 }
 
 /// The result of applying a command.
@@ -243,6 +249,10 @@ impl Store {
             Command::Upgrade { to } => {
                 if self.protocol < Protocol::V9 && to >= Protocol::V10 {
                     self.tokens.assume_bootstrapped(self.restored_at);
+                }
+                if self.protocol < Protocol::V12 && to >= Protocol::V12 {
+                    // A new cluster leaves the base protocol before it stores a key.
+                    self.has_quota_grace = self.protocol > Protocol::V7 || self.kv.changed() > Index(0);
                 }
                 self.protocol = self.protocol.max(to);
                 Applied { response: Ok(api::Response::Done(true)), touched: Vec::new() }

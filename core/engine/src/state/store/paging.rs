@@ -3,6 +3,8 @@
 //! A page is built from the keys that the caller may read. Unreadable keys therefore never shorten a page, and the
 //! continuation marker is always one of the names on the page.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -11,13 +13,22 @@ use super::rows::Row;
 use super::table::end_of;
 use super::{QueryResult, Store};
 use crate::api::kv::{Key, MAX_PAGE_BYTES, Page, PageItems, PageRequest};
+use crate::api::storage::{MAX_PARTS, Part, Report};
 use crate::api::{Read, Response};
 use crate::id::Index;
+
+/// The maximum length of a name in a listing of sizes, without the prefix.
+const PART_NAME_BYTES: usize = 256;
 
 impl Store {
     /// Returns a page of the keys for which `is_readable` is true. The cost is proportional to the page size plus the
     /// number of skipped unreadable keys. A folder costs one seek, regardless of how many keys it contains.
     pub(crate) fn read_page(&self, request: &PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> QueryResult {
+        if request.lists_sizes {
+            let report = Box::new(self.read_sizes(request, is_readable));
+            let changed = self.kv.changed();
+            return self.page_result(changed, PageItems::Sizes(report), None);
+        }
         let (mut entries, mut keys) = (Vec::new(), Vec::new());
         let (mut bytes, mut latest) = (0, Index(0));
         let (mut last, mut next) = (None, None);
@@ -38,6 +49,37 @@ impl Store {
         }
         let items = if request.separator.is_some() { PageItems::Keys(keys) } else { PageItems::Entries(entries) };
         self.page_result(self.kv.latest_deletion(&request.prefix, latest), items, next)
+    }
+
+    /// Adds up the readable keys in each folder below the prefix, and keeps the largest folders.
+    fn read_sizes(&self, request: &PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> Report {
+        let name_of = |key| part_name(key, request.prefix.len());
+        let mut rows = self.kv.entries_under(&request.prefix).filter(|row| is_readable(row.key)).peekable();
+        let mut largest = BinaryHeap::new();
+        let mut others = Part::default();
+
+        // The keys of a folder are adjacent.
+        while let Some(first) = rows.next() {
+            let name = name_of(first.key);
+            let mut keys = 1;
+            let mut bytes = first.size();
+            while let Some(row) = rows.next_if(|row| name_of(row.key) == name) {
+                keys += 1;
+                bytes += row.size();
+            }
+
+            largest.push((Reverse(bytes), name, keys));
+            if largest.len() > request.limit.min(MAX_PARTS) as usize
+                && let Some((Reverse(bytes), _, keys)) = largest.pop()
+            {
+                others.keys += keys;
+                others.bytes += bytes;
+            }
+        }
+
+        let parts = largest.into_sorted_vec().into_iter();
+        let parts = parts.map(|(Reverse(bytes), name, keys)| Part { name: Key::copy_from_slice(name), keys, bytes });
+        Report { prefix: request.prefix.clone(), parts: parts.collect(), others, ..Report::default() }
     }
 
     /// Returns one key with its TTL, as a page of at most one entry.
@@ -86,6 +128,12 @@ impl Store {
     }
 }
 
+/// Returns the part of `key` from the offset `start` up to and including the next slash.
+fn part_name(key: &[u8], start: usize) -> &[u8] {
+    let rest = &key[start..key.len().min(start + PART_NAME_BYTES)];
+    position(rest, b"/").map_or(rest, |at| &rest[..=at])
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -103,6 +151,18 @@ mod tests {
             store.apply(store.index().next(), put.into());
         }
         store
+    }
+
+    #[test]
+    fn sizes_list_the_largest_readable_folders() {
+        let keys = ["a/x/1", "a/x/2", "a/x/secret", "a/y/1", "a/y/2", "a/y/3", "a/z", "a/secret/1", "b/1"];
+        let store = store_of(keys.map(|key| key.as_bytes().to_vec()), &Bytes::new());
+        let is_readable = |key: &[u8]| position(key, b"secret").is_none();
+        let report = store.read_sizes(&PageRequest::sizes("a/".into(), 2), is_readable);
+
+        let part = |name: &'static str, keys: u64| Part { name: name.into(), keys, bytes: keys * 104 };
+        assert_eq!(report.parts, [part("y/", 3), part("x/", 2)]);
+        assert_eq!(report.others, part("", 1));
     }
 
     /// Reads all pages of a listing, and returns the key and folder names on each page.

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::catalog::Name;
 use super::session::Sessions;
+use super::size::{self, Count};
 use super::table::after;
 use super::{Applied, Ended, QueryResult, Store, StoreChange, Topic};
 use crate::api::prepared::{Query, Request};
@@ -80,9 +81,15 @@ pub(super) struct Queries {
     by_session: OrdMap<SessionId, OrdSet<Uuid>>,
     /// The index of the last change to any query.
     changed: Index,
+    /// The estimated memory of the queries.
+    bytes: u64,
 }
 
 impl Queries {
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.iter().map(|query| size::of_query(query)))
+    }
+
     /// Returns the index of the last change to any query, or 0 if there was none.
     pub(super) fn changed(&self) -> Index {
         self.changed
@@ -161,11 +168,13 @@ impl Queries {
         if let Some(session) = SessionId::parse(&query.session) {
             self.by_session.entry(session).or_default().insert(id);
         }
+        self.bytes += size::of_query(&query);
         self.by_id.insert(id, Arc::new(query));
     }
 
     fn take(&mut self, id: Uuid) -> Option<Arc<Query>> {
         let query = self.by_id.remove(&id)?;
+        self.bytes -= size::of_query(&query);
         let name = Name::of(&query.name);
         if query.is_template() {
             self.templates.remove(&name);

@@ -15,6 +15,7 @@ use imbl::OrdMap;
 use uuid::Uuid;
 
 use super::image::{Damaged, Decoder};
+use super::size::Count;
 use super::table::after;
 use super::{Applied, Store, StoreChange};
 use crate::api::snapshot::{Step, generation_of};
@@ -77,12 +78,14 @@ pub(super) struct Staging {
     /// The log index of the last step.
     last_step: Index,
     candidate: Arc<Candidate>,
+    /// The total length of the chunks.
+    chunk_bytes: u64,
 }
 
 impl Staging {
     /// Creates a restore that has no chunks yet.
     pub(super) fn new(id: Uuid, last_step: Index) -> Self {
-        Self { id, chunks: OrdMap::new(), last_step, candidate: Arc::default() }
+        Self { id, chunks: OrdMap::new(), last_step, candidate: Arc::default(), chunk_bytes: 0 }
     }
 
     /// Adds the next chunk of the snapshot being restored. The snapshot may not require a protocol version newer than
@@ -94,8 +97,15 @@ impl Staging {
         let candidate = Arc::make_mut(&mut self.candidate);
         candidate.limit(active);
         candidate.feed(&bytes)?;
+        self.chunk_bytes += bytes.len() as u64;
         self.chunks.insert(self.pieces(), bytes);
         Ok(())
+    }
+
+    /// Returns the estimated memory of the chunks and of the tables that were decoded from them.
+    pub(super) fn size(&self, count: Count) -> u64 {
+        let chunks = count.choose(self.chunk_bytes, || self.chunks.values().map(|chunk| chunk.len() as u64));
+        chunks + self.candidate.0.store().stored_bytes()
     }
 
     /// Returns the ID of the restore.
@@ -170,9 +180,15 @@ impl Store {
         self.staging.as_ref().map(|staging| (staging.id, staging.pieces(), staging.last_step))
     }
 
+    /// Returns the size of the tables that the restore `id` has decoded so far, as it is charged to the quota.
+    pub(crate) fn staged_bytes(&self, id: Uuid) -> u64 {
+        let staging = self.staging.as_ref().filter(|staging| staging.id == id);
+        staging.map_or(0, |staging| staging.candidate.0.store().sizes().charged())
+    }
+
     /// Returns whether the image that is being restored contains key history.
     pub(crate) fn is_restoring_history(&self) -> bool {
-        self.staging.as_ref().is_some_and(|staging| staging.candidate.0.has_history())
+        self.staging.as_ref().is_some_and(|staging| staging.candidate.0.store().has_history())
     }
 
     pub(super) fn apply_restore(&mut self, id: Uuid, step: Step) -> Applied {
@@ -259,6 +275,8 @@ impl Store {
             results: _,
             // Keep the epochs, which describe this log.
             epochs: _,
+            // Keep the state of this cluster's upgrade.
+            has_quota_grace: _,
         } = image;
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();

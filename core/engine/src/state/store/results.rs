@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
+use super::size::Count;
 use crate::api::{Reply, Response};
 use crate::id::Index;
 use crate::peers::link::WriteId;
@@ -31,6 +32,9 @@ const MAX_BYTES: usize = 32 << 20;
 
 /// The size that each result is charged in addition to its content.
 const ROW_BYTES: usize = 48;
+
+/// The estimated memory of a writer without its results.
+const WRITER_BYTES: usize = 320;
 
 /// What a log entry does to the record, in addition to applying its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +162,12 @@ impl WriteResults {
 
     const fn bytes(&self) -> usize {
         self.rows * ROW_BYTES + self.content_bytes
+    }
+
+    pub(super) fn size(&self, count: Count) -> u64 {
+        let of_writer = |writer: &Arc<Writer>| WRITER_BYTES + writer.results.len() * ROW_BYTES + writer.content_bytes();
+        let counter = self.writers.len() * WRITER_BYTES + self.bytes();
+        count.choose(counter as u64, || self.writers.values().map(|writer| of_writer(writer) as u64))
     }
 
     fn sorted_by<K: Ord>(&self, key: impl Fn(&Writer) -> K) -> Vec<u64> {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
+use super::size::{self, Count};
 use super::table::end_of;
 use crate::api::kv::{Entry, Key};
 use crate::id::{Index, SessionId};
@@ -24,6 +25,15 @@ const PACKED_VALUE_BYTES: usize = 256;
 
 /// The size of a row's header, which holds the key length, the create index and the modify index.
 const HEADER_BYTES: usize = 4 + 8 + 8;
+
+/// The size of the reference counts of an `Arc`.
+const ARC_BYTES: usize = 16;
+
+/// A row's share of the tree's memory.
+const SLOT_BYTES: u64 = 56;
+
+/// The memory of a row's [`Rare`] fields.
+const RARE_BYTES: u64 = 128;
 
 /// An [`Entry`] that borrows its key and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +56,17 @@ impl<'a> Fields<'a> {
     /// Returns a copy of the key. The copy does not keep the row in memory.
     pub(super) fn owned_key(&self) -> Key {
         Key::copy_from_slice(self.key)
+    }
+
+    /// Returns the estimated memory of a row with these fields, including its lock.
+    pub(super) fn size(&self) -> u64 {
+        let is_long = self.value.len() > PACKED_VALUE_BYTES;
+        let packed = ARC_BYTES + HEADER_BYTES + self.key.len() + if is_long { 0 } else { self.value.len() };
+        let long_value = if is_long { size::allocation(self.value.len()) } else { 0 };
+        let is_plain = !is_long && self.flags == 0 && self.lock_index == 0 && self.session.is_none();
+        let rare = if is_plain { 0 } else { RARE_BYTES };
+        let lock = self.session.map_or(0, |_| size::keyed(size::LOCK_BYTES, self.key));
+        SLOT_BYTES + size::allocation(packed) + long_value + rare + lock
     }
 
     /// Returns the entry with an empty value.
@@ -207,7 +228,11 @@ impl Eq for OwnedRow {}
 
 /// All rows, in the byte order of their keys. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rows(OrdMap<Packed, Option<Arc<Rare>>>);
+pub(super) struct Rows {
+    tree: OrdMap<Packed, Option<Arc<Rare>>>,
+    /// The sum of the [sizes](Fields::size) of the rows.
+    bytes: u64,
+}
 
 impl PartialEq for Rows {
     fn eq(&self, other: &Self) -> bool {
@@ -217,11 +242,15 @@ impl PartialEq for Rows {
 
 impl Rows {
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.tree.len()
+    }
+
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.after(None).map(|row| row.size()))
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
-        self.0.get_key_value(key).map(Row::of)
+        self.tree.get_key_value(key).map(Row::of)
     }
 
     /// Returns the rows after `key`, or all rows if `key` is `None`. Seeking takes O(log n).
@@ -237,14 +266,14 @@ impl Rows {
     /// Returns whether at least `count` keys begin with `prefix`, without decoding the rows.
     pub(super) fn has(&self, prefix: &[u8], count: usize) -> bool {
         let end = end_of(prefix);
-        let mut rows = self.0.range::<_, [u8]>((Bound::Included(prefix), end.as_ref().map(Vec::as_slice)));
+        let mut rows = self.tree.range::<_, [u8]>((Bound::Included(prefix), end.as_ref().map(Vec::as_slice)));
         count == 0 || rows.nth(count - 1).is_some()
     }
 
     /// Returns the lock holder of each row whose key begins with `prefix`. This reads neither keys nor values, which
     /// saves a cache miss for each row.
     pub(super) fn holders_under<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = Option<SessionId>> + use<'a> {
-        let rows = self.0.range::<_, [u8]>((Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice)));
+        let rows = self.tree.range::<_, [u8]>((Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice)));
         rows.map(|(_, rare)| rare.as_ref().and_then(|rare| rare.session))
     }
 
@@ -254,33 +283,36 @@ impl Rows {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        self.0.range::<_, [u8]>((from, to)).map(Row::of)
+        self.tree.range::<_, [u8]>((from, to)).map(Row::of)
     }
 
     /// Inserts or replaces a row. The bytes are copied, because they may be slices of a much larger command or snapshot
-    /// buffer.
-    pub(super) fn insert(&mut self, fields: Fields<'_>) {
+    /// buffer. `replaced` is the size of the key's current row, or 0 if there is none. Passing it saves a lookup.
+    pub(super) fn insert(&mut self, fields: Fields<'_>, replaced: u64) {
         let long_value = (fields.value.len() > PACKED_VALUE_BYTES).then(|| Bytes::copy_from_slice(fields.value));
-        self.put(fields, long_value);
+        self.put(fields, long_value, replaced);
     }
 
     /// Releases the lock of a key at `index`, because its holder's session has ended.
     pub(super) fn release(&mut self, key: &[u8], index: Index) {
-        let Some((packed, rare)) = self.0.get_key_value(key).map(|(packed, rare)| (packed.clone(), rare.clone()))
+        let Some((packed, rare)) = self.tree.get_key_value(key).map(|(packed, rare)| (packed.clone(), rare.clone()))
         else {
             return;
         };
-        let row = Row::of((&packed, &rare)).released(index);
-        self.put(row.fields, row.long_value.cloned());
+        let row = Row::of((&packed, &rare));
+        self.put(row.released(index).fields, row.long_value.cloned(), row.size());
     }
 
-    fn put(&mut self, fields: Fields<'_>, long_value: Option<Bytes>) {
+    fn put(&mut self, fields: Fields<'_>, long_value: Option<Bytes>, replaced: u64) {
+        self.bytes = self.bytes + fields.size() - replaced;
         let OwnedRow(packed, rare) = OwnedRow::new(fields, long_value);
-        self.0.insert(packed, rare);
+        self.tree.insert(packed, rare);
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        self.0.remove(key);
+        if let Some((packed, rare)) = self.tree.remove_with_key(key) {
+            self.bytes -= Row::of((&packed, &rare)).size();
+        }
     }
 }
 
@@ -327,11 +359,13 @@ mod tests {
                         model.entry(key.clone()).and_modify(|old| (old.session, old.modify_index) = (None, index));
                     }
                     _ => {
-                        rows.insert(Fields::of(&entry));
+                        let replaced = rows.get(&key).map_or(0, |row| row.size());
+                        rows.insert(Fields::of(&entry), replaced);
                         model.insert(key.clone(), entry);
                     }
                 }
                 prop_assert_eq!(rows.get(&key).map(|row| row.entry()), model.get(&key).cloned());
+                prop_assert_eq!(rows.size(Count::Counter), rows.size(Count::Rows));
                 let under: Vec<_> = model.values().filter(|entry| entry.key.starts_with(&key)).cloned().collect();
                 prop_assert!(rows.has(&key, under.len()) && !rows.has(&key, under.len() + 1));
                 prop_assert_eq!(rows.under(&key).map(|row| row.entry()).collect::<Vec<_>>(), under);
@@ -344,15 +378,10 @@ mod tests {
     fn rows_equality_compares_values() {
         let with = |value| {
             let (create_index, modify_index, mut rows) = (Index(1), Index(1), Rows::default());
-            rows.insert(Fields {
-                key: b"a",
-                value,
-                flags: 0,
-                create_index,
-                modify_index,
-                lock_index: 0,
-                session: None,
-            });
+            rows.insert(
+                Fields { key: b"a", value, flags: 0, create_index, modify_index, lock_index: 0, session: None },
+                0,
+            );
             rows
         };
         assert!(with(b"1") == with(b"1") && with(b"1") != with(b"2"));

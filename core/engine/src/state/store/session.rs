@@ -13,6 +13,7 @@ use imbl::ordmap::Entry;
 use imbl::{OrdMap, OrdSet};
 
 use super::catalog::{Catalog, Name};
+use super::size::{self, Count};
 use super::table::after;
 use crate::api::health::CRITICAL;
 use crate::api::session::{Request, Session};
@@ -70,9 +71,15 @@ pub(super) struct Sessions {
     by_check: OrdMap<Path, OrdSet<SessionId>>,
     /// The index of the most recent write that created or destroyed a session.
     changed: Index,
+    /// The estimated memory of the sessions.
+    bytes: u64,
 }
 
 impl Sessions {
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.iter().map(|session| size::of_session(session)))
+    }
+
     /// Returns whether this session exists.
     pub(super) fn exists(&self, session: SessionId) -> bool {
         self.by_id.contains_key(&session)
@@ -136,7 +143,10 @@ impl Sessions {
             self.by_check.entry((name.clone(), Name::of(check))).or_default().insert(session.id);
         }
         let id = session.id;
-        self.by_id.insert(id, Arc::new(session));
+        self.bytes += size::of_session(&session);
+        if let Some(replaced) = self.by_id.insert(id, Arc::new(session)) {
+            self.bytes -= size::of_session(&replaced);
+        }
         let node = self.by_node.entry(name).or_default();
         node.ids.insert(id);
         node
@@ -145,6 +155,7 @@ impl Sessions {
     /// Removes a session at `index`.
     pub(super) fn remove(&mut self, index: Index, id: SessionId) -> Option<Arc<Session>> {
         let session = self.by_id.remove(&id)?;
+        self.bytes -= size::of_session(&session);
         self.changed = index;
         let name = Name::of(&session.node);
         for check in &session.checks {

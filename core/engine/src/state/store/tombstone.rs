@@ -13,6 +13,7 @@ use std::ops::Bound;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::size::{Count, TOMBSTONE_BYTES, keyed};
 use super::table::{after, under};
 use crate::api::kv::Key;
 use crate::id::Index;
@@ -29,6 +30,8 @@ pub(super) struct Tombstones {
     by_index: OrdSet<(Index, Key)>,
     floor: Index,
     expired: usize,
+    /// The estimated memory of the tombstones, including the expired ones.
+    bytes: u64,
 }
 
 impl Tombstones {
@@ -69,6 +72,7 @@ impl Tombstones {
         }
         let earlier = self.by_key.insert(key.clone(), index);
         debug_assert_eq!(earlier, None, "the deleted key already had a tombstone");
+        self.bytes += keyed(TOMBSTONE_BYTES, &key);
         self.by_index.insert((index, key));
     }
 
@@ -78,6 +82,7 @@ impl Tombstones {
         // Most written keys have no tombstone. Checking first avoids copying a path of the tree.
         if let Some(&index) = self.by_key.get(key) {
             self.by_key.remove(key);
+            self.bytes -= keyed(TOMBSTONE_BYTES, key);
             self.by_index.remove(&(index, key.clone()));
             self.expired -= usize::from(index <= self.floor);
         }
@@ -138,6 +143,7 @@ impl Tombstones {
         for _ in 0..swept {
             let (_, key) = self.by_index.remove_min().expect("every expired tombstone is still in the index");
             self.by_key.remove(&key);
+            self.bytes -= keyed(TOMBSTONE_BYTES, &key);
         }
         self.expired -= swept;
         swept
@@ -156,6 +162,10 @@ impl Tombstones {
     /// Returns the index of the oldest tombstone.
     pub(super) fn oldest(&self) -> Option<Index> {
         self.by_index.range((self.floor.next(), Key::new())..).next().map(|(index, _)| *index)
+    }
+
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.by_key.keys().map(|key| keyed(TOMBSTONE_BYTES, key)))
     }
 
     /// Returns the number of tombstones.

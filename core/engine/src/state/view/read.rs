@@ -1,9 +1,10 @@
 //! Evaluates reads of the store's tables. Both published views and the agent call [`evaluate`].
 
 use crate::api::refined::Refinement;
-use crate::api::{ReadMeta, Reply, Request, kv};
+use crate::api::storage::Quota;
+use crate::api::{ReadMeta, Reply, Request, Response, kv};
 use crate::id::Index;
-use crate::rules::acl::Authority;
+use crate::rules::acl::{Access, Authority};
 use crate::state::authorize;
 use crate::state::store::{QueryResult, Store, StoreQuery};
 
@@ -28,6 +29,8 @@ pub(crate) struct Reader<'a> {
     /// The caller's result filter. At this stage, it is used only to decide whether a blocking query should wake. The
     /// reply itself is filtered later.
     pub(crate) refinement: Option<&'a Refinement>,
+    /// The quota for stored data, which a listing of sizes reports.
+    pub(crate) quota: Option<Quota>,
 }
 
 /// The outcome of [`evaluate`].
@@ -48,7 +51,7 @@ pub(crate) enum Evaluation {
 /// to defer the read.
 pub(crate) fn evaluate(
     store: &Store,
-    Reader { authority, secret, refinement }: Reader<'_>,
+    Reader { authority, secret, refinement, quota }: Reader<'_>,
     request: &Request,
     meta: ReadMeta,
     if_unchanged: IfUnchanged,
@@ -83,6 +86,13 @@ pub(crate) fn evaluate(
     {
         // Filtering a finished page would shorten it, and its continuation marker could name an unreadable key.
         result = store.read_page(page, |key| authority.may_read_key(key));
+    }
+    if let Ok(Response::KvPage(page)) = &mut result.reply
+        && let kv::PageItems::Sizes(report) = &mut page.value.items
+        && authority.operator_access() >= Access::Read
+    {
+        report.tables = Some(store.sizes());
+        report.quota = quota;
     }
     result.index = result.index.max(rules_index);
 

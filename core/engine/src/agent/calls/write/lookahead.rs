@@ -4,13 +4,15 @@
 //! replaces, and pending log entries may still change those rows. A write can commit only if all earlier entries
 //! commit, so the copy shows the rows as the write will find them. A write that is also authorized against the copy is
 //! therefore safe to propose.
+//!
+//! Near the quota for stored data, the leader also uses the copy to measure how much a write grows the store.
 
 use crate::id::{Index, Term};
 use crate::raft::{Entry, Payload};
 use crate::state::store::{Command, Store};
 
 /// A copy of the store that is ahead of the real store. The copy exists only while clients with limited permissions are
-/// writing to the catalog.
+/// writing to the catalog, or while the store is near its quota.
 #[derive(Debug, Default)]
 pub(crate) struct Lookahead(Option<Ahead>);
 

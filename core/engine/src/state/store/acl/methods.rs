@@ -10,6 +10,7 @@ use crate::api::Error;
 use crate::api::acl::{AuthMethod, BindingRule};
 use crate::id::Index;
 use crate::state::store::Store;
+use crate::state::store::size::{Count, of_acl_record};
 use crate::state::store::table::after;
 
 /// The maximum number of auth methods that clients can create in one datacenter.
@@ -27,9 +28,27 @@ pub(in crate::state::store) struct Methods {
     /// The index of the last change to an auth method or binding rule. Creating the first local token also counts as a
     /// change. A value of 0 therefore means that the datacenter has never stored ACL records of its own.
     pub(in crate::state::store) changed: Index,
+    /// The estimated memory of the methods and rules.
+    bytes: u64,
 }
 
 impl Methods {
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || {
+            self.methods.values().map(of_acl_record).chain(self.rules.values().map(of_acl_record))
+        })
+    }
+
+    fn insert_method(&mut self, method: Arc<AuthMethod>) {
+        self.bytes += of_acl_record(&method);
+        self.bytes -= self.methods.insert(method.name.clone(), method).as_ref().map_or(0, of_acl_record);
+    }
+
+    fn insert_rule(&mut self, rule: Arc<BindingRule>) {
+        self.bytes += of_acl_record(&rule);
+        self.bytes -= self.rules.insert(rule.id, rule).as_ref().map_or(0, of_acl_record);
+    }
+
     pub(super) fn method(&self, name: &str) -> Option<&Arc<AuthMethod>> {
         self.methods.get(name)
     }
@@ -65,7 +84,7 @@ impl Methods {
         }
         (method.create_index, method.modify_index) = (before.map_or(index, |before| before.create_index), index);
         let method = Arc::new(method);
-        self.methods.insert(method.name.clone(), Arc::clone(&method));
+        self.insert_method(Arc::clone(&method));
         Ok(method)
     }
 
@@ -76,7 +95,9 @@ impl Methods {
         for id in rules {
             self.remove_rule(id);
         }
-        self.methods.remove(name).is_some()
+        let Some(method) = self.methods.remove(name) else { return false };
+        self.bytes -= of_acl_record(&method);
+        true
     }
 
     /// Returns the auth method of a binding rule that is about to be written. When a client updates an existing rule,
@@ -116,13 +137,15 @@ impl Methods {
         }
         rule.modify_index = index;
         let rule = Arc::new(rule);
-        self.rules.insert(rule.id, Arc::clone(&rule));
+        self.insert_rule(Arc::clone(&rule));
         Ok(rule)
     }
 
     /// Deletes a rule, and returns whether it existed.
     pub(super) fn remove_rule(&mut self, id: Uuid) -> bool {
-        self.rules.remove(&id).is_some()
+        let Some(rule) = self.rules.remove(&id) else { return false };
+        self.bytes -= of_acl_record(&rule);
+        true
     }
 
     /// Loads an auth method from a snapshot. Methods must be loaded in name order.
@@ -131,7 +154,7 @@ impl Methods {
             return Err("auth methods are duplicated or not sorted by name");
         }
         self.check_indexes(method.create_index, method.modify_index)?;
-        self.methods.insert(method.name.clone(), Arc::new(method));
+        self.insert_method(Arc::new(method));
         Ok(())
     }
 
@@ -142,7 +165,7 @@ impl Methods {
         }
         self.method(&rule.auth_method).ok_or("a binding rule refers to an auth method that does not exist")?;
         self.check_indexes(rule.create_index, rule.modify_index)?;
-        self.rules.insert(rule.id, Arc::new(rule));
+        self.insert_rule(Arc::new(rule));
         Ok(())
     }
 

@@ -49,6 +49,7 @@ use rules::TokenRow;
 pub(crate) use rules::{Scope, authority_of, flaw_of};
 
 use super::Store;
+use super::size::Count;
 use super::table::after;
 use super::tombstone::Tombstones;
 use crate::api::Error;
@@ -93,9 +94,17 @@ pub(super) struct Tokens {
     /// The stored value of [`Store::reset_index`]. If this field is 0, the reset index is derived from the tokens
     /// instead.
     pub(super) reset_index: Index,
+    /// The estimated memory of the tokens.
+    token_bytes: u64,
 }
 
 impl Tokens {
+    /// Returns the estimated memory of all ACL records.
+    pub(super) fn size(&self, count: Count) -> u64 {
+        let tokens = count.choose(self.token_bytes, || self.rows.values().map(TokenRow::size));
+        tokens + self.policies.size(count) + self.roles.size(count) + self.auth.size(count)
+    }
+
     /// Returns the index of the last change to any ACL record, or 0 if there was none.
     pub(super) fn changed(&self) -> Index {
         self.changed
@@ -169,12 +178,16 @@ impl Tokens {
         if row.has_unknown_rules() {
             self.misunderstood.insert(token.id.clone(), Arc::clone(token));
         }
+        self.token_bytes += row.size();
         self.rows.insert(token.id.clone(), row);
     }
 
     /// Removes a token without leaving a tombstone, and returns whether it existed.
     fn take(&mut self, id: &str) -> bool {
-        let Some(TokenRow { token, .. }) = self.rows.remove(id) else { return false };
+        let Some(row) = self.rows.remove(id) else { return false };
+        self.token_bytes -= row.size();
+
+        let token = row.token;
         self.accessors.remove(&(token.accessor(), id.to_owned()));
         if let Some(time) = token.expires() {
             self.expiries.remove(&(time, id.to_owned()));

@@ -11,10 +11,11 @@ use crate::api::Error;
 use crate::api::acl::{GLOBAL_MANAGEMENT, Link, Policy, Role};
 use crate::id::Index;
 use crate::peers::layout::Layout;
+use crate::state::store::size::{self, Count};
 use crate::state::store::table::after;
 
 /// A policy or a role.
-pub(in crate::state::store) trait Named: Layout + Clone + 'static {
+pub(in crate::state::store) trait Named: Layout + serde::Serialize + Clone + 'static {
     /// The name of the record type, for error messages.
     const KIND: &'static str;
 
@@ -97,6 +98,10 @@ impl<T: Named> Row<T> {
         let (modified, checksum) = (*record.stamps().2, checksum_of(&record));
         Self { rules: record.parse(), record: Arc::new(record), modified, checksum }
     }
+
+    fn size(&self) -> u64 {
+        size::of_acl_record(&*self.record) + self.rules.iter().map(Parsed::size).sum::<u64>()
+    }
 }
 
 /// Returns the checksum of a record without its indexes, which differ between datacenters.
@@ -116,9 +121,15 @@ pub(in crate::state::store) struct Table<T: Named> {
     by_index: OrdSet<(Index, Uuid)>,
     /// The sum of the checksums of all rows.
     digest: u64,
+    /// The estimated memory of the rows.
+    bytes: u64,
 }
 
 impl<T: Named> Table<T> {
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.rows.values().map(Row::size))
+    }
+
     /// Returns the built-in row, unless a stored row has replaced it.
     fn built_in(&self) -> Option<&Row<T>> {
         T::built_in().filter(|row| !self.rows.contains_key(&row.record.names().0))
@@ -239,6 +250,7 @@ impl<T: Named> Table<T> {
         self.ids.insert(name.to_ascii_lowercase(), id);
         self.by_index.insert((row.modified, id));
         self.digest = self.digest.wrapping_add(row.checksum);
+        self.bytes += row.size();
         self.rows.insert(id, row);
         record
     }
@@ -250,6 +262,7 @@ impl<T: Named> Table<T> {
         self.ids.remove(&row.record.names().1.to_ascii_lowercase());
         self.by_index.remove(&(row.modified, id));
         self.digest = self.digest.wrapping_sub(row.checksum);
+        self.bytes -= row.size();
         true
     }
 

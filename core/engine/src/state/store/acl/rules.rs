@@ -8,6 +8,7 @@ use super::Tokens;
 use crate::api::Error;
 use crate::api::acl::{Grants, Kind, Link, RuleSet, Token, TokenDetails};
 use crate::rules::acl::{Authority, BadRules, Holder, MAX_RULES_BYTES, Policy, Syntax};
+use crate::state::store::size;
 
 static EVERYTHING: LazyLock<RuleSet> = LazyLock::new(|| RuleSet::for_everything("write"));
 
@@ -43,6 +44,11 @@ impl Parsed {
         Self::of(EVERYTHING.clone())
     }
 
+    /// Returns the estimated memory of the text and of the parsed rules.
+    pub(super) fn size(&self) -> u64 {
+        1280 + 5 * self.written.text.len() as u64
+    }
+
     fn applies_in(&self, datacenter: &str) -> bool {
         let only = &self.written.datacenters;
         only.is_empty() || only.iter().any(|name| name.eq_ignore_ascii_case(datacenter))
@@ -70,6 +76,12 @@ impl TokenRow {
         });
         let holder = Arc::new(Holder { label: token.label(), accessor: token.accessor(), expires: token.expires() });
         Self { rules: written.into_iter().map(Parsed::of).collect(), token, holder }
+    }
+
+    /// Returns the estimated memory of the token. The indexes hold copies of its secret.
+    pub(super) fn size(&self) -> u64 {
+        let rules: u64 = self.rules.iter().map(Parsed::size).sum();
+        size::of_acl_record(&*self.token) + 6 * self.token.id.len() as u64 + rules
     }
 
     /// Returns whether the token's rules cannot be parsed, in which case it allows nothing.

@@ -5,7 +5,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::modify_indexes::ModifyIndexes;
-use super::tables::Row;
 use super::{Catalog, CatalogTopic, Name, Path};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
@@ -116,7 +115,7 @@ impl Catalog {
         if name.is_empty() || self.nodes.get_max().is_some_and(|(last, _)| *last >= name) {
             return Err(ORDER);
         }
-        self.nodes.insert(name, Arc::new(Row::new(Arc::new(node))));
+        self.insert_node(name, node);
         Ok(())
     }
 

@@ -66,6 +66,8 @@ pub(in crate::state::store) struct Catalog {
     modify_indexes: ModifyIndexes,
     /// The index of the last change, excluding changes to coordinates.
     changed: Index,
+    /// The estimated memory of the nodes, services and checks.
+    bytes: u64,
 }
 
 /// The coordinates of the nodes.

@@ -8,6 +8,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::topic::CatalogTopic;
 use crate::id::Index;
+use crate::state::store::size::{Count, TOMBSTONE_BYTES, keyed};
 use crate::state::store::table::after;
 
 /// The index at which each catalog topic last changed. Invariants:
@@ -19,6 +20,12 @@ pub(super) struct ModifyIndexes {
     by_subject: OrdMap<CatalogTopic, Index>,
     vacant: OrdSet<(Index, CatalogTopic)>,
     floor: Index,
+    /// The estimated memory of the vacant topics. The other topics count with their records.
+    vacant_bytes: u64,
+}
+
+fn tombstone_size(topic: &CatalogTopic) -> u64 {
+    keyed(TOMBSTONE_BYTES, topic.parts().1.as_bytes())
 }
 
 impl ModifyIndexes {
@@ -39,9 +46,11 @@ impl ModifyIndexes {
             let previous = (previous, topic.clone());
             if self.vacant.contains(&previous) {
                 self.vacant.remove(&previous);
+                self.vacant_bytes -= tombstone_size(&topic);
             }
         }
         if vacant {
+            self.vacant_bytes += tombstone_size(&topic);
             self.vacant.insert((index, topic));
         }
     }
@@ -51,6 +60,7 @@ impl ModifyIndexes {
         while self.vacant.get_min().is_some_and(|(index, _)| *index <= up_to) {
             let (index, topic) = self.vacant.remove_min().expect("a set with a minimum is not empty");
             self.by_subject.remove(&topic);
+            self.vacant_bytes -= tombstone_size(&topic);
             self.floor = index;
         }
     }
@@ -68,6 +78,10 @@ impl ModifyIndexes {
     /// Returns the index of the oldest tombstone.
     pub(super) fn oldest(&self) -> Option<Index> {
         self.vacant.get_min().map(|(index, _)| *index)
+    }
+
+    pub(super) fn tombstones_size(&self, count: Count) -> u64 {
+        count.choose(self.vacant_bytes, || self.vacant.iter().map(|(_, topic)| tombstone_size(topic)))
     }
 
     /// Returns the number of tombstones.

@@ -110,7 +110,7 @@ impl Catalog {
         let Some(row) = self.nodes.get(&name) else {
             (node.create_index, node.modify_index) = (index, index);
             topics.extend([CatalogTopic::Nodes, CatalogTopic::Node(name.clone())]);
-            self.nodes.insert(name, Arc::new(Row::new(Arc::new(node))));
+            self.insert_node(name, node);
             return;
         };
         (node.create_index, node.modify_index) = (row.node.create_index, row.node.modify_index);
@@ -123,7 +123,7 @@ impl Catalog {
         if row.node.meta != node.meta {
             add_filtered_topics(row, topics);
         }
-        Arc::make_mut(self.nodes.get_mut(&name).expect("the node was looked up above")).node = Arc::new(node);
+        self.insert_node(name, node);
     }
 
     pub(super) fn register_service(
@@ -223,7 +223,7 @@ impl Catalog {
         for id in row.checks.keys() {
             self.deregister_check(&(name.clone(), id.clone()), topics);
         }
-        self.nodes.remove(name);
+        self.remove_node(name);
         topics.extend([CatalogTopic::Nodes, CatalogTopic::Node(name.clone())]);
         if self.coordinates.by_node.contains_key(name) {
             self.coordinates.by_node.remove(name);

@@ -8,6 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use super::{Catalog, Name, Path};
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::health;
+use crate::state::store::size::{self, Count};
 
 /// A node with its services and checks. Invariant: `by_service` holds a (service ID, check ID) pair for every check.
 /// The service ID is empty for node checks.
@@ -20,7 +21,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(node: Arc<Node>) -> Self {
+    fn new(node: Arc<Node>) -> Self {
         Self { node, services: OrdMap::new(), checks: OrdMap::new(), by_service: OrdSet::new() }
     }
 
@@ -44,9 +45,47 @@ impl Row {
 }
 
 impl Catalog {
+    /// Returns the estimated memory of the nodes, services and checks.
+    pub(in crate::state::store) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || {
+            self.nodes.values().map(|row| {
+                let services: u64 = row.services.values().map(|service| size::of_service(service)).sum();
+                let checks: u64 = row.checks.values().map(|check| size::of_check(check)).sum();
+                size::of_node(&row.node) + services + checks
+            })
+        })
+    }
+
+    pub(in crate::state::store) fn coordinates_size(&self) -> u64 {
+        self.coordinates.by_node.len() as u64 * size::COORDINATE_BYTES
+    }
+
+    pub(in crate::state::store) fn tombstones_size(&self, count: Count) -> u64 {
+        self.modify_indexes.tombstones_size(count)
+    }
+
+    /// Adds or replaces a node. A replaced node keeps its services and checks.
+    pub(super) fn insert_node(&mut self, name: Name, node: Node) {
+        self.bytes += size::of_node(&node);
+        if let Some(row) = self.nodes.get_mut(&name) {
+            self.bytes -= size::of_node(&row.node);
+            Arc::make_mut(row).node = Arc::new(node);
+        } else {
+            self.nodes.insert(name, Arc::new(Row::new(Arc::new(node))));
+        }
+    }
+
+    /// Removes a node that has no services and checks left.
+    pub(super) fn remove_node(&mut self, name: &Name) {
+        if let Some(row) = self.nodes.remove(name) {
+            self.bytes -= size::of_node(&row.node);
+        }
+    }
+
     /// Adds a service to an existing node, and returns the replaced service, if any.
     pub(super) fn insert_service(&mut self, path: Path, service: Service) -> Option<Arc<Service>> {
         let name = Name::of(&service.name);
+        self.bytes += size::of_service(&service);
         if service.details.is_some() {
             self.detailed.insert(path.clone());
         } else {
@@ -55,6 +94,7 @@ impl Catalog {
         let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the service's node is registered"));
         let previous = row.services.insert(path.1.clone(), Arc::new(service));
         if let Some(previous) = &previous {
+            self.bytes -= size::of_service(previous);
             remove_path(&mut self.instances, Name::of(&previous.name), &path);
         }
         insert_path(&mut self.instances, name, path);
@@ -67,6 +107,7 @@ impl Catalog {
             return None;
         }
         let service = Arc::make_mut(self.nodes.get_mut(&path.0)?).services.remove(&path.1)?;
+        self.bytes -= size::of_service(&service);
         remove_path(&mut self.instances, Name::of(&service.name), path);
         self.detailed.remove(path);
         Some(service)
@@ -75,6 +116,7 @@ impl Catalog {
     /// Adds a check to an existing node, and returns the replaced check, if any.
     pub(super) fn insert_check(&mut self, path: Path, check: Check) -> Option<Arc<Check>> {
         let previous = self.remove_check(&path);
+        self.bytes += size::of_check(&check);
         let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the check's node is registered"));
         row.by_service.insert((Name::of(&check.service_id), path.1.clone()));
         insert_path(&mut self.states, check.status.as_str().into(), path.clone());
@@ -95,6 +137,7 @@ impl Catalog {
         }
         let row = Arc::make_mut(self.nodes.get_mut(&path.0)?);
         let check = row.checks.remove(&path.1)?;
+        self.bytes -= size::of_check(&check);
         row.by_service.remove(&(Name::of(&check.service_id), path.1.clone()));
         remove_path(&mut self.states, check.status.as_str().into(), path);
         if check.definition.is_some() {

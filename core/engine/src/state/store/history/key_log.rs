@@ -36,6 +36,11 @@ impl Change {
     pub(super) fn size(&self) -> u64 {
         (OVERHEAD_BYTES + self.previous.as_ref().map_or(0, |previous| previous.row().value.len())) as u64
     }
+
+    /// Returns an upper bound for the growth of a history that records this change to `key`.
+    pub(super) fn growth_bound(&self, key: &[u8]) -> u64 {
+        self.size() + (OVERHEAD_BYTES + 2 * key.len()) as u64
+    }
 }
 
 /// The changes to one key, oldest first. The log has no gaps between its oldest change and the present.

@@ -46,6 +46,7 @@ pub(super) use tracked::{Gap, Tracked};
 use prefixes::Prefixes;
 use tracked::overlap;
 
+use super::size::Count;
 use super::{Applied, Store, expiry, kv};
 use crate::api::history::{MAX_PREFIXES, Problem, Scope, Settings};
 use crate::api::kv::Key;
@@ -64,6 +65,15 @@ impl History {
     /// Returns whether any prefix has history.
     pub(super) fn is_on(&self) -> bool {
         self.0.count() > 0
+    }
+
+    pub(super) fn size(&self, count: Count) -> u64 {
+        self.0.size(count)
+    }
+
+    /// Returns an upper bound for the size, in constant time.
+    pub(super) fn size_bound(&self) -> u64 {
+        self.0.size_bound()
     }
 
     pub(super) fn prefixes(&self) -> &[Tracked] {

@@ -17,6 +17,7 @@ use super::key_log::Change;
 use super::tracked::Tracked;
 use super::tree_key::TreeKey;
 use crate::api::kv::Key;
+use crate::state::store::size::Count;
 use crate::time::Duration;
 
 /// The maximum number of changes that are buffered before the next checkpoint is built. A read must replay the buffered
@@ -52,6 +53,8 @@ struct Deferred {
     /// Whether the checkpoint is new, meaning that [`Prefixes::take_checkpoint`] has not returned it yet.
     is_new: bool,
     changes: Changes,
+    /// An upper bound for the size of the checkpoint.
+    checkpoint_bytes: u64,
 }
 
 /// A point-in-time copy of the key history for all tracked prefixes. The copy is built lazily on first use, and is
@@ -100,6 +103,8 @@ struct Changes {
     newest: Link,
     count: usize,
     bytes: u64,
+    /// An upper bound for the growth of history by these changes.
+    growth: u64,
 }
 
 #[derive(Clone, Default)]
@@ -116,6 +121,7 @@ struct Recorded {
 impl Changes {
     fn push(&mut self, position: usize, key: &[u8], change: Change) {
         self.count += 1;
+        self.growth += change.growth_bound(key);
         self.bytes += change.size() + key.len() as u64;
         let earlier = std::mem::take(&mut self.newest);
         self.newest = Link(Some(Arc::new(Recorded { position, key: TreeKey::new(key), change, earlier })));
@@ -158,6 +164,18 @@ impl Prefixes {
     /// Returns whether the next [`get`](Self::get) must replay changes.
     pub(super) fn is_deferred(&self) -> bool {
         self.current.get().is_none()
+    }
+
+    pub(super) fn size(&self, count: Count) -> u64 {
+        size_of_all(self.get(), count)
+    }
+
+    /// Returns an upper bound for the size without replaying the deferred changes.
+    pub(super) fn size_bound(&self) -> u64 {
+        match &self.deferred {
+            Some(deferred) if self.is_deferred() => deferred.checkpoint_bytes + deferred.changes.growth,
+            _ => self.size(Count::Counter),
+        }
     }
 
     /// Returns the number of prefixes.
@@ -204,6 +222,7 @@ impl Prefixes {
             // Build the previous checkpoint, so that unbuilt checkpoints cannot pile up. Normally a background task has
             // already built it.
             deferred.checkpoint.build();
+            deferred.checkpoint_bytes = size_of_all(&deferred.checkpoint.0, Count::Counter) + deferred.changes.growth;
             let (previous, changes) = (deferred.checkpoint.clone(), std::mem::take(&mut deferred.changes));
             deferred.checkpoint = Checkpoint::new(move || previous.replay(&changes));
             deferred.is_new = true;
@@ -216,8 +235,16 @@ impl Prefixes {
         let ageing = self.ageing();
         let built = self.current.take().expect("the state is built");
         let outline = built.iter().map(|tracked| (tracked.prefix.clone(), tracked.settings.max_age)).collect();
+        let checkpoint_bytes = size_of_all(&built, Count::Counter);
         let checkpoint = Checkpoint::new(move || built);
-        self.deferred = Some(Deferred { outline, ageing, checkpoint, is_new: false, changes: Changes::default() });
+        self.deferred = Some(Deferred {
+            outline,
+            ageing,
+            checkpoint,
+            is_new: false,
+            changes: Changes::default(),
+            checkpoint_bytes,
+        });
     }
 
     /// Returns a new checkpoint of key history for a background task to build. Returns `None` if there is no
@@ -226,6 +253,10 @@ impl Prefixes {
         let deferred = self.deferred.as_mut()?;
         std::mem::take(&mut deferred.is_new).then(|| deferred.checkpoint.clone())
     }
+}
+
+fn size_of_all(prefixes: &[Tracked], count: Count) -> u64 {
+    prefixes.iter().map(|tracked| tracked.size(count)).sum()
 }
 
 impl From<Vec<Tracked>> for Prefixes {

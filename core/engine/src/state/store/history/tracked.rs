@@ -15,6 +15,7 @@ use crate::id::Index;
 use crate::rules::acl::KeyRange;
 use crate::state::store::kv::Table;
 use crate::state::store::rows::OwnedRow;
+use crate::state::store::size::Count;
 use crate::time::Duration;
 
 /// The maximum number of restores that the history of a prefix can span.
@@ -86,6 +87,10 @@ impl Tracked {
     pub(super) fn summary(&self) -> Prefix {
         let Self { settings, since, bytes, .. } = *self;
         Prefix { prefix: self.prefix.clone(), settings, since, keys: self.order.len(), bytes }
+    }
+
+    pub(super) fn size(&self, count: Count) -> u64 {
+        count.choose(self.bytes, || self.logs_from(Bound::Unbounded).map(KeyLog::size))
     }
 
     pub(super) fn log(&self, key: &[u8]) -> Option<&KeyLog> {

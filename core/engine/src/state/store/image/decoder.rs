@@ -115,9 +115,9 @@ impl Decoder {
         self.complete && self.failed.is_none()
     }
 
-    /// Returns whether the rows read so far include key history.
-    pub(in crate::state::store) fn has_history(&self) -> bool {
-        self.store.has_history()
+    /// Returns a store with the rows read so far.
+    pub(in crate::state::store) const fn store(&self) -> &Store {
+        &self.store
     }
 
     /// Returns the number of chunks read so far.
@@ -241,6 +241,7 @@ impl Decoder {
             Kind::Results => self.store.protocol >= Protocol::V11 && (Kind::Kv..next).contains(&last),
             Kind::Writer => (Kind::Results..=next).contains(&last),
             Kind::Epoch => self.store.protocol >= Protocol::V12 && (Kind::Kv..=next).contains(&last),
+            Kind::Quota => self.store.protocol >= Protocol::V12 && (Kind::Kv..next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -362,6 +363,7 @@ impl Decoder {
             Row::Results { has_dropped_writers } => self.store.results.has_dropped_writers = has_dropped_writers,
             Row::Writer { id, writer } => self.store.results.load(id, writer.into_owned())?,
             Row::Epoch { start, id } => self.store.epochs.load(Epoch { start, id }, visible)?,
+            Row::Quota { has_grace } => self.store.has_quota_grace = has_grace,
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())

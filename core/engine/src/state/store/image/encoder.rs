@@ -76,6 +76,7 @@ enum Next {
     Results,
     Writers(Option<u64>),
     Epochs(Option<usize>),
+    Quota,
     End,
     Nothing,
 }
@@ -180,6 +181,7 @@ impl Encoder {
                 Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut chunk),
                 Next::Results | Next::Writers(_) => result_rows(&self.store, &self.next, &mut chunk),
                 Next::Epochs(after) => epoch_rows(&self.store, after, &mut chunk),
+                Next::Quota => chunk.fill_one(Row::Quota { has_grace: true }, Next::Quota, Next::End),
                 _ => other_rows(&self.store, &self.next, &mut chunk),
             };
         }
@@ -448,7 +450,7 @@ fn result_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
 fn epoch_rows(store: &Store, after: Option<usize>, chunk: &mut Chunk) -> Next {
     let epochs = store.epochs.0.iter().enumerate().skip(after.map_or(0, |number| number + 1));
     let rows = epochs.map(|(number, epoch)| (number, Row::Epoch { start: epoch.start, id: epoch.id }));
-    chunk.fill(rows, &after, Next::Epochs, Next::End)
+    chunk.fill(rows, &after, Next::Epochs, if store.has_quota_grace { Next::Quota } else { Next::End })
 }
 
 /// A chunk that is being filled.

@@ -74,6 +74,7 @@
 //! | 40 | `Results` | from protocol 11 on, if a forwarded write was recorded: whether writers were dropped |
 //! | 41 | `Writer` | ID, log index of its last entry, lowest decidable write, numbers and outcomes of its writes |
 //! | 42 | `Epoch` | from protocol 12 on: first index and ID of a recent epoch of the log |
+//! | 43 | `Quota` | from protocol 12 on, while the default quota is suspended after the upgrade: a flag |
 //! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
 //! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and

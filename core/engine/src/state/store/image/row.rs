@@ -106,6 +106,7 @@ rows! {
     40 Results { has_dropped_writers: bool }
     41 Writer { id: u64, writer: Cow<'a, Writer> }
     42 Epoch { start: Index, id: u64 }
+    43 Quota { has_grace: bool }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

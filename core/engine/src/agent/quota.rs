@@ -1,0 +1,163 @@
+//! The quota for stored data: its value, and the leader's decision whether a write fits.
+//!
+//! Only the leader decides, before it proposes. Far below the quota, it compares cheap upper bounds. Near the quota, it
+//! applies the command to the [lookahead store](super::calls::write::Lookahead), which includes all uncommitted entries.
+//! The leader's own commands are never refused. They include ACL replication, because a revocation must arrive.
+
+use std::collections::VecDeque;
+
+use crate::api::Error;
+use crate::api::snapshot::{Step, is_forced};
+use crate::api::storage::{Quota, Settings, WARNING_PERCENT, default_quota};
+use crate::error::CommitFailure;
+use crate::id::Index;
+use crate::protocol::Protocol;
+use crate::state::store::{Command, Store, Tier};
+use crate::time::{Duration, Instant};
+
+/// The interval at which the voters' memory limits are read, and at which the leader's tasks run.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// The time that the leader waits for all voters to report their memory limits before it ends the grace period.
+const REPORT_WAIT: Duration = Duration::from_secs(10);
+
+/// The delay before one of the leader's tasks is proposed again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The maximum growth of a write that may use the reserve above the quota.
+const SMALL_WRITE_BYTES: u64 = 64 << 10;
+
+/// The divisor of the quota that gives the size at which the tombstones of a nearly full store are reaped early.
+const TOMBSTONE_DIVISOR: u64 = 20;
+
+/// The memory limits of the voters.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct VoterMemory {
+    /// The smallest known limit in bytes.
+    pub(super) smallest: Option<u64>,
+    /// Whether the limit of every voter is known.
+    pub(super) is_complete: bool,
+}
+
+/// A log entry that the leader proposes for the quota.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    /// Reaps the tombstones up to this index before their time.
+    Reap(Index),
+    /// Begins to enforce the default quota after an upgrade.
+    EndGrace,
+}
+
+/// A server's state of the quota.
+#[derive(Debug, Default)]
+pub(super) struct QuotaKeeper {
+    pub(super) settings: Settings,
+    memory: VoterMemory,
+    next_refresh: Option<Instant>,
+    next_task: Option<Instant>,
+    /// The time since which this leader has waited for the missing memory limits.
+    waiting_since: Option<Instant>,
+    /// An upper bound for the growth of each proposed entry, by ascending index.
+    pending: VecDeque<(Index, u64)>,
+    /// The sum of the bounds in `pending`.
+    pending_bytes: u128,
+}
+
+impl QuotaKeeper {
+    pub(super) const fn configure(&mut self, settings: Settings) {
+        self.settings = settings;
+        self.next_refresh = None;
+    }
+
+    /// Returns whether the voters' memory limits must be read again.
+    pub(super) fn is_outdated(&self, now: Instant) -> bool {
+        self.next_refresh.is_none_or(|due| due <= now)
+    }
+
+    pub(super) fn refresh(&mut self, now: Instant, memory: VoterMemory) {
+        self.memory = memory;
+        self.next_refresh = Some(now + PERIOD);
+    }
+
+    /// Returns the quota that applies while this server leads, or `None` if there is none.
+    pub(super) fn quota(&self, store: &Store) -> Option<Quota> {
+        if let Some(bytes) = self.settings.quota {
+            return (bytes > 0).then_some(Quota { bytes, is_enforced: true });
+        }
+        let is_enforced = store.protocol() >= Protocol::V12 && !store.has_quota_grace;
+        Some(Quota { bytes: default_quota(self.memory.smallest?), is_enforced })
+    }
+
+    /// Records that the entry at `index` grows the store by at most `bytes`.
+    pub(super) fn note_proposed(&mut self, store: &Store, index: Index, bytes: u64) {
+        self.forget_applied(store);
+        // Another leader has replaced these entries.
+        while let Some((_, replaced)) = self.pending.pop_back_if(|(at, _)| *at >= index) {
+            self.pending_bytes -= u128::from(replaced);
+        }
+        self.pending.push_back((index, bytes));
+        self.pending_bytes += u128::from(bytes);
+    }
+
+    fn forget_applied(&mut self, store: &Store) {
+        while let Some((_, applied)) = self.pending.pop_front_if(|(at, _)| *at <= store.index()) {
+            self.pending_bytes -= u128::from(applied);
+        }
+    }
+
+    /// Returns whether the upper bounds prove that this leader's entries and `bound` more bytes fit into the quota.
+    pub(super) fn has_room(&mut self, store: &Store, quota: Quota, bound: u64) -> bool {
+        self.forget_applied(store);
+        u128::from(store.size_bounds().charged()) + self.pending_bytes + u128::from(bound) <= u128::from(quota.bytes)
+    }
+
+    /// Returns the entry that a leader with an up-to-date `store` should propose now. A lost entry is returned again.
+    pub(super) fn poll_task(&mut self, now: Instant, store: &Store) -> Option<Task> {
+        if self.next_task.is_some_and(|due| now < due) {
+            return None;
+        }
+        let task = self.due_task(now, store);
+        self.next_task = Some(now + if task.is_some() { RETRY } else { PERIOD });
+        task
+    }
+
+    fn due_task(&mut self, now: Instant, store: &Store) -> Option<Task> {
+        let quota = self.quota(store)?;
+        let sizes = store.size_bounds();
+
+        if store.has_quota_grace && self.settings.quota.is_none() {
+            // The voter that was upgraded last may have the smallest limit, and its gossip may be late.
+            let has_waited = now.since(*self.waiting_since.get_or_insert(now)) >= REPORT_WAIT;
+            if (self.memory.is_complete || has_waited) && sizes.charged() < quota.bytes {
+                return Some(Task::EndGrace);
+            }
+        }
+
+        // A tombstone is larger than a small key, so a deletion alone may free no memory.
+        let is_nearly_full = quota.percent(sizes.total()) >= WARNING_PERCENT;
+        let has_many_tombstones = sizes.tombstones > quota.bytes / TOMBSTONE_DIVISOR;
+        store.newest_tombstone().filter(|_| is_nearly_full && has_many_tombstones).map(Task::Reap)
+    }
+}
+
+/// Decides whether a restore, or a command that is not [exempt](Tier::Exempt), may follow the entries that `ahead` has
+/// applied. Returns the command's growth, or `None` for a restore.
+pub(super) fn admit(ahead: &Store, quota: Quota, command: &Command) -> Result<Option<u64>, Error> {
+    let refuse = |cause| Err(Error::CannotCommit { cause, is_in_log: false });
+    if let Command::Restore { id, step } = command.as_unstamped() {
+        // A backup of a full store must be accepted. Chunk 0 discards the earlier chunks.
+        let is_checked = !matches!(step, Step::Abort | Step::Piece { number: 0, .. }) && !is_forced(*id);
+        let is_too_large = is_checked && ahead.staged_bytes(*id) > quota.hard_limit();
+        return if is_too_large { refuse(CommitFailure::RestoreOverQuota { quota: quota.bytes }) } else { Ok(None) };
+    }
+
+    let growth = ahead.growth_of(command);
+    let charged = growth.saturating_sub(ahead.growth_of_check_results(command));
+    let may_use_reserve = ahead.tier_of(command) != Tier::Bulk && charged <= SMALL_WRITE_BYTES;
+    let limit = if may_use_reserve { quota.hard_limit() } else { quota.bytes };
+    let stored = ahead.sizes().charged();
+    if charged > 0 && stored + growth > limit {
+        return refuse(CommitFailure::OverQuota { quota: quota.bytes, stored });
+    }
+    Ok(Some(growth))
+}

@@ -1,0 +1,162 @@
+//! The size of the stored data, and its quota.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::kv::Key;
+
+/// The memory that a server needs apart from its stored data: for threads, buffers and the tail of the log.
+const BASE_MEMORY: u64 = 128 << 20;
+
+/// The percentage of the quota at which warnings begin.
+pub const WARNING_PERCENT: u64 = 80;
+
+/// A server's inputs to the quota. The driver passes them with [`Incoming::Quota`](crate::io::Incoming::Quota).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The memory that the server may use in bytes, or `None` if it is unknown.
+    pub memory_limit: Option<u64>,
+    /// The quota in bytes while this server leads. 0 disables the quota, and `None` selects the
+    /// [default](default_quota).
+    pub quota: Option<u64>,
+}
+
+/// Returns the default quota for the smallest memory limit among the voters. The quota leaves room for the second store
+/// that a server holds while it installs a snapshot.
+#[must_use]
+pub fn default_quota(memory_limit: u64) -> u64 {
+    (memory_limit.saturating_sub(BASE_MEMORY) / 8 * 3).clamp(memory_limit / 16, memory_limit / 3)
+}
+
+/// A quota for stored data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Quota {
+    /// The size beyond which keys and other bulk data are refused.
+    pub bytes: u64,
+    /// Whether writes are refused. The default quota is not enforced before protocol 12, or while the data has exceeded
+    /// it ever since that protocol became active.
+    pub is_enforced: bool,
+}
+
+impl Quota {
+    /// Returns the size beyond which sessions, locks and registrations are refused too.
+    #[must_use]
+    pub const fn hard_limit(self) -> u64 {
+        self.bytes.saturating_add(self.bytes / 8)
+    }
+
+    /// Returns `bytes` as a percentage of the quota, rounded down.
+    #[must_use]
+    pub fn percent(self, bytes: u64) -> u64 {
+        bytes.saturating_mul(100) / self.bytes.max(1)
+    }
+}
+
+/// The estimated memory of each table in bytes, including its indexes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Sizes {
+    /// Keys and values, with their locks, lock delays and TTLs.
+    pub keys: u64,
+    /// Key history.
+    pub history: u64,
+    /// Sessions.
+    pub sessions: u64,
+    /// Nodes, services and checks.
+    pub catalog: u64,
+    /// Network coordinates.
+    pub coordinates: u64,
+    /// Prepared queries.
+    pub queries: u64,
+    /// Tokens, policies, roles, auth methods and binding rules.
+    pub acl: u64,
+    /// The recorded results of forwarded writes.
+    pub results: u64,
+    /// The tombstones of all tables.
+    pub tombstones: u64,
+    /// The chunks of an unfinished restore, and the tables that were decoded from them.
+    pub restore: u64,
+}
+
+impl Sizes {
+    /// Returns the size of all tables.
+    #[must_use]
+    pub const fn total(&self) -> u64 {
+        self.charged() + self.tombstones + self.restore
+    }
+
+    /// Returns the size that is compared with the quota. Tombstones and an unfinished restore never cause a refusal,
+    /// because no client can remove them. The leader bounds both separately.
+    #[must_use]
+    pub const fn charged(&self) -> u64 {
+        let Self { keys, history, sessions, catalog, coordinates, queries, acl, results, .. } = *self;
+        keys + history + sessions + catalog + coordinates + queries + acl + results
+    }
+
+    /// Returns the name and the size of each table.
+    pub fn tables(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        [
+            ("keys", self.keys),
+            ("history", self.history),
+            ("sessions", self.sessions),
+            ("catalog", self.catalog),
+            ("coordinates", self.coordinates),
+            ("queries", self.queries),
+            ("acl", self.acl),
+            ("results", self.results),
+            ("tombstones", self.tombstones),
+            ("restore", self.restore),
+        ]
+        .into_iter()
+    }
+}
+
+/// A number of bytes that is displayed in a binary unit, such as `48.0 MiB`.
+#[derive(Clone, Copy, Debug)]
+pub struct ByteSize(pub u64);
+
+impl fmt::Display for ByteSize {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(shift, _)| self.0 >> shift > 0) {
+            Some((shift, unit)) => {
+                let tenths = (u128::from(self.0) * 10) >> shift;
+                write!(f, "{}.{} {unit}", tenths / 10, tenths % 10)
+            }
+            None => write!(f, "{} B", self.0),
+        }
+    }
+}
+
+/// The maximum number of parts in a [`Report`].
+pub const MAX_PARTS: u32 = 100;
+
+/// The sizes of the keys under a prefix. [`PageRequest::sizes`](super::kv::PageRequest::sizes) requests them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// The prefix of the request.
+    pub prefix: Key,
+    /// The largest folders and keys directly below the prefix, largest first. Only readable keys count.
+    pub parts: Vec<Part>,
+    /// The sum of the remaining parts.
+    pub others: Part,
+    /// The sizes of all tables, or `None` if the caller lacks `operator:read`.
+    pub tables: Option<Sizes>,
+    /// The quota, or `None` if there is none or the caller lacks `operator:read`.
+    pub quota: Option<Quota>,
+}
+
+/// A folder or a key in a [`Report`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Part {
+    /// The name without the report's prefix. A folder's name ends with a slash, and a very long name is truncated.
+    pub name: Key,
+    /// The number of keys.
+    pub keys: u64,
+    /// The estimated memory of the keys in bytes, without their history.
+    pub bytes: u64,
+}

@@ -1,0 +1,282 @@
+//! Checks the quota for stored data: its value, the writes that it refuses, and the end of the refusals.
+
+use bytes::Bytes;
+use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
+use lictor_core::api::snapshot::{self, Step};
+use lictor_core::api::storage::{Settings, default_quota};
+use lictor_core::api::txn::Verb;
+use lictor_core::api::{Call, Error, ReadOptions, Request, Response, catalog, kv, session};
+use lictor_core::id::Index;
+use lictor_core::io::Incoming;
+use lictor_core::protocol::Protocol;
+use lictor_core::rng::Rng;
+use lictor_core::status::{Inspection, Kind, Level};
+use lictor_core::store::image::{Decoder, Encoder};
+use lictor_core::store::{Command, Store, kv as stored};
+
+use crate::harness::CheckOutcome;
+use crate::harness::cluster::{Cluster, Shape, millis};
+use crate::harness::requests::{bytes, get, op, put, registration, transaction};
+
+const QUOTA: u64 = 96 << 10;
+
+fn configure(cluster: &mut Cluster, host: usize, memory_limit: Option<u64>, quota: Option<u64>) {
+    let mut settings = Settings::default();
+    settings.memory_limit = memory_limit;
+    settings.quota = quota;
+    cluster.feed(host, Incoming::Quota(settings));
+}
+
+fn start(rng: &mut Rng, shape: Shape) -> Result<Cluster, String> {
+    let mut cluster = Cluster::start(rng, shape, |_| {})?;
+    (0..shape.servers).for_each(|host| configure(&mut cluster, host, None, Some(QUOTA)));
+    Ok(cluster)
+}
+
+fn charged(cluster: &Cluster) -> u64 {
+    cluster.agents[cluster.leader()].store().sizes().charged()
+}
+
+fn is_refused(cluster: &mut Cluster, host: usize, request: impl Into<Request>) -> Result<bool, String> {
+    match cluster.ask(host, request)? {
+        Ok(_) => Ok(false),
+        Err(error) if error.is_over_quota() => Ok(true),
+        Err(error) => Err(format!("a write failed for another reason than the quota: {error}")),
+    }
+}
+
+/// Sends numbered writes until one is refused.
+fn fill(cluster: &mut Cluster, host: usize, write: impl Fn(usize) -> Request) -> CheckOutcome {
+    for number in 0..5_000 {
+        if is_refused(cluster, host, write(number))? {
+            return Ok(());
+        }
+    }
+    Err("the quota never refused a write".to_owned())
+}
+
+fn lock(key: &str, size: usize, mode: kv::PutMode) -> Request {
+    kv::Request::Put { key: bytes(key), value: vec![7; size].into(), flags: 0, mode }.into()
+}
+
+fn new_session() -> Request {
+    let session = session::NewSession { node: Some("n1".to_owned()), ..session::NewSession::default() };
+    session::Request::Create(session).into()
+}
+
+fn check_result(status: &str, output_bytes: usize) -> Request {
+    let mut registration = registration("outside", "10.9.9.9", "web");
+    let output = "x".repeat(output_bytes);
+    registration.checks =
+        vec![catalog::Check { id: "c".to_owned(), status: status.to_owned(), output, ..catalog::Check::default() }];
+    catalog::Request::Register(registration).into()
+}
+
+fn conditions(cluster: &mut Cluster) -> Vec<(Level, Kind)> {
+    let leader = cluster.leader();
+    cluster.feed(leader, Incoming::Inspection(Box::<Inspection>::default()));
+    cluster.agents[leader].conditions().iter().map(|it| (it.level, it.kind)).collect()
+}
+
+/// Checks that keys are refused at the quota, small records at the hard limit, and other writes never.
+pub(super) fn tiers(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = start(rng, Shape::of(1, 1))?;
+    let host = cluster.any_host(rng);
+    cluster.must(host, check_result("passing", 0))?;
+    cluster.must(host, put("big", 5_000))?;
+    same!("quota/warning", conditions(&mut cluster), vec![], "the conditions of an empty store");
+
+    fill(&mut cluster, host, |number| put(&format!("app/{number}"), 1_000))?;
+    let size = charged(&cluster);
+    require!((QUOTA - 2_000..=QUOTA + 500).contains(&size), "quota/keys", "keys were refused at {size} bytes");
+    same!("quota/warning", conditions(&mut cluster), vec![(Level::Failing, Kind::Quota)], "the conditions when full");
+
+    let Response::SessionCreated(id) = cluster.must(host, new_session())? else { return Err("no session".to_owned()) };
+    let acquire = || kv::PutMode::Acquire(id.to_string());
+    let service = |id: &str| Request::from(catalog::Request::Register(registration("outside", "10.9.9.9", id)));
+    let at_quota = [
+        (lock("lock", 10, acquire()), false),
+        (service("other"), false),
+        (put("semaphore/.lock", 100), false),
+        (put("new", 0), true),
+        (lock("large-lock", 5_000, acquire()), true),
+        (put("big", 7_000), true),
+    ];
+    for (number, (write, expected)) in at_quota.into_iter().enumerate() {
+        same!("quota/reserve", is_refused(&mut cluster, host, write)?, expected, "the refusal of write {number}");
+    }
+
+    fill(&mut cluster, host, |_| new_session())?;
+    let size = charged(&cluster);
+    let hard_limit = QUOTA + QUOTA / 8;
+    require!(size.abs_diff(hard_limit) < 1_500, "quota/hard-limit", "sessions were refused at {size} bytes");
+    let at_hard_limit = [
+        (check_result("warning", 4_000), false),
+        (check_result("warning", 20_000), true),
+        (check_result("critical", 20_000), false),
+        (service("third"), true),
+        (service("other"), false),
+        (put("big", 5_000), false),
+        (lock("lock", 10, acquire()), false),
+        (lock("lock", 500, kv::PutMode::Release(id.to_string())), false),
+        (transaction([op(Verb::Delete, "app/0", 0), op(Verb::Set, "app/a", 1_000)]), false),
+        (transaction([op(Verb::Delete, "app/1", 0), op(Verb::Set, "app/b", 2_000)]), true),
+        (session::Request::Renew { id: id.to_string() }.into(), false),
+        (get("big", ReadOptions::default()), false),
+        (kv::Request::DeleteTree { prefix: bytes("app/") }.into(), false),
+        (put("new", 1_000), false),
+    ];
+    for (number, (write, expected)) in at_hard_limit.into_iter().enumerate() {
+        same!("quota/always", is_refused(&mut cluster, host, write)?, expected, "the refusal of request {number}");
+    }
+    Ok(())
+}
+
+/// Checks that writes count before they are committed.
+pub(super) fn uncommitted(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = start(rng, Shape::of(3, 0))?;
+    let leader = cluster.leader();
+    cluster.is_holding = true;
+    let calls: Vec<_> =
+        (0..40).map(|number| cluster.send(leader, Call::new(put(&format!("{number:02}"), 4_096)))).collect();
+    cluster.release();
+
+    let mut accepted = 0;
+    for id in calls {
+        accepted += usize::from(cluster.wait(id)?.1.is_ok());
+    }
+    let size = charged(&cluster);
+    require!((QUOTA - 4_400..=QUOTA).contains(&size), "quota/uncommitted", "concurrent writes stored {size} bytes");
+    same!("quota/no-effect", cluster.agents[leader].store().kv_len(), accepted, "the number of keys");
+    Ok(())
+}
+
+/// Checks that the tombstones of small keys neither prolong the refusals nor stay in memory.
+pub(super) fn tombstones(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = start(rng, Shape::LONE)?;
+    fill(&mut cluster, 0, |number| transaction((0..30).map(|part| op(Verb::Set, &format!("a/{number}/{part}"), 0))))?;
+    cluster.must(0, kv::Request::DeleteTree { prefix: bytes("a/") })?;
+    cluster.run(millis(3_000));
+
+    cluster.must(0, put("new", 50_000))?;
+    same!("quota/tombstones", cluster.agents[0].store().sizes().tombstones, 0, "the size of the tombstones");
+    Ok(())
+}
+
+/// Checks that the default follows the smallest voter, and that older client agents get the error's text.
+pub(super) fn default_value(rng: &mut Rng) -> CheckOutcome {
+    let old = if rng.below(2) == 0 { Protocol::V9 } else { Protocol::V11 };
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
+        if !config.server {
+            config.protocol = old;
+        }
+    })?;
+    let leader = cluster.leader();
+    let quota = |cluster: &Cluster| cluster.agents[leader].quota().map(|it| (it.bytes, it.is_enforced));
+    same!("quota/default", quota(&cluster), None, "the quota without a known limit");
+
+    configure(&mut cluster, leader, Some(1 << 30), None);
+    configure(&mut cluster, (leader + 1) % 3, Some(16 * QUOTA), None);
+    configure(&mut cluster, 3, Some(1), None);
+    cluster.run(millis(3_000));
+    same!("quota/default", quota(&cluster), Some((QUOTA, true)), "the quota of the smallest voter");
+    same!("quota/default", [256 << 20, 1 << 30].map(default_quota), [48 << 20, 336 << 20], "the usual defaults");
+
+    let reply = cluster.ask(3, put("large", 100 << 10))?;
+    let has_text = matches!(&reply, Err(Error::BadQuery(text)) if text.contains("limits.storage_quota_bytes"));
+    require!(has_text, "quota/older-agent", "an agent of protocol {old} got {reply:?}");
+    configure(&mut cluster, leader, Some(1 << 30), Some(0));
+    cluster.must(3, put("large", 100 << 10)).map(drop)
+}
+
+/// Checks that an upgrade suspends the default quota until the data fits, also across snapshots and leaders.
+pub(super) fn upgrade(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
+        if config.name == "n3" {
+            config.protocol = Protocol::V11;
+        }
+    })?;
+    let limit_memory = |cluster: &mut Cluster| (0..3).for_each(|host| configure(cluster, host, Some(16 * QUOTA), None));
+    limit_memory(&mut cluster);
+    cluster.must(0, put("large/1", 100 << 10))?;
+
+    let remove = lictor_core::api::operator::Peer::Id(cluster.agents[2].view().config().id.0.to_string());
+    cluster.cut_off = Some(2);
+    cluster.run(millis(20_000));
+    // Autopilot may have removed the server already.
+    let _ = cluster.ask(0, lictor_core::api::operator::Request::RemovePeer(remove))?;
+    cluster.wait_until("protocol 12 is active", |it| {
+        (0..2).all(|host| it.agents[host].store().protocol() == Protocol::V12)
+    })?;
+    cluster.must(0, lictor_core::api::operator::Request::TransferLeader { to: None })?;
+    cluster.run(millis(12_000));
+    cluster.must(0, put("large/2", 1_000))?;
+
+    let leader = (0..2).find(|host| cluster.agents[*host].raft().is_leader()).ok_or("no leader")?;
+    cluster.feed(leader, Incoming::Inspection(Box::<Inspection>::default()));
+    let kinds: Vec<_> = cluster.agents[leader].conditions().iter().map(|it| it.kind).collect();
+    same!("quota/grace", kinds, vec![Kind::QuotaSuspended], "the conditions after the upgrade");
+    let store = cluster.agents[leader].store().clone();
+    let mut decoder = Decoder::new();
+    Encoder::new(Bytes::new(), store.clone(), 500).try_for_each(|it| decoder.feed(&it)).map_err(|it| it.to_string())?;
+    require!(decoder.finish().is_ok_and(|(_, it)| it == store), "quota/grace", "a snapshot has lost the suspension");
+
+    cluster.must(0, kv::Request::DeleteTree { prefix: bytes("large/") })?;
+    cluster.run(millis(2_000));
+    require!(is_refused(&mut cluster, 0, put("large/1", 100 << 10))?, "quota/grace", "the suspension has not ended");
+    Ok(())
+}
+
+/// Checks that an oversized restore replaces nothing, unless it is forced.
+pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
+    for (keys, is_forced) in [(20, false), (30, false), (30, true)] {
+        let mut cluster = start(rng, Shape::LONE)?;
+        cluster.must(0, put("own", 80 << 10))?;
+        let mut image = Store::default();
+        for number in 1..=keys {
+            let key = bytes(&number.to_string());
+            let write = stored::Command::Put { key, value: vec![7; 4_096].into(), flags: 0, mode: stored::Mode::Set };
+            image.apply(Index(number), Command::Kv(write));
+        }
+        let chunks: Vec<Bytes> = Encoder::new(Bytes::new(), image, 1 << 20).collect();
+        let chunks = if rng.below(2) == 0 { vec![chunks.concat().into()] } else { chunks };
+
+        let id = if is_forced { snapshot::forced_id(Index(0), 7) } else { snapshot::conditional_id(Index(0), 7) };
+        let finish = Step::Finish { pieces: chunks.len() as u32 };
+        let mut was_refused = false;
+        for step in (0..).zip(chunks).map(|(number, bytes)| Step::Piece { number, bytes }).chain([finish]) {
+            was_refused = was_refused || is_refused(&mut cluster, 0, snapshot::Request::Restore { id, step })?;
+        }
+        let expected = if keys > 20 && !is_forced { (true, 1) } else { (false, keys as usize) };
+        let found = (was_refused, cluster.agents[0].store().kv_len());
+        same!("quota/restore", found, expected, "the refusal and the keys after a restore of {keys} keys");
+    }
+    Ok(())
+}
+
+/// Checks that an agent keeps reporting check results while its new registrations are refused, and registers them later.
+pub(super) fn anti_entropy(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.local.sync_interval = millis(5_000))?;
+    let service = |name: &str| ServiceDefinition { name: name.to_owned(), ..ServiceDefinition::default() };
+    let check =
+        |name: &str| CheckDefinition { name: name.to_owned(), ttl: millis(3_600_000), ..CheckDefinition::default() };
+    let status = |cluster: &Cluster, id| cluster.agents[0].store().check("n2", id).map(|check| check.status.clone());
+    cluster.must(1, agent::Request::RegisterCheck(Box::new(check("old"))))?;
+    cluster.wait_until("the check is registered", |cluster| status(cluster, "old").is_some())?;
+
+    configure(&mut cluster, 0, None, Some(1));
+    let requests = [
+        agent::Request::RegisterService(Box::new(service("web"))),
+        agent::Request::RegisterCheck(Box::new(check("new"))),
+        agent::Request::UpdateCheck { id: "old".to_owned(), status: "passing".to_owned(), output: "fine".to_owned() },
+    ];
+    cluster.send_batch(1, requests.map(Call::new));
+    cluster.run(millis(1_000));
+    let found = (status(&cluster, "old"), status(&cluster, "new"));
+    same!("quota/results", found, (Some("passing".to_owned()), None), "the checks in a full catalog");
+
+    configure(&mut cluster, 0, None, None);
+    cluster.wait_until("the refused items are registered", |cluster| {
+        status(cluster, "new").is_some() && cluster.agents[0].store().service("n2", "web").is_some()
+    })
+}
