@@ -30,6 +30,7 @@ impl Raft {
         if !self.is_blank() || !configuration.is_voter(self.id) {
             return false;
         }
+
         self.now = now;
         self.append_bootstrap_entry(configuration);
         self.election_deadline = now;
@@ -44,6 +45,7 @@ impl Raft {
         if !self.is_blank() || !meta.configuration.is_voter(self.id) || meta.position.index == Index(0) {
             return false;
         }
+
         self.now = now;
         self.term = meta.position.term;
         self.election_deadline = now;

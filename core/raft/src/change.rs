@@ -97,10 +97,16 @@ impl Raft {
             return Err(ChangeError::NotLeader);
         }
         let configuration = changed?;
+
         let commit = self.log.commit();
-        if self.membership.latest_index() > commit || leader.term_start > commit {
+        // Majorities overlap only if changes happen one at a time. Until this term's first entry is committed, a change
+        // by an earlier leader may also be pending.
+        let has_pending_change = self.membership.latest_index() > commit;
+        let is_term_uncommitted = leader.term_start > commit;
+        if has_pending_change || is_term_uncommitted {
             return Err(ChangeError::TooSoon);
         }
+
         let position = self.append(Payload::Configuration(configuration)).ok_or(ChangeError::NotLeader)?;
         lictor_base::reached!("a leader changes the members");
         self.track_new_members();
@@ -124,6 +130,7 @@ impl Raft {
         if self.membership.latest_index() > self.log.commit() {
             return;
         }
+
         self.drop_removed_peers();
         if !self.membership.latest().is_voter(self.id) {
             self.step_down_after_removal();
@@ -134,10 +141,12 @@ impl Raft {
     /// the server would start elections. The leader also gives up on a removed server that needs a snapshot, or that
     /// has been silent for an election timeout.
     pub(super) fn drop_removed_peers(&mut self) {
-        let (latest, commit) = (self.membership.latest_index(), self.log.commit());
+        let latest = self.membership.latest_index();
+        let commit = self.log.commit();
         if latest > commit {
             return;
         }
+
         let members = Arc::clone(self.membership.latest());
         let Role::Leader(leader) = &mut self.role else { return };
         let round = leader.rounds.current();
@@ -145,15 +154,17 @@ impl Raft {
             if members.is_member(*id) {
                 return true;
             }
+
             let has_removal = progress.matched() >= latest;
             if has_removal {
                 // This final heartbeat informs the server that its removal is committed.
                 let kind = MessageKind::Heartbeat { commit: commit.min(progress.matched()), round };
                 self.outbox.push_back((*id, Message { term: self.term, kind }));
             }
-            !has_removal
-                && progress.snapshot().is_none()
-                && self.now.since(progress.heard) < self.config.election_timeout
+
+            let needs_snapshot = progress.snapshot().is_some();
+            let is_responsive = self.now.since(progress.heard) < self.config.election_timeout;
+            !has_removal && !needs_snapshot && is_responsive
         });
     }
 }
@@ -163,6 +174,7 @@ fn changed(members: &Configuration, change: Change) -> Result<Configuration, Cha
     let mut after = members.clone();
     let is_taken =
         |id: PeerId, address| members.servers.iter().any(|(other, at)| *other != id && at.address == address);
+
     match change {
         Change::Add { id, .. } if members.is_member(id) => return Err(ChangeError::Unchanged),
         Change::Add { id, address } | Change::Move { id, address } if is_taken(id, address) => {
@@ -177,6 +189,7 @@ fn changed(members: &Configuration, change: Change) -> Result<Configuration, Cha
         }
         Change::Move { id, address } => after.servers.get_mut(&id).ok_or(ChangeError::Unknown)?.address = address,
     }
+
     validated(members, after)
 }
 

@@ -77,9 +77,11 @@ impl fmt::Display for Configuration {
             }
             Ok(())
         };
+
         f.write_str("voters=(")?;
         list(f, true)?;
         f.write_str(")")?;
+
         if self.voter_count() < self.servers.len() {
             f.write_str(" others=(")?;
             list(f, false)?;

@@ -44,6 +44,8 @@ impl Raft {
 
     fn arm_early_election(&mut self) {
         let Some(leader) = self.leader.filter(|leader| *leader != self.id) else { return };
+
+        // Voters take turns in the order of their IDs, so that they do not split the vote.
         let earlier = self.membership.latest().voters().filter(|id| *id != leader && *id < self.id).count();
         let due = self.votes_blocked_until + self.config.heartbeat_interval / 10 + self.turns(earlier);
         self.election_deadline = self.election_deadline.min(due);
@@ -61,6 +63,7 @@ impl Raft {
         if !self.follows_term(message.term) {
             return false;
         }
+
         match &message.kind {
             MessageKind::PreVote { .. } | MessageKind::Vote { .. } if self.is_on_probation() => return false,
             // A pre-vote request carries a future term, and so does a reply that grants the pre-vote. That term must
@@ -75,14 +78,16 @@ impl Raft {
             }
             _ => {}
         }
+
         if message.term > self.term {
+            // An unsolicited reply must not depose a leader.
             if message.kind.is_reply() && !self.may_have_asked(from) {
                 return false;
             }
-            let leader =
-                matches!(message.kind, MessageKind::Append { .. } | MessageKind::Heartbeat { .. }).then_some(from);
-            self.become_follower(message.term, leader);
+            let is_from_leader = matches!(message.kind, MessageKind::Append { .. } | MessageKind::Heartbeat { .. });
+            self.become_follower(message.term, is_from_leader.then_some(from));
         }
+
         if message.term < self.term {
             match message.kind {
                 // Reply with the current term, so that the stale leader or candidate steps down.
@@ -94,6 +99,7 @@ impl Raft {
             }
             return false;
         }
+
         true
     }
 
@@ -126,16 +132,20 @@ impl Raft {
         if self.leader.is_some_and(|known| known != leader) {
             return false;
         }
+
         if self.leader != Some(leader) || !matches!(self.role, Role::Follower) {
             self.role = Role::Follower;
             self.set_leader(Some(leader));
         }
+
         self.last_contact = self.now;
         self.votes_blocked_until = self.now + self.config.election_timeout;
         self.arm_election();
+        // The leader may have sent this message before it died, so the suspicion stands.
         if self.now < self.suspected_until {
             self.arm_early_election();
         }
+
         true
     }
 
@@ -169,13 +179,16 @@ impl Raft {
 
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<PeerId>) {
         assert!(term >= self.term, "the term must not decrease: {term} after {}", self.term);
-        self.step_down(if term > self.term { StepDown::HigherTerm } else { StepDown::LostQuorum });
-        if term > self.term {
+
+        let is_new_term = term > self.term;
+        self.step_down(if is_new_term { StepDown::HigherTerm } else { StepDown::LostQuorum });
+        if is_new_term {
             self.term = term;
             self.vote = None;
             // Snapshot transfer numbers restart in each term, so drop the chunks of the old term.
-            self.pieces.clear();
+            self.chunks.clear();
         }
+
         self.role = Role::Follower;
         self.set_leader(leader);
     }
@@ -183,12 +196,15 @@ impl Raft {
     /// Steps down if this server is the leader.
     fn step_down(&mut self, reason: StepDown) {
         let Role::Leader(leader) = &self.role else { return };
+
         // The leader is part of the quorum that grants its lease, so the vote block also applies to it.
         self.votes_blocked_until = leader.rounds.lease_start() + self.config.election_timeout;
         self.last_contact = self.now;
+        // A leader that could serve reads had all committed entries when a quorum last confirmed it.
         if self.log.commit() >= leader.reads_from {
             self.reports.note(leader.rounds.lease_start(), self.log.commit(), self.log.applied());
         }
+
         self.events.push(Event::SteppedDown { term: self.term, reason });
         self.arm_election();
         self.role = Role::Follower;
@@ -199,11 +215,12 @@ impl Raft {
     pub(super) fn step_down_after_removal(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let members = self.membership.latest();
-        let best = members.voters().max_by_key(|id| leader.progress.get(id).map(Progress::matched));
+        let successor = members.voters().max_by_key(|id| leader.progress.get(id).map(Progress::matched));
+
         lictor_base::reached!("a leader commits its own removal");
         self.step_down(StepDown::Removed);
-        if let Some(best) = best {
-            self.send(best, MessageKind::TimeoutNow);
+        if let Some(successor) = successor {
+            self.send(successor, MessageKind::TimeoutNow);
         }
         self.set_leader(None);
     }
@@ -222,6 +239,7 @@ impl Raft {
 
     /// Handles an election timeout by starting a pre-vote (thesis 9.6).
     pub(super) fn campaign(&mut self) {
+        // Read the count first, because `arm_election` resets it.
         let early = self.early_campaigns;
         self.arm_election();
         if early > 1 {
@@ -229,10 +247,12 @@ impl Raft {
             self.early_campaigns = early - 1;
             self.election_deadline = self.now + self.turns(self.membership.latest().voter_count().max(1));
         }
+
         self.set_leader(None);
         if !self.may_lead() || self.is_vote_pending() {
             return;
         }
+
         let own = Some(self.id).filter(|id| self.membership.latest().is_voter(*id));
         self.role = Role::PreCandidate { granted: own.into_iter().collect() };
         let message = Message { term: self.term.next(), kind: MessageKind::PreVote { last: self.log.last() } };
@@ -261,12 +281,13 @@ impl Raft {
     /// over.
     pub(super) fn begin_term(&mut self, transfer: bool) {
         self.term = self.term.next();
-        self.pieces.clear();
+        self.chunks.clear();
         self.vote = Some(self.id);
         self.role = Role::Candidate { granted: BTreeSet::new() };
         self.set_leader(None);
         self.events.push(Event::Campaigning { term: self.term });
         self.arm_election();
+
         // Send the request only once the term, vote and log are durable. Otherwise this server could crash, campaign
         // again in the same term with a shorter log, and mistake replies to the first request for replies to the
         // second.
@@ -283,6 +304,7 @@ impl Raft {
             self.send(from, MessageKind::PreVoteReply { granted: false });
             return;
         }
+
         let may_grant = !self.is_vote_blocked() && last.is_up_to_date_with(self.log.last());
         // A new term would void the election for which this server is still writing its vote.
         let granted = may_grant && !self.is_vote_pending() && !self.chooses_rarely(Choice::DenyPreVote);
@@ -290,6 +312,7 @@ impl Raft {
             // Give the candidate time to write its vote, which may take longer than one turn.
             self.election_deadline = self.election_deadline.max(self.now + self.config.election_timeout / 2);
         }
+
         let reply_term = if granted { term } else { self.term };
         self.outbox.push_back((from, Message { term: reply_term, kind: MessageKind::PreVoteReply { granted } }));
     }
@@ -306,16 +329,16 @@ impl Raft {
     }
 
     pub(super) fn handle_vote(&mut self, from: PeerId, last: Position) {
-        let free = match self.vote {
+        let may_vote = match self.vote {
             Some(vote) => vote == from,
             None => self.leader.is_none(),
         };
-        if free && last.is_up_to_date_with(self.log.last()) {
+
+        if may_vote && last.is_up_to_date_with(self.log.last()) {
             self.vote = Some(from);
             // Give the candidate time to win.
             self.arm_election();
-            self.stable
-                .send_when_durable(from, Message { term: self.term, kind: MessageKind::VoteReply { granted: true } });
+            self.send_when_durable(from, MessageKind::VoteReply { granted: true });
         } else {
             self.send(from, MessageKind::VoteReply { granted: false });
         }
@@ -367,12 +390,15 @@ impl Raft {
         });
         self.events.push(Event::BecameLeader { term: self.term });
         self.set_leader(Some(self.id));
+
+        // Entries of earlier terms can be committed only together with an entry of this term (thesis 3.6.2).
         self.append(Payload::Noop);
         if let Some(forced) = self.membership.forced() {
             // Record the forced configuration in the log, so that the operator's file is no longer needed.
             let forced = Configuration::clone(forced);
             self.append(Payload::Configuration(forced));
         }
+
         self.begin_timed_round();
     }
 
@@ -386,8 +412,9 @@ impl Raft {
             None if id == self.id => self.now,
             None => Instant::ZERO,
         });
-        let heard = quorum::reached_by_majority(heard);
-        if self.now.since(heard) >= self.config.election_timeout {
+        let quorum_heard = quorum::reached_by_majority(heard);
+
+        if self.now.since(quorum_heard) >= self.config.election_timeout {
             lictor_base::reached!("a leader steps down after losing contact with a quorum");
             self.become_follower(self.term, None);
         }

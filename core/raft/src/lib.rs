@@ -286,7 +286,7 @@ pub struct Raft {
     reports: staleness::Reports,
     outbox: VecDeque<(PeerId, Message)>,
     /// The snapshot chunks that have arrived from the leader. They stay here until the application fetches them.
-    pieces: Vec<(PeerId, Piece)>,
+    chunks: Vec<(PeerId, Piece)>,
     events: Vec<Event>,
 }
 
@@ -351,6 +351,7 @@ impl Raft {
         if hard_state.term > start.hard_state.term {
             hard_state.vote = None;
         }
+
         let stable = Stable::new(start.hard_state, log.last().index, start.last_seq);
         let mut membership = Membership::default();
         if let Some(meta) = &start.snapshot {
@@ -360,6 +361,7 @@ impl Raft {
         if let Some(forced) = start.forced {
             membership.force(forced, hard_state.term);
         }
+
         let mut raft = Self {
             id,
             rng,
@@ -388,15 +390,18 @@ impl Raft {
             last_contact: now,
             reports: staleness::Reports::default(),
             outbox: VecDeque::new(),
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             events: Vec::new(),
         };
+
         if let Some(configuration) = start.bootstrap.filter(|_| raft.is_blank()) {
             raft.append_bootstrap_entry(configuration);
         }
+        // A sole voter has no rival, so it campaigns at once.
         if !raft.is_sole_voter() {
             raft.arm_election();
         }
+
         raft
     }
 
@@ -418,6 +423,7 @@ impl Raft {
         if from == self.id || !self.accept_term(from, &message) {
             return;
         }
+
         // Only replies prove that the peer receives our messages. A peer that can send to us but cannot hear us must
         // not count towards check-quorum.
         let is_answer = matches!(
@@ -439,6 +445,7 @@ impl Raft {
         {
             progress.heard = now;
         }
+
         match message.kind {
             MessageKind::PreVote { last } => self.handle_pre_vote(from, message.term, last),
             MessageKind::PreVoteReply { granted } => self.handle_pre_vote_reply(from, message.term, granted),
@@ -447,9 +454,9 @@ impl Raft {
             MessageKind::Append { prev, entries, commit } => self.handle_append(from, prev, entries, commit),
             MessageKind::Appended { matched } => self.handle_appended(from, matched),
             MessageKind::Rejected { prev, hint } => self.handle_rejected(from, prev, hint),
-            MessageKind::Piece(piece) => self.handle_piece(from, piece),
+            MessageKind::Piece(chunk) => self.handle_chunk(from, chunk),
             MessageKind::PieceReply { transfer, next, missing } => {
-                self.handle_piece_reply(from, transfer, next, missing);
+                self.handle_chunk_reply(from, transfer, next, missing);
             }
             MessageKind::TimeoutNow => self.handle_timeout_now(from),
             MessageKind::Heartbeat { commit, round } => self.handle_heartbeat(from, commit, round),
@@ -491,11 +498,14 @@ impl Raft {
     /// Handles a completed write. The write `seq` and all earlier writes must be durable.
     pub fn handle_persisted(&mut self, now: Instant, seq: WriteSeq) {
         self.now = now;
+
         let was_voting = self.is_vote_pending();
         self.stable.persisted(seq, &mut self.outbox);
-        if was_voting && !self.is_vote_pending() && self.leader.is_none() {
+        let has_just_voted = was_voting && !self.is_vote_pending();
+        if has_just_voted && self.leader.is_none() {
             self.await_election_result();
         }
+
         match self.role {
             Role::Candidate { .. } => self.count_own_vote(),
             Role::Leader(_) => self.maybe_commit(),
@@ -523,11 +533,13 @@ impl Raft {
     pub fn poll_ready(&mut self, next_seq: WriteSeq) -> Ready {
         self.send_appends();
         self.maybe_transfer();
+
         let hard_state = self.hard_state();
         let write = self.stable.unstable(hard_state, &self.log);
         if write.is_some() {
             self.stable.submitted(next_seq, hard_state, &self.log);
         }
+
         self.stable.close_batch(&mut self.outbox);
         Ready { write, events: std::mem::take(&mut self.events) }
     }
@@ -667,6 +679,11 @@ impl Raft {
 
     fn send(&mut self, to: PeerId, kind: MessageKind) {
         self.outbox.push_back((to, Message { term: self.term, kind }));
+    }
+
+    /// Sends a message once all changes in this batch are durable.
+    fn send_when_durable(&mut self, to: PeerId, kind: MessageKind) {
+        self.stable.send_when_durable(to, Message { term: self.term, kind });
     }
 }
 

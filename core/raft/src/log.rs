@@ -215,6 +215,7 @@ impl Log {
         let last = self.last();
         assert_eq!(entry.index, last.index.next(), "the new entry leaves a gap in the log after {last}");
         assert!(entry.term >= last.term, "terms must not decrease in the log: {} after {last}", entry.position());
+
         self.bytes += entry.size();
         self.entries.push_back(entry);
     }
@@ -225,10 +226,12 @@ impl Log {
     /// Panics if any of these entries has not been applied.
     pub fn compact(&mut self, index: Index) {
         assert!(index <= self.applied, "cannot compact entry {index}: it has not been applied");
+
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.bytes -= entry.size();
             self.base = entry.position();
         }
+
         // A ring buffer eventually touches its whole allocation, even with few entries, so release excess capacity.
         if self.entries.capacity() > 4 * self.entries.len().max(1024) {
             self.entries.shrink_to(2 * self.entries.len());
@@ -243,6 +246,7 @@ impl Log {
     /// Panics if the snapshot is not newer than the commit index.
     pub fn install(&mut self, position: Position) -> bool {
         assert!(position.index > self.commit, "the snapshot at {position} is not newer than the commit index");
+
         let follows = self.has(position);
         self.commit = position.index;
         self.applied = position.index;
@@ -328,6 +332,7 @@ impl Log {
         if self.applied >= self.commit {
             return None;
         }
+
         let entry = self.get(self.applied.next()).cloned();
         assert!(entry.is_some(), "committed entry {} is missing", self.applied.next());
         self.applied = self.applied.next();

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::configuration::Configuration;
 use super::log::{Entry, Log, Payload};
 use super::snapshot::SnapshotMeta;
-use lictor_base::id::{Index, Term};
+use lictor_base::id::{Index, PeerId, Term};
 
 /// The configurations in the log.
 ///
@@ -77,17 +77,19 @@ impl Membership {
     /// Such a former voter must be able to lead. If only its log has the removal entry, the other servers may be unable
     /// to win an election (thesis 4.2.2).
     #[must_use]
-    pub fn may_lead(&self, id: lictor_base::id::PeerId, commit: Index) -> bool {
-        if self.latest().is_voter(id) || self.forced().is_some() {
-            return self.latest().is_voter(id);
+    pub fn may_lead(&self, id: PeerId, commit: Index) -> bool {
+        let is_voter = self.latest().is_voter(id);
+        if is_voter || self.forced().is_some() {
+            return is_voter;
         }
+
         let active = self.history.iter().rposition(|logged| logged.index <= commit).unwrap_or(0);
         self.history.iter().skip(active).any(|logged| logged.configuration.is_voter(id))
     }
 
     /// Returns the address of `id`. For a former member, returns the last known address.
     #[must_use]
-    pub fn address(&self, id: lictor_base::id::PeerId) -> Option<std::net::SocketAddr> {
+    pub fn address(&self, id: PeerId) -> Option<std::net::SocketAddr> {
         let earlier = self.history.iter().rev().map(|logged| &logged.configuration);
         std::iter::once(self.latest()).chain(earlier).find_map(|configuration| configuration.address(id))
     }
@@ -130,6 +132,7 @@ impl Membership {
         // forced configuration.
         let configuration = Arc::new(meta.configuration.clone());
         self.history.insert(0, Logged { index: meta.configuration_index, term: position.term, configuration });
+
         if !follows {
             self.seen = position.index;
         }

@@ -169,7 +169,8 @@ impl fmt::Display for Message {
                 write!(f, "Heartbeat term={term} commit={commit} round={round}")
             }
             MessageKind::Piece(Piece { transfer, snapshot, number, last, bytes }) => {
-                let (size, end) = (bytes.len(), if *last { " last" } else { "" });
+                let size = bytes.len();
+                let end = if *last { " last" } else { "" };
                 write!(f, "Piece term={term} transfer={transfer} snapshot={snapshot} number={number} bytes={size}{end}")
             }
             MessageKind::PieceReply { transfer, next, missing } => {

@@ -45,7 +45,7 @@ impl Progress {
     /// Returns whether the follower is on probation, in which case it must not be promoted.
     #[must_use]
     pub const fn is_on_probation(&self) -> bool {
-        self.standing.loss.is_some()
+        self.trust.loss.is_some()
     }
 }
 
@@ -105,15 +105,16 @@ impl Raft {
     pub fn annotate(&self, to: PeerId, message: &Message) -> Annotation {
         if let (Role::Leader(leader), MessageKind::Heartbeat { .. }) = (&self.role, &message.kind)
             && message.term == self.term
-            && let Some(Progress { standing, .. }) = leader.progress.get(&to)
+            && let Some(Progress { trust, .. }) = leader.progress.get(&to)
         {
-            let index = standing.acknowledged;
+            let index = trust.acknowledged;
             return Annotation {
-                ticket: standing.ticket.filter(|_| self.may_readmit(to)),
+                ticket: trust.ticket.filter(|_| self.may_readmit(to)),
                 acknowledged: Position { index, term: self.log.term(index).unwrap_or(Term(0)) },
                 commit: self.log.commit(),
             };
         }
+
         Annotation { ticket: self.probation.map(|probation| probation.ticket), ..Annotation::default() }
     }
 
@@ -122,14 +123,15 @@ impl Raft {
     fn may_readmit(&self, id: PeerId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let Some(progress) = leader.progress.get(&id) else { return false };
-        progress.standing.loss.is_some_and(|(last, round)| {
-            !self.membership.latest().is_voter(id)
-                && progress.matched().min(self.log.commit()) >= last.max(self.membership.latest_index())
-                && self.confirmed_round().is_some_and(|confirmed| confirmed > round)
-        })
+        let Some((last, round)) = progress.trust.loss else { return false };
+
+        let is_demoted = !self.membership.latest().is_voter(id);
+        let has_caught_up = progress.matched().min(self.log.commit()) >= last.max(self.membership.latest_index());
+        let is_leader_confirmed = self.confirmed_round().is_some_and(|confirmed| confirmed > round);
+        is_demoted && has_caught_up && is_leader_confirmed
     }
 
-    /// Updates a follower's standing from its reply. Returns `false` if the reply must be dropped, because it may
+    /// Updates the trust in a follower from its reply. Returns `false` if the reply must be dropped, because it may
     /// describe a disk that the follower no longer has.
     pub(super) fn review_follower(
         &mut self,
@@ -141,23 +143,26 @@ impl Raft {
         let is_readmitted = ticket.is_none() && self.may_readmit(from);
         let Role::Leader(leader) = &mut self.role else { return true };
         let Some(progress) = leader.progress.get_mut(&from) else { return true };
+
+        // Replies can be reordered. Only a heartbeat's round shows which ticket is the newer one.
         if let MessageKind::HeartbeatReply { round, .. } = *reply
-            && progress.standing.round < round
+            && progress.trust.round < round
             && round <= leader.rounds.current()
         {
             if is_readmitted {
                 lictor_base::reached!("a leader readmits a server after its probation");
-                progress.standing.loss = None;
-            } else if ticket.is_some() && ticket != progress.standing.ticket {
+                progress.trust.loss = None;
+            } else if ticket.is_some() && ticket != progress.trust.ticket {
                 lictor_base::reached!("a leader learns that a follower has lost its state");
                 let last = self.log.last().index;
                 *progress = Progress::new(last, self.now);
-                progress.standing.loss = Some((last, leader.rounds.current()));
+                progress.trust.loss = Some((last, leader.rounds.current()));
             }
-            progress.standing.round = round;
-            progress.standing.ticket = ticket;
+            progress.trust.round = round;
+            progress.trust.ticket = ticket;
         }
-        is_readmitted || ticket == progress.standing.ticket
+
+        is_readmitted || ticket == progress.trust.ticket
     }
 
     /// Compares this server's log with what a message from the leader says about it.
@@ -175,6 +180,7 @@ impl Raft {
             }
             (MessageKind::Heartbeat { commit, .. }, Some(annotation)) => {
                 self.leader_commit = self.leader_commit.max(annotation.commit);
+
                 let Position { index, term } = annotation.acknowledged;
                 let has_entry = self.log.term(index).is_some_and(|own| own == term || term == Term(0));
                 if index > self.log.commit() && !has_entry {

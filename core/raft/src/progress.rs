@@ -56,15 +56,15 @@ pub struct Progress {
     counted_chunks: u32,
     /// Whether the follower has installed a snapshot but has not yet caught up.
     has_installed: bool,
-    pub(super) standing: Standing,
+    pub(super) trust: Trust,
 }
 
 /// A leader's record of whether a follower can be trusted. See [`probation`](crate::probation).
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct Trust {
     /// The highest index that the follower has acknowledged since it last lost its state.
     pub(super) acknowledged: Index,
-    /// The latest round that the follower has answered. Only the reply to a later round can change the standing.
+    /// The latest round that the follower has answered. Only the reply to a later round can change this record.
     pub(super) round: Round,
     /// The ticket in the reply to `round`.
     pub(super) ticket: Option<u64>,
@@ -111,8 +111,8 @@ impl Transfer {
     /// Returns the number of the chunk to send now, if any, keeping at most `window` chunks in flight.
     #[must_use]
     pub fn due(&self, window: u32) -> Option<u32> {
-        let has_room = self.end.is_none() && self.next - self.acked < window;
-        self.resend.or_else(|| has_room.then_some(self.next))
+        let has_space = self.end.is_none() && self.next - self.acked < window;
+        self.resend.or_else(|| has_space.then_some(self.next))
     }
 
     fn relative(&self, present: Present) -> impl Serialize + use<> {
@@ -138,7 +138,7 @@ impl Progress {
             snapshot_bytes: 0,
             counted_chunks: 0,
             has_installed: false,
-            standing: Standing::default(),
+            trust: Trust::default(),
         }
     }
 
@@ -205,7 +205,7 @@ impl Progress {
     }
 
     /// Adds a chunk's size to `snapshot_bytes`, unless the chunk is a retransmission.
-    pub(super) const fn count_piece(&mut self, number: u32, bytes: usize) {
+    pub(super) const fn count_chunk(&mut self, number: u32, bytes: usize) {
         if number == self.counted_chunks {
             self.counted_chunks += 1;
             self.snapshot_bytes += bytes;
@@ -219,7 +219,8 @@ impl Progress {
 
     /// Records that the follower has all committed entries.
     pub(super) const fn note_caught_up(&mut self) {
-        (self.snapshot_bytes, self.has_installed) = (0, false);
+        self.snapshot_bytes = 0;
+        self.has_installed = false;
     }
 
     /// Returns whether the follower has installed a snapshot but has not yet caught up.
@@ -244,10 +245,15 @@ impl Progress {
     /// Records that an append message of `size` bytes was sent, with entries up to `last`.
     pub fn sent(&mut self, last: Index, size: usize, now: Instant, retry_timeout: Duration) {
         match &mut self.mode {
-            Mode::Probe { paused_until } => (*paused_until, self.trailing_round) = (now + retry_timeout, None),
+            Mode::Probe { paused_until } => {
+                *paused_until = now + retry_timeout;
+                self.trailing_round = None;
+            }
             Mode::Replicate { inflight, bytes } => {
+                // Only the oldest unacknowledged message is timed.
                 if inflight.is_empty() {
-                    (self.stalled_since, self.trailing_round) = (now, None);
+                    self.stalled_since = now;
+                    self.trailing_round = None;
                 }
                 inflight.push_back((last, size));
                 *bytes += size;
@@ -279,16 +285,16 @@ impl Progress {
     /// transfer. If `position` is `None`, aborts the transfer in progress.
     pub fn begin_transfer(&mut self, number: u64, position: Option<Position>, now: Instant) {
         if let Mode::Snapshot(transfer) = &mut self.mode {
-            let (resend, resent) = (None, None);
-            (self.snapshot_bytes, self.counted_chunks) = (0, 0);
+            self.snapshot_bytes = 0;
+            self.counted_chunks = 0;
             *transfer = position.map(|position| Transfer {
                 number,
                 position,
                 next: 0,
                 acked: 0,
                 end: None,
-                resend,
-                resent,
+                resend: None,
+                resent: None,
                 stalled_since: now,
                 has_stalled: false,
             });
@@ -297,18 +303,21 @@ impl Progress {
 
     /// Records that a chunk was sent, either the next chunk or a retransmission of a missing one.
     pub fn sent_piece(&mut self, number: u32, last: bool, now: Instant) {
-        if let Mode::Snapshot(Some(transfer)) = &mut self.mode {
-            if transfer.resend.take_if(|missing| *missing == number).is_some() {
-                transfer.resent = Some(number);
-                return;
-            }
-            if transfer.acked == transfer.next {
-                (transfer.stalled_since, self.trailing_round) = (now, None);
-            }
-            transfer.next += 1;
-            if last {
-                transfer.end = Some(transfer.next);
-            }
+        let Mode::Snapshot(Some(transfer)) = &mut self.mode else { return };
+        let is_resend = transfer.resend.take_if(|missing| *missing == number).is_some();
+        if is_resend {
+            transfer.resent = Some(number);
+            return;
+        }
+
+        let is_only_chunk_in_flight = transfer.acked == transfer.next;
+        if is_only_chunk_in_flight {
+            transfer.stalled_since = now;
+            self.trailing_round = None;
+        }
+        transfer.next += 1;
+        if last {
+            transfer.end = Some(transfer.next);
         }
     }
 
@@ -320,7 +329,9 @@ impl Progress {
     pub fn acked_piece(&mut self, number: u64, next: u32, missing: Option<u32>, now: Instant) {
         let Mode::Snapshot(slot) = &mut self.mode else { return };
         let Some(transfer) = slot.as_mut().filter(|transfer| transfer.number == number) else { return };
+
         if next > transfer.next {
+            // After a rewind, a late reply can acknowledge chunks that count as unsent. They are sent again.
             return;
         }
         if next < transfer.acked {
@@ -331,9 +342,11 @@ impl Progress {
             }
             return;
         }
+
         if next > transfer.acked {
             transfer.acked = next;
-            (transfer.stalled_since, self.trailing_round) = (now, None);
+            transfer.stalled_since = now;
+            self.trailing_round = None;
             transfer.has_stalled = false;
         }
         let in_flight = transfer.acked..transfer.next;
@@ -355,10 +368,12 @@ impl Progress {
         let advanced = matched > self.matched;
         if advanced {
             self.matched = matched;
-            self.standing.acknowledged = self.standing.acknowledged.max(matched);
-            (self.stalled_since, self.trailing_round) = (now, None);
+            self.trust.acknowledged = self.trust.acknowledged.max(matched);
+            self.stalled_since = now;
+            self.trailing_round = None;
         }
         self.next = self.next.max(self.matched.next());
+
         match &mut self.mode {
             // A follower with a full disk replies without accepting entries. Retry only after the pause, because an
             // immediate retry would cause a busy loop.
@@ -383,6 +398,7 @@ impl Progress {
                 }
             }
         }
+
         advanced
     }
 
@@ -400,6 +416,7 @@ impl Progress {
         if stale || prev <= self.matched {
             return false;
         }
+
         self.next = hint.next().min(prev).max(self.matched.next());
         self.mode = Mode::Probe { paused_until: Instant::ZERO };
         true
@@ -415,7 +432,8 @@ impl Progress {
             // Resume at the first unacknowledged chunk, because the follower keeps the chunks that it has received.
             transfer.next = transfer.acked;
             transfer.end = None;
-            (transfer.resend, transfer.resent) = (None, None);
+            transfer.resend = None;
+            transfer.resent = None;
             transfer.has_stalled = true;
             transfer.stalled_since = now;
         } else if let Mode::Snapshot(Some(transfer)) = &self.mode
@@ -429,6 +447,7 @@ impl Progress {
             self.next = transfer.position.index.max(self.matched).next();
             self.mode = Mode::Probe { paused_until: Instant::ZERO };
         }
+
         if let Mode::Replicate { inflight, .. } = &self.mode
             && !inflight.is_empty()
             && now.since(self.stalled_since) >= retry_timeout

@@ -86,12 +86,16 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let round = leader.rounds.begin(self.now);
         let commit = self.log.commit();
+
         for (peer, progress) in &mut leader.progress {
             progress.note_round(round);
+            // A heartbeat has no consistency check, so it may commit only entries that are known to match.
             let commit = commit.min(progress.matched());
             progress.commit_told = progress.commit_told.max(commit);
             self.outbox.push_back((*peer, Message { term: self.term, kind: MessageKind::Heartbeat { commit, round } }));
         }
+
+        // A sole voter gets no replies, and is a quorum by itself.
         self.confirm_rounds();
     }
 
@@ -100,18 +104,24 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         progress.able = !unfit_to_lead;
-        if round > progress.round && round <= leader.rounds.current {
-            let was_in_transit = progress.may_be_in_transit();
-            progress.round = round;
-            // A late reply means that the link is congested. The messages sent before the heartbeat have only just
-            // arrived, so give the follower time to write and acknowledge them.
-            if was_in_transit && !progress.may_be_in_transit() && round < leader.rounds.current {
-                progress.restart_timeout(self.now, retry_timeout);
-            }
-            self.confirm_rounds();
-            // Any message that was sent before this heartbeat and is still unacknowledged has been lost.
-            self.retry_stalled();
+
+        let is_new_round = progress.round < round && round <= leader.rounds.current;
+        if !is_new_round {
+            return;
         }
+
+        let was_in_transit = progress.may_be_in_transit();
+        progress.round = round;
+        // A late reply means that the link is congested. The messages sent before the heartbeat have only just
+        // arrived, so give the follower time to write and acknowledge them.
+        let is_late = round < leader.rounds.current;
+        if was_in_transit && !progress.may_be_in_transit() && is_late {
+            progress.restart_timeout(self.now, retry_timeout);
+        }
+
+        self.confirm_rounds();
+        // Any message that was sent before this heartbeat and is still unacknowledged has been lost.
+        self.retry_stalled();
     }
 
     fn confirm_rounds(&mut self) {
@@ -189,6 +199,7 @@ impl Raft {
     #[must_use]
     pub fn lease_until(&self) -> Instant {
         let Role::Leader(leader) = &self.role else { return Instant::ZERO };
+
         // A leader must apply an entry from its own term before it serves reads. See `confirmed_round`.
         if self.log.applied() < leader.reads_from {
             return Instant::ZERO;
@@ -199,6 +210,7 @@ impl Raft {
         if leader.rounds.confirmed == Round(0) || leader.lease_given_up {
             return Instant::ZERO;
         }
+
         leader.rounds.confirmed_start + self.config.lease()
     }
 

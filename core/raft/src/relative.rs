@@ -37,9 +37,11 @@ impl Raft {
     #[must_use]
     pub fn encode_relative(&self) -> Vec<u8> {
         let present = Present { now: self.now, oldest: self.config.election_timeout };
-        let Self { id, term, vote, log, membership, stable, role, leader, unfit_to_lead, outbox, pieces, .. } = self;
+        let Self { id, term, vote, log, membership, stable, role, leader, unfit_to_lead, outbox, chunks, .. } = self;
+
         let entries: Vec<&Entry> = log.from(Index(0)).collect();
         let log = (log.base(), entries, log.commit(), log.applied());
+
         let (pre_votes, votes, leading) = match role {
             Role::Follower => (None, None, None),
             Role::PreCandidate { granted } => (Some(granted), None, None),
@@ -54,10 +56,12 @@ impl Raft {
             let rounds = (rounds.relative(present), present.until(*next_heartbeat));
             (progress, rounds, *term_start, leader.snapshot_transfers, transfer, leader.lease_given_up)
         });
+
         // A leader does not use these deadlines, and resets both when it steps down.
         let deadlines = (!self.is_leader())
             .then(|| (present.until(self.election_deadline), present.until(self.votes_blocked_until)));
         let role = (pre_votes, votes, leading, deadlines);
+
         codec::encode(&(
             (id, term, vote, leader, unfit_to_lead, self.undecided_elections),
             log,
@@ -65,7 +69,7 @@ impl Raft {
             stable.relative(),
             role,
             outbox,
-            pieces,
+            chunks,
         ))
     }
 }

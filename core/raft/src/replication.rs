@@ -9,7 +9,7 @@ use super::log::{Entry, Payload, Position};
 use super::message::{Message, MessageKind};
 use super::progress::Progress;
 use super::{Raft, Role, quorum};
-use lictor_base::id::{Index, PeerId};
+use lictor_base::id::{Index, PeerId, Round};
 use lictor_base::rare::Choice;
 use lictor_base::time::Duration;
 
@@ -20,6 +20,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return None };
         let entry = Entry { index: self.log.last().index.next(), term: self.term, payload };
         let position = entry.position();
+
         leader.uncommitted_bytes += entry.size();
         self.membership.appended(&entry);
         self.log.push(entry);
@@ -37,7 +38,9 @@ impl Raft {
         // A limit of one byte yields one entry per message.
         let max_bytes = if self.chooses_rarely(Choice::SingleEntry) { 1 } else { self.config.append_bytes };
         let Role::Leader(leader) = &mut self.role else { return };
-        let (last, commit) = (self.log.last().index, self.log.commit());
+        let last = self.log.last().index;
+        let commit = self.log.commit();
+
         for (peer, progress) in &mut leader.progress {
             while progress.may_send(last, self.now, &self.config) && !progress.awaits_probe() {
                 let prev_index = progress.next().prev();
@@ -46,19 +49,20 @@ impl Raft {
                     progress.need_snapshot();
                     break;
                 };
+
                 let prev = Position { index: prev_index, term };
                 let entries = self.log.batch(progress.next(), max_bytes);
                 let sent_to = entries.last().map_or(prev_index, |entry| entry.index);
                 progress.sent(sent_to, entries.iter().map(Entry::size).sum(), self.now, retry_timeout);
                 progress.commit_told = commit;
-                self.outbox.push_back((
-                    *peer,
-                    Message { term: self.term, kind: MessageKind::Append { prev, entries, commit } },
-                ));
+                let kind = MessageKind::Append { prev, entries, commit };
+                self.outbox.push_back((*peer, Message { term: self.term, kind }));
             }
+
             // A follower that has all entries still needs to learn the new commit index.
-            if progress.commit_told < commit.min(progress.matched()) {
-                progress.commit_told = commit.min(progress.matched());
+            let follower_commit = commit.min(progress.matched());
+            if progress.commit_told < follower_commit {
+                progress.commit_told = follower_commit;
                 let kind = MessageKind::Heartbeat { commit: progress.commit_told, round: leader.rounds.current() };
                 self.outbox.push_back((*peer, Message { term: self.term, kind }));
             }
@@ -79,11 +83,11 @@ impl Raft {
             return;
         }
         self.note_leader_commit(commit);
+
         if prev.index < self.log.commit() {
             // The message is stale. Committed entries are identical on all servers, so it is safe to acknowledge them.
             lictor_base::reached!("a follower receives entries that it has committed");
-            let kind = MessageKind::Appended { matched: self.log.commit() };
-            self.stable.send_when_durable(leader, Message { term: self.term, kind });
+            self.send_when_durable(leader, MessageKind::Appended { matched: self.log.commit() });
             return;
         }
         if !self.log.has(prev) {
@@ -91,10 +95,12 @@ impl Raft {
             self.send(leader, MessageKind::Rejected { prev: prev.index, hint });
             return;
         }
-        if !are_contiguous(prev, &entries) || entries.last().is_some_and(|last| last.term > self.term) {
+        let has_future_term = entries.last().is_some_and(|last| last.term > self.term);
+        if !are_contiguous(prev, &entries) || has_future_term {
             // A correct leader never sends such entries. Drop the message rather than panic.
             return;
         }
+
         let matched = entries.last().map_or(prev.index, |entry| entry.index);
         if let Some(truncated) = self.log.merge(entries) {
             lictor_base::reached!("a follower truncates entries of a former leader");
@@ -102,8 +108,10 @@ impl Raft {
             self.membership.truncated(truncated);
         }
         self.membership.catch_up(&self.log);
+
+        // Entries after `matched` may be left over from another leader, so `commit` does not cover them.
         self.advance_commit(commit.min(matched));
-        self.stable.send_when_durable(leader, Message { term: self.term, kind: MessageKind::Appended { matched } });
+        self.send_when_durable(leader, MessageKind::Appended { matched });
     }
 
     /// Resets a follower's progress because a different machine now uses the follower's ID. The new machine may run on
@@ -112,10 +120,10 @@ impl Raft {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.progress.get_mut(&id) {
-            let Progress { heard, standing, .. } = *progress;
+            let Progress { heard, trust, .. } = *progress;
             *progress = Progress::new(last, self.now);
             progress.heard = heard;
-            progress.standing = standing;
+            progress.trust = trust;
         }
     }
 
@@ -123,38 +131,46 @@ impl Raft {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
-        if matched <= last && progress.appended(matched, self.now) {
-            if matched >= self.log.commit() {
-                progress.note_caught_up();
-            }
-            self.maybe_commit();
-            if !self.membership.latest().is_member(from) {
-                self.drop_removed_peers();
-            }
+
+        // A correct follower never acknowledges an entry that the leader does not have.
+        let has_advanced = matched <= last && progress.appended(matched, self.now);
+        if !has_advanced {
+            return;
+        }
+
+        if matched >= self.log.commit() {
+            progress.note_caught_up();
+        }
+        self.maybe_commit();
+        if !self.membership.latest().is_member(from) {
+            self.drop_removed_peers();
         }
     }
 
     pub(super) fn handle_rejected(&mut self, from: PeerId, prev: Index, hint: Position) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
+
         // Find our last entry that may match the follower's log. This also skips whole terms in our own log.
         let agreement = self.log.agreement_hint(hint);
         progress.rejected(prev, agreement.index);
     }
 
-    pub(super) fn handle_heartbeat(&mut self, leader: PeerId, commit: Index, round: lictor_base::id::Round) {
+    pub(super) fn handle_heartbeat(&mut self, leader: PeerId, commit: Index, round: Round) {
         if !self.accept_leader(leader) {
             return;
         }
+
         self.note_leader_commit(commit);
         // The leader caps `commit` at this server's match index, so these entries are durable and match the leader's.
         self.advance_commit(commit.min(self.log.last().index));
+
         let reply = MessageKind::HeartbeatReply { round, hampered: self.unfit_to_lead };
         if self.stable.is_anything_durable() {
             self.send(leader, reply);
         } else {
             // Without durable state, a crash would make this server forget to block votes (see `Raft::new`).
-            self.stable.send_when_durable(leader, Message { term: self.term, kind: reply });
+            self.send_when_durable(leader, reply);
         }
     }
 
@@ -169,10 +185,11 @@ impl Raft {
             None => Index(0),
         });
         let reached = quorum::reached_by_majority(matched);
+
         if reached > self.log.commit() && self.log.term(reached) == Some(self.term) {
             let from = self.log.commit().next();
-            let newly = self.log.from(from).take_while(|entry| entry.index <= reached);
-            leader.uncommitted_bytes -= newly.map(Entry::size).sum::<usize>();
+            let newly_committed = self.log.from(from).take_while(|entry| entry.index <= reached);
+            leader.uncommitted_bytes -= newly_committed.map(Entry::size).sum::<usize>();
             self.advance_commit(reached);
             self.finish_membership_change();
         } else if reached > self.log.commit() {

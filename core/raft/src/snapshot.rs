@@ -75,6 +75,7 @@ impl Raft {
     pub fn poll_snapshot(&self, window: u32) -> Option<SnapshotRequest> {
         let Role::Leader(leader) = &self.role else { return None };
         let timeout = self.silence_timeout();
+
         leader.progress.iter().find_map(|(peer, progress)| {
             if self.now.since(progress.heard) >= timeout {
                 return None;
@@ -111,17 +112,17 @@ impl Raft {
 
     /// Sends the chunk that [`poll_snapshot`](Self::poll_snapshot) requested.
     pub fn send_piece(&mut self, peer: PeerId, number: u32, bytes: bytes::Bytes, last: bool) {
-        let (now, term) = (self.now, self.term);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&peer) else { return };
         let Some(Some(transfer)) = progress.snapshot() else { return };
-        let piece = Piece { transfer: transfer.number, snapshot: transfer.position, number, last, bytes };
-        progress.count_piece(number, piece.bytes.len());
-        progress.sent_piece(number, last, now);
-        self.outbox.push_back((peer, Message { term, kind: MessageKind::Piece(piece) }));
+
+        let chunk = Piece { transfer: transfer.number, snapshot: transfer.position, number, last, bytes };
+        progress.count_chunk(number, chunk.bytes.len());
+        progress.sent_piece(number, last, self.now);
+        self.send(peer, MessageKind::Piece(chunk));
     }
 
-    pub(super) fn handle_piece_reply(&mut self, from: PeerId, transfer: u64, next: u32, missing: Option<u32>) {
+    pub(super) fn handle_chunk_reply(&mut self, from: PeerId, transfer: u64, next: u32, missing: Option<u32>) {
         let now = self.now;
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress.get_mut(&from)
@@ -130,24 +131,25 @@ impl Raft {
         }
     }
 
-    pub(super) fn handle_piece(&mut self, leader: PeerId, piece: Piece) {
+    pub(super) fn handle_chunk(&mut self, leader: PeerId, chunk: Piece) {
         if !self.accept_leader(leader) {
             return;
         }
-        if piece.snapshot.index <= self.log.commit() {
+
+        if chunk.snapshot.index <= self.log.commit() {
             // The committed log already covers the snapshot, so installing it could only lose entries.
-            let kind = MessageKind::Appended { matched: self.log.commit() };
-            self.stable.send_when_durable(leader, Message { term: self.term, kind });
+            self.send_when_durable(leader, MessageKind::Appended { matched: self.log.commit() });
             return;
         }
+
         lictor_base::reached!("a follower receives a snapshot chunk");
-        self.pieces.push((leader, piece));
+        self.chunks.push((leader, chunk));
     }
 
     /// Takes the received snapshot chunks, each paired with the leader that sent it. Chunks from earlier terms have
     /// been discarded.
     pub fn take_pieces(&mut self) -> Vec<(PeerId, Piece)> {
-        std::mem::take(&mut self.pieces)
+        std::mem::take(&mut self.chunks)
     }
 
     /// Tells the leader that all snapshot chunks before number `next` are on disk. `transfer` identifies the snapshot
@@ -162,18 +164,20 @@ impl Raft {
     /// advanced beyond the snapshot in the meantime, keeps the log and returns `false`.
     pub fn install(&mut self, meta: &SnapshotMeta) -> bool {
         let position = meta.position;
-        if self.is_leader() || position.index <= self.log.commit() || position.term > self.term {
+        let is_obsolete = position.index <= self.log.commit();
+        if self.is_leader() || is_obsolete || position.term > self.term {
             return false;
         }
+
         // Abandon any election in progress. Its vote requests were based on a different log, and possibly on a
         // different configuration.
         self.role = Role::Follower;
         let follows = self.log.install(position);
         self.membership.installed(meta, follows);
         self.stable.installed(position, follows);
+
         if let Some(leader) = self.leader {
-            let kind = MessageKind::Appended { matched: position.index };
-            self.stable.send_when_durable(leader, Message { term: self.term, kind });
+            self.send_when_durable(leader, MessageKind::Appended { matched: position.index });
         }
         true
     }
@@ -193,12 +197,13 @@ impl Raft {
             from = needed.max(self.log.tail_within(needed.prev(), kept_bytes)).min(from);
         }
         let up_to = from.prev().min(self.log.applied());
+
         let base = self.log.base().index;
-        let now = up_to.min(Index(base.0.saturating_add(MAX_COMPACTED_PER_CALL)));
-        if now > base {
-            self.log.compact(now);
+        let reached = up_to.min(Index(base.0.saturating_add(MAX_COMPACTED_PER_CALL)));
+        if reached > base {
+            self.log.compact(reached);
         }
-        now < up_to
+        reached < up_to
     }
 
     /// Evicts the oldest entries from memory until the log fits into `bytes`. Entries after `applied` are never
@@ -214,18 +219,24 @@ impl Raft {
         if left <= bytes {
             return false;
         }
-        let (base, needed) = (self.log.base().index, self.needed_by_followers());
+
+        let base = self.log.base().index;
+        let needed = self.needed_by_followers();
         let kept_bytes = self.with_snapshot_bytes(kept_bytes);
         let call_limit = Index(base.0.saturating_add(MAX_COMPACTED_PER_CALL));
-        let most = applied.min(self.log.applied()).min(self.stable.durable()).min(call_limit);
+        // An entry that is not durable yet must stay, because a write may still read it from memory.
+        let limit = applied.min(self.log.applied()).min(self.stable.durable()).min(call_limit);
+
         let mut up_to = base;
-        for entry in self.log.from(base.next()).take_while(|entry| entry.index <= most) {
-            if left <= bytes || left <= kept_bytes && needed.is_some_and(|needed| entry.index >= needed) {
+        for entry in self.log.from(base.next()).take_while(|entry| entry.index <= limit) {
+            let is_kept_for_follower = left <= kept_bytes && needed.is_some_and(|needed| entry.index >= needed);
+            if left <= bytes || is_kept_for_follower {
                 break;
             }
             left -= entry.size();
             up_to = entry.index;
         }
+
         self.log.compact(up_to);
         up_to == call_limit
     }

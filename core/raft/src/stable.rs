@@ -93,7 +93,9 @@ impl Stable {
         let number = |seq: WriteSeq| seq.0 - self.persisted.0;
         let pending = self.pending.iter().map(|write| (number(write.seq), write.covers, vote(&write.hard_state)));
         let waiting = self.waiting.iter().map(|(seq, to, message)| (number(*seq), *to, message));
-        let (pending, waiting): (Vec<_>, Vec<_>) = (pending.collect(), waiting.collect());
+        let pending: Vec<_> = pending.collect();
+        let waiting: Vec<_> = waiting.collect();
+
         let written = (*written, *durable, *unstable_base, vote(hard_state), vote(durable_hard_state));
         (written, number(self.last_seq), pending, waiting, &self.deferred)
     }
@@ -140,6 +142,7 @@ impl Stable {
     pub(super) fn truncated(&mut self, index: Index) {
         self.written = self.written.min(index.prev());
         self.durable = self.durable.min(index.prev());
+
         // The writes in progress contain the old entries, not their replacements.
         for write in &mut self.pending {
             write.covers = write.covers.min(index.prev());
@@ -153,6 +156,7 @@ impl Stable {
             self.truncated(position.index.next());
             self.written = position.index;
         }
+
         self.written = self.written.max(position.index);
         self.durable = self.durable.max(position.index);
         self.unstable_base = Some(position);
@@ -161,16 +165,16 @@ impl Stable {
     /// Returns the state that must be written, if any. A change to the commit index alone does not trigger a write.
     #[must_use]
     pub(super) fn unstable(&self, hard_state: HardState, log: &Log) -> Option<UnstableEntries> {
-        let due = self.written < log.last().index
-            || self.is_write_requested
-            || self.unstable_base.is_some()
-            || (self.hard_state.term, self.hard_state.vote) != (hard_state.term, hard_state.vote);
-        due.then(|| UnstableEntries { hard_state, base: self.unstable_base, first: self.written.next() })
+        let has_new_entries = self.written < log.last().index;
+        let has_new_term_or_vote = self.hard_state.term != hard_state.term || self.hard_state.vote != hard_state.vote;
+        let is_due = has_new_entries || has_new_term_or_vote || self.unstable_base.is_some() || self.is_write_requested;
+        is_due.then(|| UnstableEntries { hard_state, base: self.unstable_base, first: self.written.next() })
     }
 
     /// Records that the batch's write was submitted as `seq`. The write covers the entire in-memory state.
     pub(super) fn submitted(&mut self, seq: WriteSeq, hard_state: HardState, log: &Log) {
         assert!(seq > self.last_seq, "writes must be submitted in order: {seq} after {}", self.last_seq);
+
         self.last_seq = seq;
         self.written = log.last().index;
         self.unstable_base = None;
@@ -197,11 +201,13 @@ impl Stable {
             "write {seq} was reported as persisted, but the last write submitted was {}",
             self.last_seq
         );
+
         self.persisted = self.persisted.max(seq);
         while let Some(write) = self.pending.pop_front_if(|write| write.seq <= seq) {
             self.durable_hard_state = write.hard_state;
             self.durable = self.durable.max(write.covers);
         }
+
         while let Some((_, to, message)) = self.waiting.pop_front_if(|(wait, _, _)| *wait <= seq) {
             outbox.push_back((to, message));
         }

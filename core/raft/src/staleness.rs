@@ -27,12 +27,14 @@ impl Reports {
         while let Some((_, at)) = self.pending.pop_front_if(|(index, _)| *index <= applied) {
             self.applied = Some(at);
         }
-        if self.pending.back().is_some_and(|(_, newest)| *newest > at) || self.applied > Some(at) {
+        let has_newer_report = self.pending.back().is_some_and(|(_, newest)| *newest > at) || self.applied > Some(at);
+        if has_newer_report {
             return;
         }
 
         self.pending.pop_back_if(|(index, _)| *index >= commit);
         if self.pending.len() >= MAX_PENDING {
+            // Drop every other report, so that the rest still span the whole lag.
             self.pending = self.pending.iter().copied().step_by(2).collect();
         }
         self.pending.push_back((commit, at));

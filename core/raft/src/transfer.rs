@@ -72,6 +72,7 @@ impl Raft {
         if !self.unfit_to_lead || leader.transfer.is_some() {
             return None;
         }
+
         let is_able = |id: &PeerId| leader.progress.get(id).is_some_and(|progress| progress.able);
         let mut able: Vec<PeerId> = self.membership.latest().voters().filter(is_able).collect();
         // Prefer the most up-to-date voter. A lagging voter may not catch up before the transfer times out, and every
@@ -88,14 +89,16 @@ impl Raft {
     pub fn transfer_leadership(&mut self, to: Option<PeerId>) -> Option<PeerId> {
         let members = self.membership.latest();
         let Role::Leader(leader) = &mut self.role else { return None };
-        let alive = |id: &PeerId| {
+
+        let is_responsive = |id: &PeerId| {
             let recently = |heard: Instant| self.now.since(heard) < self.config.election_timeout;
             leader.progress.get(id).is_some_and(|progress| recently(progress.heard) && !progress.is_on_probation())
         };
-        let candidates = members.voters().filter(|id| to.is_none_or(|to| to == *id)).filter(alive);
+        let candidates = members.voters().filter(|id| to.is_none_or(|to| to == *id)).filter(is_responsive);
         let to = candidates.max_by_key(|id| (leader.progress[id].able, leader.progress[id].matched()))?;
-        leader.transfer =
-            Some(LeadershipTransfer { to, deadline: self.now + self.config.election_timeout, timeout_now_sent: false });
+
+        let deadline = self.now + self.config.election_timeout;
+        leader.transfer = Some(LeadershipTransfer { to, deadline, timeout_now_sent: false });
         Some(to)
     }
 
@@ -110,8 +113,10 @@ impl Raft {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = leader.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent) else { return };
+
         let to = transfer.to;
-        if leader.progress.get(&to).is_some_and(|progress| progress.matched() == last) {
+        let has_caught_up = leader.progress.get(&to).is_some_and(|progress| progress.matched() == last);
+        if has_caught_up {
             transfer.timeout_now_sent = true;
             leader.lease_given_up = true;
             self.send(to, MessageKind::TimeoutNow);
@@ -131,7 +136,8 @@ impl Raft {
     /// Starts an election immediately, because the leader has asked this server to take over.
     pub(super) fn handle_timeout_now(&mut self, from: PeerId) {
         let may_lead = self.membership.latest().is_voter(self.id) && !self.is_on_probation();
-        if may_lead && self.leader == Some(from) && matches!(self.role, Role::Follower) {
+        let follows_sender = self.leader == Some(from) && matches!(self.role, Role::Follower);
+        if may_lead && follows_sender {
             lictor_base::reached!("a follower takes over from its leader");
             self.begin_term(true);
         }
