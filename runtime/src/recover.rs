@@ -66,7 +66,7 @@ pub(crate) fn recover(
             recovery::PEERS
         );
     }
-    let recovered = match recovery::recover_server(&mut on_disk, id) {
+    let recovered = match recovery::recover_server_within(&mut on_disk, id, recovery::LOG_BYTES) {
         Ok(recovered) => recovered,
         // With its old ID, the server could vote twice in the same term. The new ID is therefore made durable before
         // anything else changes.

@@ -157,6 +157,8 @@ impl Runtime {
         config.local.probes = config.local.probes.min(concurrent_checks());
         config.gossip.encryption.entropy = random_bytes();
         config.limits.offload_rows.get_or_insert(lictor_core::api::LONG);
+        // Large messages are mostly writes, so an agent with room for fewer writes also queues fewer messages.
+        let unread_bytes = config.limits.uncommitted_bytes.saturating_mul(2);
         let agent = Agent::start_within(config, networks, seed, recovered, clock.now());
         let shared = Arc::new(Shared::new(clock, Arc::clone(agent.view())));
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
@@ -177,7 +179,8 @@ impl Runtime {
         let per_address = AddressLimit::new(connections_per_address);
         let listen = |listener, share: Share, pool| {
             let server_port = (share == Share::Server).then(|| server_port.clone());
-            let limits = Limits { all: share.size(), per_address: per_address.clone(), share, server_port };
+            let limits =
+                Limits { all: share.size(), per_address: per_address.clone(), share, server_port, unread_bytes };
             Listening::start(listener, events.clone(), limits, protection.clone(), pool)
         };
         let mut listening = vec![listen(gossip.tcp, Share::Lan, Pool::Lan).map_err(StartError::Gossip)?];

@@ -34,6 +34,7 @@ mod inspector;
 mod instance;
 mod log;
 mod memory_limit;
+mod memory_shares;
 mod metrics;
 mod notify;
 mod pid_file;

@@ -49,8 +49,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Budgets {
+    #[cfg(test)]
     pub(crate) fn new(call: Option<Backend>) -> Arc<Self> {
-        Arc::new(Self { with_token: Memory::new(), anonymous: Memory::anonymous(), call, verdicts: Mutex::default() })
+        Self::within(call, None)
+    }
+
+    /// Creates the budgets of a process with this memory limit.
+    pub(crate) fn within(call: Option<Backend>, memory_limit: Option<u64>) -> Arc<Self> {
+        let with_token = Memory::new(memory_limit);
+        let anonymous = Memory::anonymous(memory_limit);
+        Arc::new(Self { with_token, anonymous, call, verdicts: Mutex::default() })
     }
 
     /// Returns whether a client with this token may use the main memory.
@@ -130,6 +138,25 @@ impl<'r> Share<'r> {
         Ok(())
     }
 
+    /// Like [`grow`](Self::grow), for a body that needs at most `final_bytes` once it is complete.
+    ///
+    /// While the pool is more than half full, the body takes all of `final_bytes` at once. Otherwise, incomplete bodies
+    /// could fill the pool and wait for each other.
+    pub(crate) async fn grow_towards(&self, bytes: usize, final_bytes: usize) -> Result<(), HttpResponse> {
+        let pool = &self.memory().await.bodies;
+        let is_crowded = pool.free_bytes() < pool.bytes / 2;
+        self.grow(if is_crowded { bytes.max(final_bytes) } else { bytes }).await
+    }
+
+    /// Waits until a large write may go to the agent. The turn lasts until the result is dropped. Fails with status 503
+    /// if the turn does not come within [`WAIT`].
+    pub(crate) async fn await_turn(&self, bytes: usize) -> Result<Held, HttpResponse> {
+        let pool = &self.memory().await.writes;
+        let mut turn = Held::default();
+        turn.add(pool.take(bytes, Instant::now() + WAIT).await.ok_or_else(busy)?);
+        Ok(turn)
+    }
+
     /// Charges a parsed write, which takes the place of its body. Fails with status 503 if there is no space.
     pub(crate) async fn hold_write(&self, bytes: usize) -> Result<(), HttpResponse> {
         let pool = &self.memory().await.requests;
@@ -175,6 +202,32 @@ mod tests {
         assert_eq!(late.grow(1).await.unwrap_err().status(), 503);
         drop(large);
         late.grow(1).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_bodies_than_fit_do_not_wait_for_each_other() {
+        const BODY_BYTES: usize = 512 << 10;
+        let budgets = Budgets::within(None, Some(256 << 20));
+        let receive = async |_| {
+            let share = budgets.share("", None);
+            for bytes in (1..=8).map(|blocks| blocks * BODY_BYTES / 8) {
+                share.grow_towards(bytes, BODY_BYTES).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        assert!(budgets.with_token.bodies.bytes < 100 * BODY_BYTES);
+        futures_util::future::join_all((0..1000).map(receive)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_writes_take_turns() {
+        let budgets = Budgets::new(None);
+        let share = budgets.share("", None);
+        let oversized = share.await_turn(8 << 20).await.unwrap();
+        assert_eq!(share.await_turn(16 << 10).await.unwrap_err().status(), 503);
+        drop(oversized);
+        let _first = share.await_turn(2 << 20).await.unwrap();
+        let _second = share.await_turn(2 << 20).await.unwrap();
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, Unparsed};
-use lictor_core::api::Error;
+use lictor_core::api::{self, Error};
 use tracing::warn;
 use warp::Filter;
 use warp::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT};
@@ -28,6 +28,7 @@ use crate::endpoints::{Endpoints, changes};
 use crate::exchange::{Context, Exchange};
 use crate::gzip;
 use crate::hooks::Hooks;
+use crate::memory::Held;
 use crate::options::Options;
 use crate::request_body::{self, Announced, Body};
 use crate::request_log::{Logged, RequestLog};
@@ -86,7 +87,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
 impl Handler {
     pub(crate) fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
         let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
-        let budgets = Budgets::new(options.acl_datacenter.is_some().then(|| call.clone()));
+        let budgets = Budgets::within(options.acl_datacenter.is_some().then(|| call.clone()), hooks.memory_limit);
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
             let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
             if header.is_none() {
@@ -262,12 +263,11 @@ impl Handler {
             };
         };
         let call_bytes = question.call.memory_size();
-        if call_bytes > SMALL_REQUEST_BYTES {
-            match question.call.request.unwrapped().read_options() {
-                Some(_) => memory.hold(call_bytes).await?,
-                None => memory.hold_write(call_bytes).await?,
-            }
-        }
+        let _turn = if call_bytes > SMALL_REQUEST_BYTES {
+            Some(Box::pin(admit_large(question.call.request.unwrapped(), call_bytes, memory)).await?)
+        } else {
+            None
+        };
         if self.auditor.is_some() {
             audit::note(|entry| entry.note_call(&question.call));
             Box::pin(audit::admit()).await?;
@@ -281,6 +281,21 @@ impl Handler {
             Box::pin(validate(question.clone(), memory)).await?;
         }
         Ok(self.lists.answer(question, client, memory).await)
+    }
+}
+
+/// Charges a large request of `bytes`. A write to the servers also waits for its turn, which lasts until the result is
+/// dropped.
+async fn admit_large(request: &api::Request, bytes: usize, share: &Share<'_>) -> Result<Held, HttpResponse> {
+    if request.read_options().is_some() {
+        return share.hold(bytes).await.map(|()| Held::default());
+    }
+
+    share.hold_write(bytes).await?;
+    match request {
+        // The agent handles these itself, so they must not wait behind writes that have no leader.
+        api::Request::Agent(_) | api::Request::Exec(_) => Ok(Held::default()),
+        _ => share.await_turn(bytes).await,
     }
 }
 

@@ -47,6 +47,7 @@ pub struct Hooks {
     remote_exec: Option<Arc<Switch>>,
     remote_scripts: Option<Arc<Switch>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
+    pub(crate) memory_limit: Option<u64>,
 }
 
 impl Hooks {
@@ -84,6 +85,13 @@ impl Hooks {
     {
         self.monitor = Some(Arc::new(move |level| Box::pin(monitor(level))));
         self
+    }
+
+    /// Sets the memory limit of the host process in bytes, if it is known. Below 1 GiB, the memory for requests and
+    /// responses shrinks in proportion.
+    #[must_use]
+    pub fn with_memory_limit(self, memory_limit: Option<u64>) -> Self {
+        Self { memory_limit, ..self }
     }
 
     /// Sets the function that converts a chunk of the log stream to JSON, for `?logjson`.

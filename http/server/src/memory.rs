@@ -1,6 +1,6 @@
 //! The memory pools of one class of clients, shared by all their connections. [`crate::budgets`] chooses the class.
 //!
-//! A request body counts as its bytes arrive, regardless of `Content-Length`. A parsed request counts until it is
+//! A request body counts as its bytes arrive, until its pool is half full. A parsed request counts until it is
 //! answered. A response chunk counts until it has been sent to every client that shares the chunk. Small requests and
 //! responses do not count, because the connection limit already bounds how many can exist.
 //!
@@ -30,6 +30,14 @@ const ANSWERS: usize = 96 << 20;
 const REQUESTS: usize = 96 << 20;
 const FORMS: usize = 64 << 20;
 
+/// The memory limit of the process from which on the pools above have their full size. They shrink in proportion below
+/// it, down to an eighth.
+const FULL_MEMORY_MIB: u64 = 1024;
+
+/// The total size of the large writes that the agent handles at the same time. Further ones wait in their bodies' memory.
+/// Otherwise they would be copied into every queue up to the followers' disks, and delay small writes and heartbeats.
+const WRITES: usize = 4 << 20;
+
 /// The maximum number of large JSON bodies that are parsed concurrently. [`lictor_api::check_json_limits`] bounds the
 /// memory of each.
 const PARSERS: usize = 4;
@@ -54,6 +62,7 @@ pub(crate) struct Memory {
     pub(crate) bodies: Pool,
     pub(crate) requests: Pool,
     pub(crate) forms: Pool,
+    pub(crate) writes: Pool,
     answers: Pool,
     pub(crate) parsers: Arc<Semaphore>,
     pub(crate) replies: Arc<Semaphore>,
@@ -129,24 +138,32 @@ impl Budget for ResponseBudget {
 
 impl Memory {
     /// Creates the pools for clients with a valid token, or for all clients if access control is disabled.
-    pub(crate) fn new() -> Self {
-        Self::divided_by(1)
+    pub(crate) fn new(memory_limit: Option<u64>) -> Self {
+        Self::divided_by(1, memory_limit)
     }
 
     /// Creates the pools for clients without a valid token.
-    pub(crate) fn anonymous() -> Self {
-        Self::divided_by(2)
+    pub(crate) fn anonymous(memory_limit: Option<u64>) -> Self {
+        Self::divided_by(2, memory_limit)
     }
 
-    fn divided_by(divisor: usize) -> Self {
+    fn divided_by(divisor: usize, memory_limit: Option<u64>) -> Self {
+        let mib =
+            memory_limit.map_or(FULL_MEMORY_MIB, |bytes| (bytes >> 20).clamp(FULL_MEMORY_MIB / 8, FULL_MEMORY_MIB));
+        let pool = |full: usize| {
+            let bytes = full / FULL_MEMORY_MIB as usize * mib as usize / divisor;
+            Pool::new(bytes.next_multiple_of(CHUNK_BYTES))
+        };
+
         // Leave one processor free for small requests.
         let processors = available_parallelism().map_or(1, usize::from);
         let conversions = processors.saturating_sub(1).clamp(1, CONVERSIONS);
         Self {
-            bodies: Pool::new(BODIES / divisor),
-            requests: Pool::new(REQUESTS / divisor),
-            forms: Pool::new(FORMS / divisor),
-            answers: Pool::new(ANSWERS / divisor),
+            bodies: pool(BODIES),
+            requests: pool(REQUESTS),
+            forms: pool(FORMS),
+            writes: Pool::new(WRITES),
+            answers: pool(ANSWERS),
             parsers: Arc::new(Semaphore::new(PARSERS / divisor)),
             replies: Arc::new(Semaphore::new(REPLIES / divisor)),
             conversions: Arc::new(Semaphore::new(conversions)),
@@ -218,7 +235,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn oversized_response_reserves_the_whole_pool() {
-        let memory = Memory::new();
+        let memory = Memory::new(None);
         let soon = || Instant::now() + WAIT;
         let half = memory.reserve(ANSWERS / 2, soon()).await.unwrap();
         assert!(memory.reserve(ANSWERS, soon()).await.is_none());

@@ -69,7 +69,9 @@ pub(crate) async fn read(
     {
         return Err(too_large());
     }
-    let mut buffer = BodyBuffer::default();
+    // The last block may be almost empty.
+    let final_bytes = announced.length.map_or(0, |length| length.min(limit) as usize + LARGEST_BLOCK);
+    let mut buffer = BodyBuffer { final_bytes, ..BodyBuffer::default() };
     let mut total = 0;
     loop {
         let Some(next) = within(limits.stall, body.next()).await else { return Err(stalled().into_response()) };
@@ -99,6 +101,8 @@ struct BodyBuffer {
     /// avoids a copy.
     only: Bytes,
     blocks: Vec<BytesMut>,
+    /// The most memory that the complete body can need, or 0 if its length is unknown.
+    final_bytes: usize,
 }
 
 impl BodyBuffer {
@@ -122,7 +126,7 @@ impl BodyBuffer {
             if space == 0 {
                 let held: usize = self.blocks.iter().map(BytesMut::capacity).sum();
                 let size = held.max(chunk.len()).clamp(SMALLEST_BLOCK, LARGEST_BLOCK);
-                memory.grow(held + size).await?;
+                memory.grow_towards(held + size, self.final_bytes).await?;
                 self.blocks.push(BytesMut::with_capacity(size));
             } else if let Some(block) = self.blocks.last_mut() {
                 block.extend_from_slice(&chunk.split_to(space.min(chunk.len())));

@@ -68,7 +68,8 @@ impl Listening {
         let listener = TcpListener::from_std(listener)?;
         let (stop, stopped) = oneshot::channel();
         let server_port = limits.server_port.clone();
-        let receiver = Arc::new(Receiver { events, memory: Memory::default(), protection, pool, server_port });
+        let receiver =
+            Arc::new(Receiver { events, memory: Memory::new(limits.unread_bytes), protection, pool, server_port });
         Ok(Self { stop, task: tokio::spawn(accept(listener, receiver, limits, stopped)) })
     }
 
@@ -87,13 +88,21 @@ pub(crate) struct Limits {
     pub(crate) share: Share,
     /// The server port's connection slots, or `None` if this listener is a gossip port.
     pub(crate) server_port: Option<ServerPort>,
+    /// The maximum total size of the received messages that wait for the agent.
+    pub(crate) unread_bytes: usize,
 }
 
 #[cfg(test)]
 impl Limits {
     /// Returns the limits of a gossip port.
     pub(super) fn new(all: usize, per_address: Option<usize>) -> Self {
-        Self { all, per_address: AddressLimit::new(per_address), share: Share::Lan, server_port: None }
+        Self {
+            all,
+            per_address: AddressLimit::new(per_address),
+            share: Share::Lan,
+            server_port: None,
+            unread_bytes: usize::MAX,
+        }
     }
 }
 

@@ -43,13 +43,23 @@ const FIRST_READ_BYTES: usize = 2 << 10;
 #[derive(Clone)]
 pub(super) struct Memory {
     unread: Arc<Semaphore>,
+    /// The capacity of `unread`, in bytes.
+    unread_bytes: usize,
     unfinished: Arc<Semaphore>,
 }
 
 impl Default for Memory {
     fn default() -> Self {
+        Self::new(UNREAD_BYTES)
+    }
+}
+
+impl Memory {
+    /// Creates a budget that queues up to `unread_bytes` of messages for the agent, or one larger message.
+    pub(super) fn new(unread_bytes: usize) -> Self {
+        let unread_bytes = unread_bytes.clamp(SMALL_BYTES, UNREAD_BYTES) / SHARE_BYTES * SHARE_BYTES;
         let semaphore = |bytes| Arc::new(Semaphore::new(bytes / SHARE_BYTES));
-        Self { unread: semaphore(UNREAD_BYTES), unfinished: semaphore(UNFINISHED_BYTES) }
+        Self { unread: semaphore(unread_bytes), unread_bytes, unfinished: semaphore(UNFINISHED_BYTES) }
     }
 }
 
@@ -141,10 +151,9 @@ impl<'a> FrameReader<'a> {
         Ok(())
     }
 
-    /// Waits until the agent's message queue has space for `length` more bytes, and reserves that space. `UNREAD_BYTES`
-    /// is the queue's capacity.
+    /// Waits until the agent's message queue has space for `length` more bytes, and reserves that space.
     async fn share(&self, length: usize) -> OwnedSemaphorePermit {
-        let shares = u32::try_from(length.div_ceil(SHARE_BYTES))
+        let shares = u32::try_from(length.min(self.memory.unread_bytes).div_ceil(SHARE_BYTES))
             .expect("the frame size limit keeps the number of permits within u32");
         self.memory.unread.clone().acquire_many_owned(shares).await.expect("the semaphore is never closed")
     }

@@ -365,7 +365,12 @@ impl Host {
 
     /// Recovers the server's state from disk, as a starting process does.
     fn read_log(&mut self) -> Result<Recovered, Refusal> {
-        match recovery::recover_server(&mut self.disk, self.config.id) {
+        self.read_log_within(recovery::LOG_BYTES)
+    }
+
+    /// Recovers the server's state, and keeps about `log_bytes` of committed entries.
+    fn read_log_within(&mut self, log_bytes: usize) -> Result<Recovered, Refusal> {
+        match recovery::recover_server_within(&mut self.disk, self.config.id, log_bytes) {
             Err(why) if why.can_rejoin() && self.is_setting_log_aside => {
                 let Ok(recovered) = recovery::set_log_aside(&mut self.disk);
                 Ok(recovered)
@@ -392,6 +397,10 @@ impl Host {
             self.disk.repair(&recovered.repairs[..done]);
             self.disk.lose_power(&mut self.disk_rng);
             recovered = self.read_log()?;
+        }
+        if self.config.rare_choices && self.generation.is_multiple_of(2) {
+            // Simulated logs are too short to reach the real limit.
+            recovered = self.read_log_within(1 << 10)?;
         }
         // An older build rejects data that it does not support, so an operator would start the newer build instead.
         self.config.protocol = self.config.protocol.max(recovered.protocol());

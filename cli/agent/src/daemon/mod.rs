@@ -156,7 +156,11 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
         release_memory,
         inherited,
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if let Some(threads) = crate::memory_limit::detect().and_then(crate::memory_shares::threads) {
+        builder.worker_threads(threads);
+    }
+    let runtime = builder.enable_all().build();
     let runtime = runtime.map_err(|error| format!("Error starting agent: {error}"))?;
     let plan = Arc::new(plan);
     let ended = runtime.block_on(start(inputs, plan.clone(), log.clone(), startup));

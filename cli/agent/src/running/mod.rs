@@ -36,6 +36,7 @@ use crate::log::{Level, Log, json_line};
 use crate::metrics::{Features, Metrics};
 use crate::plan::{Address, Plan, Ports};
 use crate::socket_store::Inherited;
+use crate::{memory_limit, memory_shares};
 use crate::{notify, pid_file};
 
 /// The grace period for requests in progress when the agent stops.
@@ -123,7 +124,7 @@ impl Running {
             https: addresses.https.iter().find_map(Address::port),
         };
         addresses.dns = ports.dns;
-        let config = plan.config(id, ports);
+        let mut config = plan.config(id, ports);
         config.check().map_err(|error| error.to_string())?;
         let stored = plan.data_dir.as_ref().map(|path| path.join(keyring_file(|name| path.join(name).exists())));
         let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
@@ -136,6 +137,10 @@ impl Running {
         let (tls, seed) = (certificates.peers.clone(), random_seed());
         let connections_per_address = given.rpc_max_conns_per_client.filter(|most| *most > 0);
         let guard = process.map(|process| process.guard.clone());
+        let memory_limit = memory_limit::detect();
+        if let Some(limit) = memory_limit {
+            memory_shares::fit(&mut config, limit);
+        }
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
         let runtime = Runtime::start_within(options, plan.networks.clone()).map_err(|error| error.to_string())?;
         runtime.handle().set_quota(plan.quota());
@@ -176,8 +181,8 @@ impl Running {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
-        let http =
-            lictor_http::Server::start_with(listeners, &http_options, with_switches(hooks, runtime.handle()), call);
+        let hooks = with_switches(hooks, runtime.handle()).with_memory_limit(memory_limit);
+        let http = lictor_http::Server::start_with(listeners, &http_options, hooks, call);
         metrics.set_connections(http.connections());
         Ok(Self {
             runtime,

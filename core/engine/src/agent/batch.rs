@@ -17,7 +17,7 @@ use crate::peers::packet::{Audit, Notes};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, Event, Payload};
 use crate::rare::Choice;
-use crate::recovery::needed;
+use crate::recovery::{LOG_BYTES, needed};
 use crate::state::store::kv::Sweeping;
 use crate::state::store::results::Annotation;
 use crate::state::store::{Command, StoreChange, acl, ends_grace, split_epoch};
@@ -26,10 +26,6 @@ use crate::time::Duration;
 /// The interval between sweeps. A sweep processes part of the store's backlog of deferred work, and trims the in-memory
 /// log.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
-
-/// The total size of the applied log entries that are kept in memory, even if no follower needs them. This is enough
-/// for about 100,000 small writes. A follower that lags by more than this receives a snapshot instead.
-const LOG_BYTES: usize = 16 << 20;
 
 impl Agent {
     /// Finishes the current batch of inputs: applies committed entries, answers calls, and emits the resulting writes
@@ -129,7 +125,7 @@ impl Agent {
     /// Applies the committed entries, and answers the calls that proposed them.
     pub(super) fn apply_committed(&mut self) {
         while let Some(entry) = self.raft.poll_committed() {
-            self.storage.snapshots.note_applied(entry.size());
+            self.storage.snapshots.note_applied(entry.size(), &self.store);
             let reply = self.apply(&entry);
             let has_discarded = self.warn_of_discarded_history();
             if let Payload::Command(bytes) = &entry.payload

@@ -120,7 +120,7 @@ impl Agent {
     pub(super) fn poll_snapshots(&mut self) {
         let (cx, raft, snapshots) = (&mut self.cx, &mut self.raft, &mut self.storage.snapshots);
         for (leader, chunk) in raft.take_pieces() {
-            snapshots.receive_chunk(cx, &RaftView::new(raft), leader, chunk);
+            snapshots.receive_chunk(cx, &RaftView::new(raft), &self.store, leader, chunk);
         }
         let is_early = cx.chooses_rarely(&mut self.rng, Choice::EarlySnapshot);
         snapshots.poll(cx, &RaftView::new(raft), &self.store, || raft.snapshot_meta(), is_early);

@@ -106,7 +106,7 @@ fn has_log<F: Files>(files: &mut F, names: &FileNames) -> Result<bool, F::Error>
     if names.agent.contains(&format!("{FOLDER}{LOG_MARK}")) || names.snapshots.iter().any(|at| *at != FIRST) {
         return Ok(true);
     }
-    match read_log(files, &names.segments, &SnapshotScan::default()) {
+    match read_log(files, &names.segments, &mut SnapshotScan::default(), usize::MAX) {
         Ok((log, _)) => Ok(log.end.extent().seq > WriteSeq(0)),
         Err(Failure::Files(error)) => Err(error),
         Err(_) => Ok(true),

@@ -34,6 +34,7 @@
 //! missing and recovery fails. A server with a snapshot must also have a log, because the log stores the server's vote.
 
 pub mod bootstrap;
+mod catch_up;
 mod failure;
 mod log_mark;
 mod peers;
@@ -70,6 +71,10 @@ pub const PEERS: &str = "raft/peers.json";
 /// The file that explains [`PEERS`] to the operator.
 pub const PEERS_INFO: &str = "raft/peers.info";
 
+/// The total size of the applied log entries that a server keeps in memory, even if no follower needs them. This is
+/// enough for about 100,000 small writes. A follower that lags by more than this receives a snapshot instead.
+pub const LOG_BYTES: usize = 16 << 20;
+
 /// Read access to a server's files during startup.
 pub trait Files {
     /// The error type of file operations.
@@ -104,10 +109,10 @@ pub struct Recovered {
     /// The part of the log that follows the snapshot. Any repairs that the log needs are included in
     /// [`repairs`](Self::repairs).
     pub log: wal::Recovered,
-    /// The newest complete snapshot.
+    /// The newest complete snapshot. [`recover_server_within`] may have applied later entries to it.
     pub snapshot: Option<Snapshot>,
-    /// The snapshots that remain on disk, newest first, with their sizes in bytes. The first one is [`snapshot`](Self::snapshot).
-    /// The others were not validated and may be corrupt.
+    /// The snapshots that remain on disk, newest first, with their sizes in bytes. The first one is the source
+    /// of [`snapshot`](Self::snapshot). The others were not validated and may be corrupt.
     pub kept: Vec<(Position, u64)>,
     /// The file operations that repair the data directory. The driver must apply them in order and make them durable
     /// before the agent starts. Each rename must be durable before the next operation begins. This ensures that a power
@@ -251,12 +256,12 @@ fn latest_members<'a>(log: &'a wal::Recovered, snapshot: Option<&'a Snapshot>) -
     in_log.or_else(|| snapshot.map(|snapshot| &snapshot.meta.configuration))
 }
 
-/// Reads a server's files and decides how to repair them. Holds one log segment in memory at a time.
+/// Reads a server's files and decides how to repair them.
 ///
 /// # Errors
 /// Fails if a file cannot be read or the data cannot be trusted. The caller must not change any file in that case.
 pub fn recover<F: Files>(files: &mut F) -> Result<Recovered, Failure<F::Error>> {
-    recover_from(files, None)
+    recover_from(files, None, usize::MAX)
 }
 
 /// Recovers the server `id` like [`recover`], with one difference. If [`PEERS`] lists this server as the only voter, a
@@ -265,17 +270,30 @@ pub fn recover<F: Files>(files: &mut F) -> Result<Recovered, Failure<F::Error>> 
 /// # Errors
 /// Fails in the same cases as [`recover`].
 pub fn recover_server<F: Files>(files: &mut F, id: PeerId) -> Result<Recovered, Failure<F::Error>> {
+    recover_server_within(files, id, usize::MAX)
+}
+
+/// Recovers a server like [`recover_server`], but keeps only about `log_bytes` of committed entries in memory, normally
+/// [`LOG_BYTES`]. Applies the earlier entries to [`Recovered::snapshot`], which is then newer than any snapshot on disk.
+///
+/// # Errors
+/// Fails in the same cases as [`recover`].
+pub fn recover_server_within<F: Files>(
+    files: &mut F,
+    id: PeerId,
+    log_bytes: usize,
+) -> Result<Recovered, Failure<F::Error>> {
     let mut files = RestoredFiles::if_wanted(files, Some(id)).map_err(Failure::Files)?;
-    let mut recovered = recover_from(&mut files, Some(id))?;
+    let mut recovered = recover_from(&mut files, Some(id), log_bytes)?;
     recovered.repairs.splice(0..0, files.renames());
     Ok(recovered)
 }
 
-fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered, Failure<F::Error>> {
+fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>, log_bytes: usize) -> Result<Recovered, Failure<F::Error>> {
     let mut names = FileNames::of(files.names().map_err(Failure::Files)?);
     let mut recovered = Recovered::default();
     let initial = bootstrap::read(files, &mut names, &mut recovered)?;
-    let scan = snapshots::find(files, &names.snapshots)?;
+    let mut scan = snapshots::find(files, &names.snapshots)?;
     for name in names.agent {
         match read_state_file(files, &name).map_err(Failure::Files)? {
             Some(bytes) => drop(recovered.files.insert(name, bytes)),
@@ -295,7 +313,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         Some(mark) => reaches(files, &names.segments, mark.extent).map_err(Failure::Files)?,
         None => true,
     };
-    let Rest { log, obsolete, damage } = match (read_rest(files, &names.segments, &scan), mark) {
+    let Rest { log, obsolete, damage } = match (read_rest(files, &names.segments, &mut scan, log_bytes), mark) {
         (Err(Failure::Files(error)), _) => return Err(Failure::Files(error)),
         (Err(failure), Some(mark)) if !is_whole || failure.is_early_end() => {
             return Err(Failure::LogLost { mark, found: wal::Extent::default(), last: Position::START });
@@ -308,7 +326,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         (read, _) => read?,
     };
     let (found, last) = (log.end.extent(), log.last());
-    let members = latest_members(&log, scan.snapshot());
+    let members = latest_members(&log, scan.snapshot.as_ref());
     let loss = match (mark, found_mark) {
         (Some(mark), _) if !is_whole || !found.covers(mark.extent) => Some(Failure::LogLost { mark, found, last }),
         (_, Err(problem)) => {
@@ -326,6 +344,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
     scan.check_nothing_lost(&log)?;
 
     recovered.log = log;
+    catch_up::drop_applied(&mut recovered.log, scan.applied().unwrap_or_default())?;
     recovered.repairs.clone_from(&recovered.log.repairs);
     recovered.repairs.extend(remove(names.unfinished));
     scan.select(files, &mut recovered)?;
@@ -438,8 +457,13 @@ struct Rest {
 
 /// Reads the log like [`read_log`], but tolerates trailing segments that contain only zeros. In that case, returns the
 /// log up to those segments, and reports the corruption in the result's `damage` field.
-fn read_rest<F: Files>(files: &mut F, segments: &[u64], scan: &SnapshotScan) -> Result<Rest, Failure<F::Error>> {
-    let damage = match read_log(files, segments, scan) {
+fn read_rest<F: Files>(
+    files: &mut F,
+    segments: &[u64],
+    scan: &mut SnapshotScan,
+    log_bytes: usize,
+) -> Result<Rest, Failure<F::Error>> {
+    let damage = match read_log(files, segments, scan, log_bytes) {
         Ok((log, stale)) => return Ok(Rest { log, obsolete: stale.to_vec(), damage: None }),
         Err(Failure::Corrupt(damage)) if matches!(damage.problem, wal::Problem::EndsEarly { .. }) => damage,
         Err(failure) => return Err(failure),
@@ -450,7 +474,7 @@ fn read_rest<F: Files>(files: &mut F, segments: &[u64], scan: &SnapshotScan) -> 
     {
         used -= 1;
     }
-    match read_log(files, &segments[..used], scan) {
+    match read_log(files, &segments[..used], scan, log_bytes) {
         Ok((log, stale)) if used > 0 && used < segments.len() => {
             let obsolete = stale.iter().chain(&segments[used..]).copied().collect();
             Ok(Rest { log, obsolete, damage: Some(damage) })
@@ -467,24 +491,31 @@ fn is_blank<F: Files>(files: &mut F, name: &str) -> Result<bool, F::Error> {
 }
 
 /// Recovers the log from its segment files. If the segment numbers have gaps, skips all segments before the last gap.
-/// Returns the log and the numbers of the skipped segments.
+/// Applies committed entries to the snapshot of `scan` while the entries exceed `log_bytes`. Returns the log and the
+/// numbers of the skipped segments.
 fn read_log<'a, F: Files>(
     files: &mut F,
     segments: &'a [u64],
-    scan: &SnapshotScan,
+    scan: &mut SnapshotScan,
+    log_bytes: usize,
 ) -> Result<(wal::Recovered, &'a [u64]), Failure<F::Error>> {
     let gap = segments.windows(2).rposition(|pair| pair[1] != pair[0] + 1).map_or(0, |at| at + 1);
     let (stale, needed) = segments.split_at(gap);
     if needed.is_empty() && scan.is_any() {
         return Err(Failure::NoLog);
     }
-    let mut recovery = wal::Recovery::behind(scan.position());
-    let mut bytes = Vec::new();
+    let mut recovery = wal::Recovery::behind(scan.applied());
     for number in needed {
         let name = wal::segment_name(*number);
-        bytes.clear();
-        files.read(&name, &mut |block| bytes.extend_from_slice(block)).map_err(Failure::Files)?;
-        recovery.segment(&name, &bytes).map_err(|corrupt| missing(corrupt, stale, needed))?;
+        let mut fed = Ok(());
+        let mut take = |block: &[u8]| {
+            if fed.is_ok() {
+                fed = recovery.feed(&name, block);
+                recovery.hand_over(log_bytes, |entry| catch_up::apply(&mut scan.snapshot, entry));
+            }
+        };
+        files.read(&name, &mut take).map_err(Failure::Files)?;
+        fed.and_then(|()| recovery.end_segment(&name)).map_err(|corrupt| missing(corrupt, stale, needed))?;
     }
     match recovery.finish(scan.position()) {
         Ok(log) => Ok((log, stale)),

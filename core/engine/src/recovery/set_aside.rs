@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use super::log_mark::{LOG_MARK, LogMark};
 use super::{
-    Failure, FileNames, Files, PEERS, Recovered, is_blank, peers, read_rest, read_state_file, remove, snapshots,
+    Failure, FileNames, Files, LOG_BYTES, PEERS, Recovered, is_blank, peers, read_rest, read_state_file, remove,
+    snapshots,
 };
 use crate::disk::file::{FileName, FileOp};
 use crate::disk::state_file::{self, FOLDER};
@@ -184,12 +185,12 @@ impl<'a, F: Files> RestoredFiles<'a, F> {
     /// Returns the position of the last readable entry, or `None` if the log is empty or unreadable.
     fn reach(&mut self) -> Result<Option<Position>, F::Error> {
         let names = FileNames::of(self.names()?);
-        let scan = match snapshots::find(self, &names.snapshots) {
+        let mut scan = match snapshots::find(self, &names.snapshots) {
             Ok(scan) => scan,
             Err(Failure::Files(error)) => return Err(error),
             Err(_) => return Ok(None),
         };
-        match read_rest(self, &names.segments, &scan) {
+        match read_rest(self, &names.segments, &mut scan, LOG_BYTES) {
             Ok(rest) => Ok(Some(rest.log.last()).filter(|last| *last > Position::START)),
             Err(Failure::Files(error)) => Err(error),
             Err(_) => Ok(None),

@@ -14,7 +14,10 @@ const KEPT: usize = 2;
 /// oldest, and stops at the first complete one.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScan {
-    snapshot: Option<Snapshot>,
+    /// The position and size of the newest complete snapshot.
+    file: Option<(Position, u64)>,
+    /// The contents of that snapshot, advanced by any entries that recovery has applied.
+    pub(super) snapshot: Option<Snapshot>,
     /// The corrupt snapshots that were skipped during the search for an intact one, newest first.
     damaged: Vec<(Position, SnapshotProblem)>,
     /// Older snapshots that were not read, newest first.
@@ -27,6 +30,7 @@ pub(super) fn find<F: Files>(files: &mut F, newest_first: &[Position]) -> Result
     for (n, position) in newest_first.iter().enumerate() {
         match read(files, *position)? {
             Ok(snapshot) => {
+                found.file = Some((*position, snapshot.bytes));
                 found.snapshot = Some(snapshot);
                 found.unread = newest_first[n + 1..].to_vec();
                 break;
@@ -60,17 +64,17 @@ fn read<F: Files>(files: &mut F, position: Position) -> Result<Read, Failure<F::
 impl SnapshotScan {
     /// Returns whether there is any snapshot, complete or not.
     pub(super) fn is_any(&self) -> bool {
-        self.snapshot.is_some() || !self.damaged.is_empty()
+        self.file.is_some() || !self.damaged.is_empty()
     }
 
-    /// Returns the newest complete snapshot.
-    pub(super) fn snapshot(&self) -> Option<&Snapshot> {
-        self.snapshot.as_ref()
+    /// Returns the position of the last entry whose effect is in [`snapshot`](Self::snapshot).
+    pub(super) fn applied(&self) -> Option<Position> {
+        self.snapshot.as_ref().map(|snapshot| snapshot.meta.position)
     }
 
     /// Returns the position of the newest complete snapshot.
     pub(super) fn position(&self) -> Option<Position> {
-        self.snapshot.as_ref().map(|snapshot| snapshot.meta.position)
+        self.file.map(|(position, _)| position)
     }
 
     /// Returns a `SnapshotDamaged` failure if the newest snapshot is corrupt, and `None` if it is intact or there is no
@@ -120,7 +124,7 @@ impl SnapshotScan {
 
         let obsolete = self.unread.split_off(self.unread.len().min(KEPT - 1));
         recovered.repairs.extend(remove(obsolete.into_iter().map(snapshot::file_name).collect()));
-        recovered.kept.extend(self.snapshot.iter().map(|snapshot| (snapshot.meta.position, snapshot.bytes)));
+        recovered.kept.extend(self.file);
         for position in self.unread {
             let bytes = files.size(&snapshot::file_name(position)).map_err(Failure::Files)?;
             recovered.kept.push((position, bytes));

@@ -13,6 +13,7 @@ mod optional_fields;
 mod peer_replies;
 mod probes;
 mod quota;
+mod rate_classes;
 mod rates;
 mod rerouting;
 mod route;
@@ -35,6 +36,7 @@ tests! {
     peer_replies: sizes, remote, silent_server;
     probes: schedule * 2, idle_links * 2, repairs, silence;
     quota: tiers, uncommitted, tombstones, default_value, upgrade, restores, anti_entropy;
+    rate_classes: floods;
     rates: buckets, internal_calls;
     rerouting: outcomes, confirmations;
     settlement: lost_reply * 2, lost_request * 2, own_errors * 2, old_servers;

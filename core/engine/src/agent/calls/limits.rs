@@ -1,8 +1,9 @@
-//! Limits on the size of requests, checked before a call is routed. `rate.rs` limits the rate of requests, and
-//! `memory.rs` limits the memory of open reads.
+//! Limits on the size of requests, checked before a call is routed. `rate.rs` limits the rate of requests,
+//! `memory.rs` the memory of open reads, and `writes.rs` the memory of writes.
 
 pub(super) mod memory;
 pub(super) mod rate;
+pub(super) mod writes;
 
 use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;

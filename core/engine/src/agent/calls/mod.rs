@@ -54,6 +54,8 @@ use dedup::Deduplication;
 use internal::InternalCalls;
 pub(super) use limits::check_copies;
 pub(super) use limits::memory::{Charge, SMALL_READ_BYTES};
+pub(super) use limits::rate::{Class, Turn};
+pub(super) use limits::writes::WriteMemory;
 pub(super) use open::{Caller, NewCall, OpenCall, Stage};
 use permissions::PermissionWatches;
 use resend::Attempt;
@@ -123,7 +125,7 @@ pub(super) struct Calls {
     /// The attributions of the audited calls. An entry lasts from the call's arrival until its reply is sent, or until
     /// the call is closed without a reply.
     pub(super) audited: BTreeMap<Caller, Attribution>,
-    rates: limits::rate::Buckets,
+    pub(super) rates: limits::rate::Buckets,
     pub(super) memory: limits::memory::ReadMemory,
     last: Ticket,
     /// The open calls by ticket. They are boxed, because the map moves its values on most insertions and removals.
@@ -165,7 +167,7 @@ impl Calls {
 
     /// Opens a call in the stage `Held`.
     pub(super) fn open(&mut self, new: NewCall) -> Ticket {
-        let NewCall { caller, call, refinement, opened, leader_deadline, asked_in, write } = new;
+        let NewCall { caller, call, refinement, opened, leader_deadline, asked_in, write, rate_charge } = new;
         let ticket = self.last.next();
         self.last = ticket;
         self.by_caller.insert(caller, ticket);
@@ -184,6 +186,7 @@ impl Calls {
             token_created: None,
             reset_index: None,
             charge: None,
+            rate_charge,
             write,
             settle_until: None,
             download: None,
@@ -506,6 +509,9 @@ impl Calls {
                 authorize::filter_local(authority, response);
             }
             self.activity.note_reply(&open, &reply);
+            if let Some(charge) = open.rate_charge {
+                self.rates.correct(charge, open.opened, &open.call, &reply);
+            }
             if let Some(refinement) = &open.refinement {
                 reply = refinement.finish(reply);
             }

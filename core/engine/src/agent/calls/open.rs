@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::Charge;
 use super::failover::Failover;
+use super::limits::rate::RateCharge;
 use super::load::Source;
 use super::resend::Attempt;
 use super::tracked::Tracked;
@@ -112,6 +113,7 @@ pub(crate) struct NewCall {
     pub(crate) leader_deadline: Instant,
     pub(crate) asked_in: Option<Term>,
     pub(crate) write: Option<Tracked>,
+    pub(crate) rate_charge: Option<RateCharge>,
 }
 
 /// An open call.
@@ -146,6 +148,8 @@ pub(crate) struct OpenCall {
     pub(crate) reset_index: Option<Index>,
     /// The memory that is charged for a large read until the call is closed.
     pub(crate) charge: Option<Charge>,
+    /// The charge to a rate limit, which the reply corrects if it went to the wrong class of calls.
+    pub(crate) rate_charge: Option<RateCharge>,
     pub(crate) write: Option<Tracked>,
     /// The time after which this agent no longer settles a write. The first attempt with an ID sets it.
     pub(crate) settle_until: Option<Instant>,

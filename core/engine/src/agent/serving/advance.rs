@@ -9,7 +9,7 @@ use crate::agent::calls::activity::Activity;
 use crate::agent::calls::resend::Attempt;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::tracked::Tracked;
-use crate::agent::calls::{Caller, NewCall, OpenCall, Stage, check_copies};
+use crate::agent::calls::{Caller, NewCall, OpenCall, Stage, Turn, check_copies};
 use crate::agent::membership::router::ServerRouter;
 use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
@@ -114,10 +114,10 @@ impl Agent {
         }
 
         // A settlement is exempt from rate limits, because it only finishes a write that was already sent.
-        let mut start = self.cx.now;
+        let mut turn = Turn { start: self.cx.now, charge: None };
         if self.cx.config.limits.rates.is_on() && !is_settling {
-            match self.calls.check_rate(&self.cx, (&self.raft, &self.membership.gossip), caller, &call) {
-                Ok(turn) => start = turn,
+            match self.charge_rate(caller, &call) {
+                Ok(granted) => turn = granted,
                 Err(busy) => return self.calls.reply_to(caller, Err(busy)),
             }
         }
@@ -131,6 +131,7 @@ impl Agent {
             leader_deadline: self.leader_deadline(),
             asked_in,
             write,
+            rate_charge: turn.charge,
         });
         if self.calls.is_draining && self.calls.get(ticket).is_some_and(OpenCall::waits_in_stream) {
             return self.calls.reply(ticket, Err(Error::ShuttingDown));
@@ -145,10 +146,10 @@ impl Agent {
             }
         }
 
-        if start > self.cx.now {
+        if turn.start > self.cx.now {
             // The delay counts towards the wait time, because the forwarding agent's timeout is already running.
             self.block_until(ticket);
-            return self.calls.enter(ticket, Stage::Postponed, Some(start));
+            return self.calls.enter(ticket, Stage::Postponed, Some(turn.start));
         }
         self.advance(ticket);
     }

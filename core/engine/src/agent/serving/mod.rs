@@ -11,7 +11,7 @@
 //! | `retry.rs` | handles the outcome of a forwarded call: an answer, a timeout or a lost server |
 //! | `outdated.rs` | leaves a server that is stale or has lost its leader |
 //! | `advance.rs` | **begin here**: admits a call, and chooses its next step in `next_step` |
-//! | `budget.rs` | charges large reads to a memory budget |
+//! | `budget.rs` | charges calls to a rate, and large reads to a memory budget |
 //! | `cached.rs` | serves cached reads |
 //! | `copied.rs` | serves reads from a client agent's copies |
 //! | `local.rs` | serves requests about this agent |

@@ -67,13 +67,9 @@ impl Agent {
         reply: &Reply,
         has_discarded: bool,
     ) {
-        match note {
-            Annotation::Write(id) => self.store.results.record(index, id, Outcome::new(reply, has_discarded)),
-            Annotation::Settle(id) => {
-                self.store.results.settle(index, id);
-                self.calls.settling.remove(&id);
-            }
-            Annotation::Expire(up_to) => self.store.results.expire(up_to),
+        self.store.results.apply(index, note, reply, has_discarded);
+        if let Annotation::Settle(id) = note {
+            self.calls.settling.remove(&id);
         }
     }
 

@@ -7,11 +7,10 @@ use crate::agent::Agent;
 use crate::agent::access::RESET_FILE;
 use crate::agent::calls::tracked::Tracked;
 use crate::agent::calls::write::Validated;
-use crate::agent::calls::{Caller, OpenCall, Stage, write};
+use crate::agent::calls::{Caller, OpenCall, Stage, WriteMemory, write};
 use crate::agent::leadership::Leadership;
 use crate::agent::login::Stop;
 use crate::api::{Error, Request, Response, acl, coordinate, history, operator};
-use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
 use crate::peers::link::Verdict;
@@ -220,9 +219,7 @@ impl Agent {
             bytes = annotation.prepend_to(&bytes);
         }
 
-        let limit = self.cx.config.limits.uncommitted_bytes;
-        if self.raft.uncommitted_bytes() + bytes.len() > limit {
-            let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
+        if let Err(busy) = self.check_write_memory(ticket, bytes.len()) {
             return self.calls.reply(ticket, Err(busy));
         }
         let growth = match self.check_quota(command, bytes.len()) {
@@ -245,6 +242,24 @@ impl Agent {
             // A leadership transfer is in progress.
             None => self.hold(ticket),
         }
+    }
+
+    /// Checks that this leader has the memory for a call's entry of `bytes`.
+    fn check_write_memory(&self, ticket: Ticket, bytes: usize) -> Result<(), Error> {
+        // A restore must not fail halfway, and the agent's own writes keep the cluster running.
+        let is_urgent = || {
+            self.calls.get(ticket).is_some_and(|open| {
+                matches!(open.call.request, Request::Snapshot(_)) || matches!(open.caller, Caller::Internal(_))
+            })
+        };
+        let memory = WriteMemory {
+            uncommitted: self.raft.uncommitted_bytes(),
+            max_uncommitted: self.cx.config.limits.uncommitted_bytes,
+            stored: self.store.stored_bytes(),
+            retained: self.raft.log().bytes() as u64 + self.storage.snapshots.retained_bytes(),
+            limit: self.quota.settings.memory_limit,
+        };
+        memory.admit(bytes, is_urgent)
     }
 
     /// Adds a server to the raft configuration, or changes its address.

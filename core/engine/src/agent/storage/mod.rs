@@ -56,7 +56,7 @@ impl Storage {
         writer.raise(recovered.protocol());
         Self {
             writer,
-            snapshots: Snapshots::new(recovered.kept.clone()),
+            snapshots: Snapshots::new(recovered),
             batch_bytes: 0,
             lacks_reserved_space: false,
             full_since: None,

@@ -115,7 +115,7 @@ fn no_snapshot_is_taken_before_the_log_is_durable() {
         configuration: Configuration::clone(&members),
         configuration_index: Index(0),
     };
-    storage.snapshots.note_applied(1);
+    storage.snapshots.note_applied(1, &Store::default());
     for (persisted_seq, is_taken) in [(WriteSeq(0), false), (WriteSeq(1), true)] {
         let raft = RaftView { persisted_seq, ..leading(&members) };
         storage.snapshots.poll(&mut cx, &raft, &Store::default(), meta, true);

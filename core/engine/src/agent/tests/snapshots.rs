@@ -12,7 +12,7 @@ use crate::peers::rpc::{Body, Envelope};
 use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::raft::{Configuration, Entry, Message, MessageKind, Payload, Piece, Position, SnapshotMeta};
-use crate::recovery::Recovered;
+use crate::recovery::{self, Recovered};
 use crate::state::snapshot::{self, Decoder, Encoder};
 use crate::state::store::{self, Command, Store};
 use crate::time::{Duration, Instant};
@@ -45,7 +45,10 @@ impl Server {
             self.agent.handle_input(self.now, input);
             while let Some(output) = self.agent.poll_output() {
                 match output {
-                    Output::Persist(write) => inputs.push(Input::Persisted(write.seq)),
+                    Output::Persist(write) => {
+                        write.ops.iter().for_each(|op| self.carry_out(op));
+                        inputs.push(Input::Persisted(write.seq));
+                    }
                     // Complete writes of the log mark immediately, because these tests do not examine it.
                     Output::Job(job) if job.ops.iter().all(|op| op.file().starts_with("agent/log")) => {
                         inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done });
@@ -93,9 +96,13 @@ impl Server {
     }
 
     fn put(&mut self, key: u64) {
+        self.put_bytes(key, 60);
+    }
+
+    fn put_bytes(&mut self, key: u64, bytes: usize) {
         let request = crate::api::kv::Request::Put {
             key: key.to_string().into(),
-            value: vec![7; 60].into(),
+            value: vec![7; bytes].into(),
             flags: 0,
             mode: crate::api::kv::PutMode::Set,
         };
@@ -175,6 +182,19 @@ impl Server {
             self.put(key);
         }
         key
+    }
+}
+
+impl recovery::Files for Server {
+    type Error = std::convert::Infallible;
+
+    fn names(&mut self) -> Result<Vec<String>, Self::Error> {
+        Ok(self.files.keys().cloned().collect())
+    }
+
+    fn read(&mut self, name: &str, take: &mut dyn FnMut(&[u8])) -> Result<(), Self::Error> {
+        self.files[name].chunks(1000).for_each(take);
+        Ok(())
     }
 }
 
@@ -406,4 +426,89 @@ fn snapshot_saved_during_a_membership_change_has_the_new_members() {
     image.expect("a copy").pieces().for_each(|piece| decoder.feed(&piece).unwrap());
     let meta = decoder.finish().unwrap().meta;
     assert_eq!((meta.position.index, meta.configuration.voter_count()), (Index(1), 3));
+}
+
+#[test]
+fn restart_applies_a_long_log_while_reading_it_and_then_takes_a_snapshot() {
+    for has_snapshot in [false, true] {
+        let mut server = Server::of(1);
+        if has_snapshot {
+            server.write_until_snapshot(0);
+            server.finish_all_jobs();
+        }
+        // The next snapshot never completes, as if the writes were faster than the disk.
+        (0..100).for_each(|number| server.put_bytes(number % 7, 1000));
+        server.now = server.now + Duration::from_secs(2);
+        server.input(Input::Timeout);
+
+        let config = Config::clone(&server.agent.cx.config);
+        let whole = recovery::recover_server(&mut server, config.id).unwrap();
+        let bounded = recovery::recover_server_within(&mut server, config.id, 5000).unwrap();
+        assert!(whole.log.entries.len() >= 100);
+        assert!((4..10).contains(&bounded.log.entries.len()));
+        assert_eq!((&bounded.kept, bounded.log.last()), (&whole.kept, whole.log.last()));
+        assert_eq!(bounded.configuration(), whole.configuration());
+
+        let restarted = Agent::new(config, 8, bounded, server.now);
+        assert!(restarted.store() == server.agent.store());
+
+        let on_disk = server.snapshots().len();
+        server.agent = restarted;
+        server.jobs.clear();
+        server.input(Input::Timeout);
+        server.finish_all_jobs();
+        assert_eq!(server.snapshots().len(), on_disk + 1);
+    }
+}
+
+#[test]
+fn large_deletion_causes_a_snapshot() {
+    let mut server = Server::of(1);
+    std::sync::Arc::make_mut(&mut server.agent.cx.config).snapshots = Snapshots::default();
+    (0..20).for_each(|key| server.put_bytes(key, 500_000));
+    let mut delete = |prefix: &'static str| {
+        let call = crate::api::Call::new(crate::api::kv::Request::DeleteTree { prefix: prefix.into() });
+        server.input(Input::Call { id: crate::id::CallId(100), call });
+        server.finish_all_jobs();
+        server.snapshots().len()
+    };
+    assert_eq!([delete("2"), delete(""), delete("")], [0, 1, 1]);
+}
+
+#[test]
+fn replaced_values_count_as_retained_until_the_snapshot_is_written() {
+    let mut server = Server::of(1);
+    server.put_bytes(0, 50_000);
+    server.write_until_snapshot(0);
+    assert_eq!(server.agent.storage.snapshots.retained_bytes(), 0);
+
+    server.put_bytes(0, 20_000);
+    assert!((20_000..21_000).contains(&server.agent.storage.snapshots.retained_bytes()));
+
+    server.finish_all_jobs();
+    assert_eq!(server.agent.storage.snapshots.retained_bytes(), 0);
+}
+
+#[test]
+fn received_store_shares_the_unchanged_values() {
+    let write = |store: &mut Store, index: u64, key: &'static str, byte: u8| {
+        let value = vec![byte; 1000].into();
+        let put = store::kv::Command::Put { key: key.into(), value, flags: 0, mode: store::kv::Mode::Set };
+        store.apply(Index(index), put.into());
+    };
+    let mut old = Store::default();
+    write(&mut old, 1, "same", 1);
+    write(&mut old, 2, "changed", 2);
+    let mut new = old.clone();
+    write(&mut new, 3, "changed", 3);
+
+    let meta =
+        SnapshotMeta { position: position(3), configuration: Configuration::default(), configuration_index: Index(1) };
+    let mut decoder = Decoder::new().sharing_with(&old);
+    Encoder::new(&meta, new.clone(), 100).try_for_each(|piece| decoder.feed(&piece)).unwrap();
+    let received = decoder.finish().unwrap().store;
+
+    assert!(received == new);
+    let address = |store: &Store| store.contents().entries.last().unwrap().value.as_ptr();
+    assert_eq!(address(&received), address(&old));
 }

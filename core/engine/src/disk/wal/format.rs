@@ -20,7 +20,7 @@ pub(super) const FIRST_SEGMENT: u64 = 1;
 pub(super) const HEADER_BYTES: usize = 32;
 
 /// The unit that disks write atomically. Larger physical sectors are multiples of this size.
-const SECTOR_BYTES: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"LICTORWL";
 const FRAME_MAGIC: [u8; 4] = *b"LWRT";
@@ -94,7 +94,9 @@ impl SegmentHeader {
 
     /// Reads the header at the beginning of a segment.
     pub(super) fn read(segment: &[u8]) -> Slot<Self> {
-        let Some(header) = header_at(segment, 0).filter(|header| !is_zero(*header)) else { return Slot::Blank };
+        let Some(header) = segment.first_chunk::<HEADER_BYTES>().filter(|header| !is_zero(*header)) else {
+            return Slot::Blank;
+        };
         if header[0..8] != SEGMENT_MAGIC || u32_at(header, 28) != crc32c::crc32c(&header[..28]) {
             return Slot::Bad;
         }
@@ -136,9 +138,9 @@ impl FrameHeader {
         header[28..32].copy_from_slice(&checksum.to_le_bytes());
     }
 
-    /// Reads the header at `offset` of a segment.
+    /// Reads the header at `offset` of a segment. `bytes` starts at that offset.
     pub(super) fn read(segment: u64, bytes: &[u8], offset: usize) -> Slot<Self> {
-        let Some(header) = header_at(bytes, offset) else { return Slot::Blank };
+        let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return Slot::Blank };
         if header[0..4] != FRAME_MAGIC || u32_at(header, 28) != frame_checksum(header, segment, offset as u64) {
             // Tolerate a single flipped bit in the blank space after the log. A real header has fourteen set bits in
             // its magic bytes alone.
@@ -226,10 +228,6 @@ pub(super) const fn aligned(offset: usize) -> usize {
     offset.next_multiple_of(HEADER_BYTES)
 }
 
-fn header_at(bytes: &[u8], offset: usize) -> Option<&[u8; HEADER_BYTES]> {
-    bytes.get(offset..)?.first_chunk()
-}
-
 fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
     u32::from_le_bytes(*bytes[at..].first_chunk().expect("the range is within the header"))
 }
@@ -260,12 +258,12 @@ mod tests {
     fn moved_frame_is_invalid() {
         let mut bytes = vec![0; 96];
         FrameHeader::new(WriteSeq(5), WriteSeq(4), b"body").encode(3, 32, &mut bytes[32..64]);
-        assert!(matches!(FrameHeader::read(3, &bytes, 32), Slot::Good(header) if header.seq == WriteSeq(5)));
-        assert!(matches!(FrameHeader::read(4, &bytes, 32), Slot::Bad), "another segment");
+        assert!(matches!(FrameHeader::read(3, &bytes[32..], 32), Slot::Good(header) if header.seq == WriteSeq(5)));
+        assert!(matches!(FrameHeader::read(4, &bytes[32..], 32), Slot::Bad), "another segment");
         bytes.copy_within(32..64, 64);
-        assert!(matches!(FrameHeader::read(3, &bytes, 64), Slot::Bad), "another offset");
+        assert!(matches!(FrameHeader::read(3, &bytes[64..], 64), Slot::Bad), "another offset");
         assert!(matches!(FrameHeader::read(3, &bytes, 0), Slot::Blank), "zeros");
-        assert!(matches!(FrameHeader::read(3, &bytes, 96), Slot::Blank), "the end");
+        assert!(matches!(FrameHeader::read(3, &bytes[96..], 96), Slot::Blank), "the end");
     }
 
     #[test]

@@ -91,6 +91,7 @@ mod format;
 mod preallocation;
 mod recovery;
 mod replay;
+mod window;
 mod writer;
 
 pub use corrupt::{Corrupt, Problem};

@@ -7,17 +7,27 @@ use bytes::Bytes;
 
 use super::format::{self, FrameHeader, HEADER_BYTES, SegmentHeader, Slot};
 use super::replay::{Fit, Replay};
+use super::window::Window;
 use super::{Corrupt, LogEnd, LogState, OldSegment, Problem, Recovered, Segment};
 use crate::disk::file::{FileName, FileOp};
 use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
-use crate::raft::{Payload, Position};
+use crate::raft::{Entry, Payload, Position};
 
-/// A log recovery in progress. It reads the segments one at a time to limit memory use, and modifies no files.
+/// The size of the blocks into which [`Recovery::segment`] divides a segment.
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// A log recovery in progress. It holds only the last few frames of a segment in memory, and modifies no files.
 #[derive(Debug, Default)]
 pub struct Recovery {
     /// The highest index that is known to be covered by a snapshot.
     covered: Index,
+    /// The total size of the entries after `covered`, including any that were replaced since.
+    uncovered_bytes: usize,
+    /// The needed part of the segment that is being read.
+    window: Window,
+    /// The progress within that segment.
+    stage: Stage,
     /// The contents of the log replayed so far.
     replay: Replay,
     /// The end of the log, as far as it has been read. `end.current` is the last segment that has a valid write. If no
@@ -46,6 +56,18 @@ pub struct Recovery {
     rewrites: Vec<(WriteSeq, FileOp)>,
 }
 
+/// The progress within a segment.
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    /// The segment's header has not been read.
+    #[default]
+    Header,
+    /// The header is valid, and the next frame would start at this offset.
+    Frames(usize),
+    /// The segment lies past the end of the log, or its first write is incomplete.
+    Unused,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Tail {
     /// Whether an incomplete frame follows the last valid one.
@@ -56,10 +78,10 @@ struct Tail {
 }
 
 /// The outcome of trying to read the next frame: the end of the data, a torn frame, or a complete frame.
-enum NextFrame<'a> {
+enum NextFrame {
     End,
     Torn { end: usize },
-    Frame { header: FrameHeader, body: &'a [u8], end: usize },
+    Frame { header: FrameHeader, end: usize },
 }
 
 impl Recovery {
@@ -70,7 +92,7 @@ impl Recovery {
     }
 
     /// Starts recovering a log that continues from `snapshot`. If the snapshot already covers an entry, the entry's
-    /// payload is discarded. Pass the same `snapshot` to [`finish`](Self::finish).
+    /// payload is discarded.
     pub(crate) fn behind(snapshot: Option<Position>) -> Self {
         Self { covered: snapshot.unwrap_or(Position::START).index, ..Self::default() }
     }
@@ -81,6 +103,65 @@ impl Recovery {
     /// # Errors
     /// Fails if the segment has corruption that a crash cannot explain.
     pub fn segment(&mut self, name: &str, bytes: &[u8]) -> Result<(), Corrupt> {
+        bytes.chunks(BLOCK_BYTES).try_for_each(|block| self.feed(name, block))?;
+        self.end_segment(name)
+    }
+
+    /// Reads the next block of a segment. Call [`end_segment`](Self::end_segment) after the last block. Fails like
+    /// [`segment`](Self::segment).
+    pub(crate) fn feed(&mut self, name: &str, block: &[u8]) -> Result<(), Corrupt> {
+        self.window.push(block);
+        if matches!(self.stage, Stage::Header) && self.window.file_bytes() >= HEADER_BYTES {
+            self.stage = self.read_header(name)?;
+        }
+
+        // A frame that seems torn or missing may continue in the next block, so only `end_segment` judges it.
+        while let Stage::Frames(offset) = self.stage
+            && let NextFrame::Frame { header, end } = self.frame(name, offset)?
+        {
+            self.apply(name, offset, &header, end)?;
+        }
+
+        // The writes that are not known to be durable may have to be written again.
+        if let (Stage::Frames(_), Some((_, offset))) = (self.stage, self.unproven.front()) {
+            self.window.release(*offset);
+        }
+        Ok(())
+    }
+
+    /// Examines the rest of a segment after its last block. Fails like [`segment`](Self::segment).
+    pub(crate) fn end_segment(&mut self, name: &str) -> Result<(), Corrupt> {
+        if matches!(self.stage, Stage::Header) {
+            self.stage = self.read_header(name)?;
+        }
+
+        if let Stage::Frames(offset) = self.stage {
+            self.read_tail(name, offset)?;
+        } else {
+            self.check_for_lost_write(name, HEADER_BYTES)?;
+            self.skip_segment(name);
+        }
+
+        self.stage = Stage::Header;
+        self.window = Window::default();
+        Ok(())
+    }
+
+    /// Passes the oldest committed entries that no snapshot covers to `apply`, and discards their payloads, until the
+    /// other entries fit into `kept_bytes`. Stops at an entry for which `apply` returns `false`.
+    pub(crate) fn hand_over(&mut self, kept_bytes: usize, mut apply: impl FnMut(&Entry) -> bool) {
+        while self.uncovered_bytes > kept_bytes
+            && let Some(entry) = self.replay.committed_mut(self.covered.next())
+            && apply(entry)
+        {
+            self.uncovered_bytes -= entry.size();
+            self.covered = entry.index;
+            entry.payload = Payload::Noop;
+        }
+    }
+
+    /// Checks the name and the header of the next segment, and returns how to read the rest.
+    fn read_header(&mut self, name: &str) -> Result<Stage, Corrupt> {
         let number = format::segment_number(name).ok_or_else(|| corrupt(name, 0, Problem::Name))?;
         if self.last_read == 0 {
             self.first_read = number;
@@ -94,7 +175,10 @@ impl Recovery {
         }
         let is_first = self.last_read == 0;
         self.last_read = number;
-        let header = SegmentHeader::read(bytes);
+        self.unproven.clear();
+
+        self.window.load(HEADER_BYTES);
+        let header = SegmentHeader::read(self.window.tail(0));
         if let Slot::Good(header) = &header
             && let Some(protocol) = header.protocol()
         {
@@ -108,62 +192,48 @@ impl Recovery {
             Slot::Good(header) if is_first && number != format::FIRST_SEGMENT => {
                 self.end.current.first_seq = header.first_seq;
                 self.end.last_seq = header.first_seq.prev();
-                self.read(number, name, bytes)
+                Ok(Stage::Frames(HEADER_BYTES))
             }
             Slot::Blank if is_first && number != format::FIRST_SEGMENT => Err(corrupt(name, 0, Problem::FirstWrite)),
             Slot::Good(header) if header.first_seq == self.next_seq() && !self.tail.torn => {
-                self.read(number, name, bytes)
+                Ok(Stage::Frames(HEADER_BYTES))
             }
             Slot::Good(header) if header.first_seq <= self.next_seq() || number == format::FIRST_SEGMENT => {
                 Err(corrupt(name, 20, Problem::Sequence { expected: self.next_seq(), found: header.first_seq }))
             }
             Slot::Bad if !self.tail.torn => Err(corrupt(name, 0, Problem::SegmentHeader)),
-            _ => {
-                self.check_for_lost_write(number, name, bytes, HEADER_BYTES)?;
-                self.skip_segment(number, name, bytes);
-                Ok(())
-            }
+            _ => Ok(Stage::Unused),
         }
     }
 
-    /// Reads the frames of a segment with a valid header.
-    fn read(&mut self, number: u64, name: &str, bytes: &[u8]) -> Result<(), Corrupt> {
-        self.unproven.clear();
-        let mut offset = HEADER_BYTES;
-        let (behind, torn) = loop {
-            match self.frame(number, name, bytes, offset)? {
-                NextFrame::End => break (offset, false),
-                NextFrame::Torn { end } => break (format::aligned(end), true),
-                NextFrame::Frame { header, body, end } => {
-                    let last_index = self.apply(name, offset, &header, body)?;
-                    self.proven = self.proven.max(header.stable);
-                    self.unproven.push_back((header.seq, offset));
-                    while self.unproven.front().is_some_and(|(seq, _)| *seq <= self.proven) {
-                        self.unproven.pop_front();
-                    }
-                    offset = format::aligned(end);
-                    self.advance(number, &header, offset, last_index);
-                }
-            }
+    /// Examines what follows the last valid frame of a segment. That frame ends at `offset`.
+    fn read_tail(&mut self, name: &str, offset: usize) -> Result<(), Corrupt> {
+        let (behind, torn) = match self.frame(name, offset)? {
+            NextFrame::End => (offset, false),
+            NextFrame::Torn { end } => (format::aligned(end), true),
+            NextFrame::Frame { .. } => unreachable!("`feed` has read all complete frames"),
         };
-        self.check_for_lost_write(number, name, bytes, behind)?;
+        self.check_for_lost_write(name, behind)?;
+
         if offset == HEADER_BYTES {
             // Earlier segments are removed only after this segment's first write is durable, so that write must exist.
-            if number == self.first_read && number != format::FIRST_SEGMENT {
+            if self.last_read == self.first_read && self.last_read != format::FIRST_SEGMENT {
                 return Err(corrupt(name, offset, Problem::FirstWrite));
             }
-            self.skip_segment(number, name, bytes);
+            self.skip_segment(name);
             return Ok(());
         }
-        self.tail = Tail { torn, dirty_until: format::end_of_data(bytes).filter(|end| *end > offset) };
-        self.end.current.reserved = bytes.len().max(offset) as u64;
-        self.record_rewrite(name, &bytes[..bytes.len().min(offset)]);
+
+        self.tail = Tail { torn, dirty_until: self.window.end_of_data().filter(|end| *end > offset) };
+        self.end.current.reserved = self.window.file_bytes().max(offset) as u64;
+        self.record_rewrite(name, offset);
         Ok(())
     }
 
-    /// Reads the frame at `offset`, if there is one.
-    fn frame<'a>(&self, number: u64, name: &str, bytes: &'a [u8], offset: usize) -> Result<NextFrame<'a>, Corrupt> {
-        let header = match FrameHeader::read(number, bytes, offset) {
+    /// Reads the frame at `offset`, as far as the file has been read.
+    fn frame(&mut self, name: &str, offset: usize) -> Result<NextFrame, Corrupt> {
+        self.window.load(offset + HEADER_BYTES);
+        let header = match FrameHeader::read(self.last_read, self.window.tail(offset), offset) {
             Slot::Blank => return Ok(NextFrame::End),
             Slot::Bad => return Err(corrupt(name, offset, Problem::FrameHeader)),
             Slot::Good(header) => header,
@@ -171,11 +241,15 @@ impl Recovery {
         if header.seq != self.next_seq() {
             return Err(corrupt(name, offset, Problem::Sequence { expected: self.next_seq(), found: header.seq }));
         }
+
         let end = header.body_end(offset);
-        let Some(body) = bytes.get(offset + HEADER_BYTES..end) else { return Ok(NextFrame::Torn { end }) };
+        self.window.load(end);
+        let Some(body) = self.window.tail(offset).get(HEADER_BYTES..end - offset) else {
+            return Ok(NextFrame::Torn { end });
+        };
         if crc32c::crc32c(body) == header.body_checksum {
-            Ok(NextFrame::Frame { header, body, end })
-        } else if format::is_torn(bytes, offset, end) {
+            Ok(NextFrame::Frame { header, end })
+        } else if self.window.is_torn(offset, end) {
             lictor_base::reached!("a log ends with a torn write");
             Ok(NextFrame::Torn { end })
         } else {
@@ -183,20 +257,36 @@ impl Recovery {
         }
     }
 
-    /// Replays a frame and returns the highest index among its entries.
-    fn apply(&mut self, name: &str, offset: usize, header: &FrameHeader, body: &[u8]) -> Result<Index, Corrupt> {
+    /// Replays the valid frame from `offset` to `end`, and continues after it.
+    fn apply(&mut self, name: &str, offset: usize, header: &FrameHeader, end: usize) -> Result<(), Corrupt> {
+        let body = &self.window.tail(offset)[HEADER_BYTES..end - offset];
         let (preface, mut entries) =
             format::decode_body(body).ok_or_else(|| corrupt(name, offset, Problem::Record(header.seq)))?;
         let is_beginning = offset == HEADER_BYTES && self.last_read == self.first_read;
         if is_beginning && self.first_read != format::FIRST_SEGMENT && !self.replay.begin(&preface) {
             return Err(corrupt(name, offset, Problem::Record(header.seq)));
         }
-        for entry in entries.iter_mut().take_while(|entry| entry.index <= self.covered) {
-            entry.payload = Payload::Noop;
+
+        for entry in &mut entries {
+            if entry.index <= self.covered {
+                entry.payload = Payload::Noop;
+            } else {
+                self.uncovered_bytes += entry.size();
+            }
         }
         let last_index = entries.last().map_or(Index(0), |entry| entry.index);
         self.replay.apply(&preface, entries).map_err(|problem| corrupt(name, offset, problem))?;
-        Ok(last_index)
+
+        self.proven = self.proven.max(header.stable);
+        self.unproven.push_back((header.seq, offset));
+        while self.unproven.front().is_some_and(|(seq, _)| *seq <= self.proven) {
+            self.unproven.pop_front();
+        }
+
+        let next = format::aligned(end);
+        self.advance(self.last_read, header, next, last_index);
+        self.stage = Stage::Frames(next);
+        Ok(())
     }
 
     /// Moves the end of the recovered log past a valid frame. The frame ends at byte offset `used` in segment `number`.
@@ -215,13 +305,13 @@ impl Recovery {
 
     /// Checks that no durable write is missing at the point where the log appears to end. Scans the rest of the
     /// segment, and fails if a later frame records the next expected write as durable.
-    fn check_for_lost_write(&self, number: u64, name: &str, bytes: &[u8], from: usize) -> Result<(), Corrupt> {
+    fn check_for_lost_write(&mut self, name: &str, from: usize) -> Result<(), Corrupt> {
         let missing = self.next_seq();
-        if bytes.get(from..).is_none_or(format::is_zero) {
-            return Ok(());
-        }
-        for offset in (from..bytes.len()).step_by(HEADER_BYTES) {
-            if let Slot::Good(header) = FrameHeader::read(number, bytes, offset)
+        let end = format::aligned(self.window.end_of_data().unwrap_or(0));
+        self.window.load(end);
+
+        for offset in (from..end).step_by(HEADER_BYTES) {
+            if let Slot::Good(header) = FrameHeader::read(self.last_read, self.window.tail(offset), offset)
                 && header.seq > missing
                 && header.stable >= missing
             {
@@ -233,29 +323,30 @@ impl Recovery {
     }
 
     /// Records a segment that contains no valid write.
-    fn skip_segment(&mut self, number: u64, name: &str, bytes: &[u8]) {
-        let blank = format::is_zero(bytes);
-        if number == format::FIRST_SEGMENT {
-            self.tail.dirty_until = format::end_of_data(bytes);
-            self.end.current.reserved = bytes.len() as u64;
+    fn skip_segment(&mut self, name: &str) {
+        let end_of_data = self.window.end_of_data();
+        let size = self.window.file_bytes() as u64;
+        if self.last_read == format::FIRST_SEGMENT {
+            self.tail.dirty_until = end_of_data;
+            self.end.current.reserved = size;
             return;
         }
         self.past_end = true;
-        if blank {
-            self.end.next_reserved = bytes.len() as u64;
+        if end_of_data.is_none() {
+            self.end.next_reserved = size;
         } else {
             self.leftovers.push(name.to_owned());
         }
     }
 
     /// Schedules a repair that writes the tail of the segment to disk again. The tail starts at the first write that
-    /// might not be durable.
-    fn record_rewrite(&mut self, name: &str, valid: &[u8]) {
+    /// might not be durable, and ends at `end`.
+    fn record_rewrite(&mut self, name: &str, end: usize) {
         self.rewrites.retain(|(last, _)| *last > self.proven);
         let Some((_, first)) = self.unproven.front().copied() else { return };
         // A segment's header is written together with its first frame, so rewrite it too.
         let from = if first == HEADER_BYTES { 0 } else { first };
-        let bytes = Bytes::copy_from_slice(&valid[from..]);
+        let bytes = Bytes::copy_from_slice(&self.window.tail(from)[..end.min(self.window.file_bytes()) - from]);
         let op = FileOp::Write { file: name.to_owned(), offset: from as u64, bytes };
         self.rewrites.push((self.end.last_seq, op));
     }
@@ -321,221 +412,5 @@ fn corrupt(name: &str, offset: usize, problem: Problem) -> Corrupt {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-    use crate::disk::wal::{Options, Writer, segment_name};
-    use crate::id::Term;
-    use crate::raft::{Entry, HardState, Payload};
-
-    type Files = BTreeMap<FileName, Vec<u8>>;
-
-    fn recover(files: &Files) -> Result<Recovered, Corrupt> {
-        let mut recovery = Recovery::new();
-        for (name, bytes) in files {
-            recovery.segment(name, bytes)?;
-        }
-        recovery.finish(None)
-    }
-
-    fn problem(files: &Files) -> Corrupt {
-        recover(files).expect_err("the damage must be found")
-    }
-
-    fn apply(files: &mut Files, ops: &[FileOp]) {
-        for op in ops {
-            match op {
-                FileOp::Write { file, offset, bytes } => {
-                    let (file, at) = (files.entry(file.clone()).or_default(), *offset as usize);
-                    file.resize(file.len().max(at + bytes.len()), 0);
-                    file[at..at + bytes.len()].copy_from_slice(bytes);
-                }
-                FileOp::Truncate { file, size } => files.get_mut(file).unwrap().truncate(*size as usize),
-                FileOp::Remove { file } => drop(files.remove(file)),
-                FileOp::Rename { .. } => panic!("the log renames nothing"),
-            }
-        }
-    }
-
-    fn hard_state(term: u64, commit: u64) -> Option<HardState> {
-        Some(HardState { term: Term(term), vote: None, commit: Index(commit) })
-    }
-
-    fn entry(index: u64, term: u64, bytes: usize) -> Entry {
-        Entry { index: Index(index), term: Term(term), payload: Payload::Command(vec![7; bytes].into()) }
-    }
-
-    /// Builds a log with `stable.len()` frames. Frame `i` records `stable[i]` as the sequence number of the last
-    /// durable write. Each frame has one entry of 300 bytes, so three frames fit in a segment.
-    fn log(stable: &[u64]) -> (Files, Vec<(FileName, usize)>) {
-        let (mut files, mut places) = (Files::new(), Vec::new());
-        let mut writer =
-            Writer::with_options(&Recovered::default(), Options { segment_bytes: 1200, ..Options::default() });
-        for (index, stable) in (1..).zip(stable) {
-            let write = writer.write(WriteSeq(*stable), hard_state(1, 0), None, &[entry(index, 1, 300)]);
-            apply(&mut files, &write.ops);
-            let Some(FileOp::Write { file, offset, .. }) = write.ops.first() else { panic!("nothing is written") };
-            places.push((file.clone(), (*offset as usize).max(HEADER_BYTES)));
-        }
-        (files, places)
-    }
-
-    /// Makes a frame look as if its header had not reached the disk.
-    fn drop_header(files: &mut Files, (file, offset): &(FileName, usize)) {
-        files.get_mut(file).unwrap()[*offset..offset + HEADER_BYTES].fill(0);
-    }
-
-    #[test]
-    fn empty_log_recovers_as_new() {
-        for files in [Files::new(), Files::from([(segment_name(1), Vec::new())])] {
-            let recovered = recover(&files).unwrap();
-            assert!(recovered.entries.is_empty() && recovered.repairs.is_empty());
-            assert_eq!(Writer::new(&recovered).last_seq(), WriteSeq(0));
-        }
-        let reserved = Files::from([(segment_name(1), vec![0; 4096])]);
-        assert_eq!(recover(&reserved).unwrap().end.current.reserved, 4096);
-    }
-
-    #[test]
-    fn flipped_bit_after_the_last_write_is_repaired() {
-        let (mut files, _) = log(&[0, 1]);
-        let file = files.get_mut(&segment_name(1)).unwrap();
-        let end = format::aligned(file.len());
-        file.resize(end + HEADER_BYTES, 0);
-        let sound = files.clone();
-        files.get_mut(&segment_name(1)).unwrap()[end + 19] = 4;
-        let recovered = recover(&files).unwrap();
-        assert_eq!(recovered.entries.len(), 2);
-        apply(&mut files, &recovered.repairs);
-        assert_eq!(files, sound);
-    }
-
-    #[test]
-    fn gap_before_durable_write_is_a_loss() {
-        let (mut files, places) = log(&[0, 1, 2]);
-        drop_header(&mut files, &places[1]);
-        let corrupt = problem(&files);
-        assert_eq!((corrupt.file.as_str(), corrupt.offset), (places[1].0.as_str(), places[1].1 as u64));
-        let lost = Problem::Lost { missing: WriteSeq(2), file: places[2].0.clone(), offset: places[2].1 as u64 };
-        assert_eq!(corrupt.problem, lost);
-    }
-
-    #[test]
-    fn unfinished_group_is_overwritten() {
-        let (mut files, places) = log(&[0, 1, 1]);
-        drop_header(&mut files, &places[1]);
-        let length = files[&segment_name(1)].len();
-        let recovered = recover(&files).unwrap();
-        assert_eq!(recovered.entries, [entry(1, 1, 300)]);
-        let FileOp::Write { file, offset, .. } = &recovered.repairs[0] else { panic!("{:?}", recovered.repairs[0]) };
-        assert_eq!((file, *offset), (&places[1].0, places[1].1 as u64));
-        apply(&mut files, &recovered.repairs);
-        let log = &files[&segment_name(1)];
-        assert!(log.len() == length && format::is_zero(&log[places[1].1..]));
-    }
-
-    #[test]
-    fn loss_is_proven_across_segments() {
-        let (mut files, places) = log(&[0, 1, 1, 3]);
-        assert_eq!(places[3].0, segment_name(2));
-        drop_header(&mut files, &places[2]);
-        assert!(matches!(problem(&files).problem, Problem::Lost { missing: WriteSeq(3), .. }));
-
-        let (mut files, places) = log(&[0, 1, 1, 1, 1]);
-        drop_header(&mut files, &places[2]);
-        let recovered = recover(&files).unwrap();
-        assert_eq!(recovered.entries.len(), 2);
-        assert!(recovered.repairs.contains(&FileOp::Remove { file: segment_name(2) }));
-    }
-
-    #[test]
-    fn unproven_writes_are_rewritten() {
-        let (files, places) = log(&[0, 1, 1, 2, 3]);
-        let repairs = recover(&files).unwrap().repairs;
-        let from = places[3].1 - HEADER_BYTES;
-        let bytes = Bytes::copy_from_slice(&files[&segment_name(2)][from..]);
-        assert_eq!(repairs, [FileOp::Write { file: segment_name(2), offset: 0, bytes }], "writes 4 and 5");
-
-        let (files, places) = log(&[0, 1, 1, 2]);
-        let repairs = recover(&files).unwrap().repairs;
-        let offsets: Vec<_> = repairs.iter().map(|op| (op.file().as_str(), offset_of(op))).collect();
-        // Write 2 is rewritten too, because the proof of its durability is in a later segment.
-        assert_eq!(offsets, [(segment_name(1).as_str(), places[1].1 as u64), (segment_name(2).as_str(), 0)]);
-    }
-
-    fn offset_of(op: &FileOp) -> u64 {
-        let FileOp::Write { offset, .. } = op else { panic!("not a write: {op:?}") };
-        *offset
-    }
-
-    #[test]
-    fn missing_segment_is_named() {
-        let (files, _) = log(&[0, 1, 2, 3, 4, 5, 6, 7]);
-        assert_eq!(files.len(), 3);
-        for missing in [1, 2] {
-            let mut files = files.clone();
-            files.remove(&segment_name(missing));
-            let corrupt = problem(&files);
-            assert_eq!(corrupt.file, segment_name(missing + 1));
-            assert_eq!(corrupt.problem, Problem::Missing(segment_name(missing)));
-        }
-        for blank in [1, 2] {
-            let mut files = files.clone();
-            files.get_mut(&segment_name(blank)).unwrap().fill(0);
-            assert!(matches!(problem(&files).problem, Problem::EndsEarly { .. }), "segment {blank}");
-        }
-    }
-
-    #[test]
-    fn foreign_and_newer_files_are_rejected() {
-        let (files, _) = log(&[0, 1, 2, 3]);
-        let renamed = Files::from([(segment_name(1), files[&segment_name(2)].clone())]);
-        assert_eq!(problem(&renamed).problem, Problem::Renamed(2));
-        let mut newer = files;
-        SegmentHeader { version: 99, number: 1, first_seq: WriteSeq(1) }
-            .encode(&mut newer.get_mut(&segment_name(1)).unwrap()[..HEADER_BYTES]);
-        assert_eq!(problem(&newer).problem, Problem::Version(99));
-        assert_eq!(Recovery::new().segment("raft/notes", b"").unwrap_err().problem, Problem::Name);
-    }
-
-    #[test]
-    fn error_message_includes_location_and_advice() {
-        let (mut files, places) = log(&[0, 1, 2]);
-        files.get_mut(&segment_name(1)).unwrap()[places[1].1 + 100] ^= 4;
-        let text = problem(&files).to_string();
-        let place = format!("raft/wal-00000000000000000001, byte {}", places[1].1);
-        for part in
-            [place.as_str(), "checksum of log frame 2", "Nothing was changed", "move the whole data directory away"]
-        {
-            assert!(text.contains(part), "{part:?} is not in {text:?}");
-        }
-    }
-
-    #[test]
-    fn inconsistent_log_is_rejected() {
-        let refused = |writes: &[(Option<HardState>, Vec<Entry>)]| {
-            let (mut files, mut writer) = (Files::new(), Writer::new(&Recovered::default()));
-            for (hard_state, entries) in writes {
-                let stable = writer.last_seq();
-                apply(&mut files, &writer.write(stable, *hard_state, None, entries).ops);
-            }
-            problem(&files).problem
-        };
-        let gap = refused(&[(hard_state(1, 0), vec![entry(1, 1, 3)]), (None, vec![entry(3, 1, 3)])]);
-        assert_eq!(gap, Problem::EntryIndex { last: Index(1), found: Index(3) });
-        let zero = refused(&[(hard_state(1, 0), vec![entry(0, 1, 3)])]);
-        assert_eq!(zero, Problem::EntryIndex { last: Index(0), found: Index(0) });
-        let falling = refused(&[(hard_state(2, 0), vec![entry(1, 2, 3), entry(2, 1, 3)])]);
-        assert_eq!(falling, Problem::EntryTerm { index: Index(2), found: Term(1), other: Term(2) });
-        let unseen = refused(&[(hard_state(1, 0), vec![entry(1, 2, 3)])]);
-        assert_eq!(unseen, Problem::EntryTerm { index: Index(1), found: Term(2), other: Term(1) });
-    }
-
-    #[test]
-    fn commit_is_clamped_to_log() {
-        let (mut files, mut writer) = (Files::new(), Writer::new(&Recovered::default()));
-        apply(&mut files, &writer.write(WriteSeq(0), hard_state(1, 9), None, &[entry(1, 1, 3)]).ops);
-        assert_eq!(recover(&files).unwrap().hard_state.commit, Index(1));
-    }
-}
+#[path = "recovery_tests.rs"]
+mod tests;

@@ -177,6 +177,12 @@ impl Replay {
         if index <= self.before { None } else { self.entries.get(self.position_of(index)) }
     }
 
+    /// Returns the entry at `index` if it is known to be committed.
+    pub(super) fn committed_mut(&mut self, index: Index) -> Option<&mut Entry> {
+        let position = self.position_of(index);
+        self.entries.get_mut(position).filter(|entry| entry.index == index && index <= self.hard_state.commit)
+    }
+
     /// Returns the offset in `entries` that corresponds to `index`, clamped to the length of `entries`.
     fn position_of(&self, index: Index) -> usize {
         let position = index.0.saturating_sub(self.before.next().0);

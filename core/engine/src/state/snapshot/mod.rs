@@ -160,6 +160,13 @@ impl Decoder {
         decoder
     }
 
+    /// Makes the decoded store share its long values with `replaced` where they are equal, so that a server does not
+    /// hold them twice while it receives a snapshot.
+    pub(crate) fn sharing_with(mut self, replaced: &Store) -> Self {
+        self.image.share_with(replaced);
+        self
+    }
+
     /// Decodes the next bytes of the snapshot. The input may be split at any offset.
     ///
     /// # Errors

@@ -88,7 +88,8 @@ impl Contents {
             return Err("a key appears twice");
         }
         store.kv = kv::Table::with_totals(index, Index(0));
-        self.entries.iter().try_for_each(|entry| store.kv.load(Fields::of(entry), &store.sessions))?;
+        let unshared = kv::Table::default();
+        self.entries.iter().try_for_each(|entry| store.kv.load(Fields::of(entry), &store.sessions, &unshared))?;
         if !self.nodes.is_empty() {
             store.catalog = Catalog::with_totals(index, Index(0));
         }

@@ -296,8 +296,9 @@ impl Table {
         Self { tombstones: Tombstones::above(floor), changed, ..Self::default() }
     }
 
-    /// Adds an entry from an image. Fails if the entry is inconsistent with the loaded data.
-    pub(super) fn load(&mut self, entry: Fields<'_>, sessions: &Sessions) -> Result<(), &'static str> {
+    /// Adds an entry from an image. Fails if the entry is inconsistent with the loaded data. Shares the value with
+    /// `shared` if that table has it too.
+    pub(super) fn load(&mut self, entry: Fields<'_>, sessions: &Sessions, shared: &Self) -> Result<(), &'static str> {
         let Fields { create_index, modify_index, session, .. } = entry;
         if create_index == Index(0) || create_index > modify_index || modify_index > self.changed {
             return Err("a key has an invalid create or modify index");
@@ -308,7 +309,7 @@ impl Table {
         if session.is_some() {
             self.locks.set_holder(&entry.owned_key(), None, session);
         }
-        self.rows.insert(entry, 0);
+        self.rows.insert_sharing(entry, &shared.rows);
         Ok(())
     }
 

@@ -120,6 +120,15 @@ impl WriteResults {
         }
     }
 
+    /// Carries out the annotation of the entry at `index`, whose command was applied with this reply.
+    pub(crate) fn apply(&mut self, index: Index, annotation: Annotation, reply: &Reply, has_discarded_history: bool) {
+        match annotation {
+            Annotation::Write(id) => self.record(index, id, Outcome::new(reply, has_discarded_history)),
+            Annotation::Settle(id) => self.settle(index, id),
+            Annotation::Expire(up_to) => self.expire(up_to),
+        }
+    }
+
     /// Cancels a write, unless it has an outcome or may have had one.
     pub(crate) fn settle(&mut self, index: Index, id: WriteId) {
         if !self.may_have_forgotten(id) {

@@ -293,6 +293,15 @@ impl Rows {
         self.put(fields, long_value, replaced);
     }
 
+    /// Inserts the row of a new key. Shares a long value with the same key's row in `other`, if the values are equal.
+    pub(super) fn insert_sharing(&mut self, fields: Fields<'_>, other: &Self) {
+        let known = other.get(fields.key).and_then(|row| row.long_value);
+        match known.filter(|known| known[..] == *fields.value) {
+            Some(value) => self.put(fields, Some(value.clone()), 0),
+            None => self.insert(fields, 0),
+        }
+    }
+
     /// Releases the lock of a key at `index`, because its holder's session has ended.
     pub(super) fn release(&mut self, key: &[u8], index: Index) {
         let Some((packed, rare)) = self.tree.get_key_value(key).map(|(packed, rare)| (packed.clone(), rare.clone()))

@@ -29,7 +29,8 @@ use crate::disk::wal::Writer;
 use crate::id::{JobId, PeerId, WriteSeq};
 use crate::io::{Notice, SnapshotEvent};
 use crate::raft::{Piece, Position, SnapshotMeta};
-use crate::state::snapshot::{Encoder, RECEIVED, Snapshot, UNFINISHED, file_name};
+use crate::recovery::Recovered;
+use crate::state::snapshot::{Decoder, Encoder, RECEIVED, Snapshot, UNFINISHED, file_name};
 use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
@@ -47,6 +48,8 @@ const MAX_PENDING_CHUNKS: usize = 2;
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     growth: Growth,
+    /// The growth since the last time that no snapshot had a clone of the store.
+    growth_while_cloned: Growth,
     on_disk: OnDisk,
     own: Option<OwnSnapshot>,
     senders: Senders,
@@ -91,10 +94,14 @@ fn notify(cx: &mut Context, event: SnapshotEvent) {
 }
 
 impl Snapshots {
-    pub(super) fn new(on_disk: Vec<(Position, u64)>) -> Self {
+    pub(super) fn new(recovered: &Recovered) -> Self {
+        let on_disk = OnDisk::new(recovered.kept.clone());
+        let is_ahead = |snapshot: &Snapshot| !on_disk.holds(snapshot.meta.position);
+        let is_overdue = recovered.snapshot.as_ref().is_some_and(is_ahead) && !recovered.awaits_bootstrap();
         Self {
-            growth: Growth::default(),
-            on_disk: OnDisk::new(on_disk),
+            growth: Growth { is_overdue, ..Growth::default() },
+            growth_while_cloned: Growth::default(),
+            on_disk,
             own: None,
             senders: Senders::default(),
             downloads: Downloads::default(),
@@ -106,10 +113,25 @@ impl Snapshots {
         }
     }
 
-    /// Records that an entry of `bytes` bytes was applied.
-    pub(crate) fn note_applied(&mut self, bytes: usize) {
-        self.growth.entries += 1;
-        self.growth.bytes += bytes as u64;
+    /// Records that an entry of `bytes` bytes is about to be applied to `store`.
+    pub(crate) fn note_applied(&mut self, bytes: usize, store: &Store) {
+        let entry = Growth { entries: 1, bytes: bytes as u64, peak_stored: store.stored_bytes(), is_overdue: false };
+        self.growth.add(entry);
+        if self.clones() > 0 {
+            self.growth_while_cloned.add(entry);
+        }
+    }
+
+    /// Returns the number of clones of the store that are being written or sent.
+    fn clones(&self) -> usize {
+        usize::from(self.own.is_some()) + self.senders.len() + self.downloads.len()
+    }
+
+    /// Returns an estimate of how much more memory the store needs because of its clones. A clone shares all data with
+    /// the store, except for the data that has been written since.
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        let Growth { bytes, peak_stored, .. } = self.growth_while_cloned;
+        bytes.min(peak_stored.saturating_mul(self.clones() as u64))
     }
 
     /// Returns the position of the newest snapshot on disk.
@@ -177,6 +199,9 @@ impl Snapshots {
     ) {
         // The remaining chunks will never arrive if the term has changed or the log has advanced past the snapshot.
         self.receiver.take_if(|receiver| receiver.term() != raft.term || receiver.position().index <= raft.commit);
+        if self.clones() == 0 {
+            self.growth_while_cloned = Growth::default();
+        }
         self.take_own(cx, raft, store, meta, is_early);
         let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
         self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
@@ -234,7 +259,7 @@ impl Snapshots {
 
     fn abort_own(&mut self) {
         if let Some(own) = self.own.take() {
-            self.growth.take_back(own.growth());
+            self.growth.add(own.growth());
             self.obsolete.push(own.into_store());
         }
     }
@@ -256,8 +281,9 @@ impl Snapshots {
         let has_log = raft.persisted_seq > WriteSeq(0);
         let is_writing = cx.file_tasks.own_snapshot_len() > 0;
         let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
-        let is_due =
-            self.growth.is_due(options, last_bytes, store.has_history()) || is_early && self.growth.entries > 0;
+        let is_due = self.growth.is_due(options, last_bytes, store.has_history())
+            || self.growth.has_shrunk(options, store.stored_bytes())
+            || is_early && self.growth.entries > 0;
         if is_free && is_due && self.pause_until <= cx.now {
             let growth = std::mem::take(&mut self.growth);
             self.own = Some(OwnSnapshot::new(&meta(), store.clone(), options.piece_bytes, growth));
@@ -303,8 +329,16 @@ impl Snapshots {
         self.senders.chunk(to, number, acked)
     }
 
-    /// Handles a snapshot chunk from the leader, and writes it to disk if it is next in order.
-    pub(crate) fn receive_chunk(&mut self, cx: &mut Context, raft: &RaftView<'_>, leader: PeerId, chunk: Piece) {
+    /// Handles a snapshot chunk from the leader, and writes it to disk if it is next in order. `store` is the store
+    /// that the snapshot will replace.
+    pub(crate) fn receive_chunk(
+        &mut self,
+        cx: &mut Context,
+        raft: &RaftView<'_>,
+        store: &Store,
+        leader: PeerId,
+        chunk: Piece,
+    ) {
         let term = raft.term;
         let has_log = raft.persisted_seq > WriteSeq(0);
         if raft.leader != Some(leader) || !has_log || self.pause_until > cx.now {
@@ -316,7 +350,8 @@ impl Snapshots {
             Some(Ordering::Greater) | None => {
                 // A local snapshot would be older and would compete for the disk.
                 self.abort_own();
-                self.receiver = Some(Receiver::new(leader, term, &chunk, cx.file_tasks.last(), cx.config.protocol));
+                let decoder = Decoder::knowing(cx.config.protocol).sharing_with(store);
+                self.receiver = Some(Receiver::new(leader, term, &chunk, cx.file_tasks.last(), decoder));
             }
         }
         let Some(receiver) = &mut self.receiver else { return };

@@ -76,14 +76,26 @@ impl OwnSnapshot {
 pub(super) struct Growth {
     pub(super) entries: u64,
     pub(super) bytes: u64,
+    /// The largest size that the stored data had before one of these entries.
+    pub(super) peak_stored: u64,
+    /// Whether the log was too long to hold in memory at startup, so that the counts miss some of its entries.
+    pub(super) is_overdue: bool,
 }
 
 impl Growth {
-    /// Restores the entry and byte counts after a snapshot is aborted, so that they count towards triggering the next
-    /// snapshot. `before` holds the counts from when the aborted snapshot started.
-    pub(super) const fn take_back(&mut self, before: Self) {
-        self.entries += before.entries;
-        self.bytes += before.bytes;
+    /// Adds the growth of other entries.
+    pub(super) fn add(&mut self, other: Self) {
+        self.entries += other.entries;
+        self.bytes += other.bytes;
+        self.peak_stored = self.peak_stored.max(other.peak_stored);
+        self.is_overdue |= other.is_overdue;
+    }
+
+    /// Returns whether so much data was deleted that a restart should not have to load it. `stored` is the current size
+    /// of the data. The snapshot then costs at most two bytes for each deleted byte.
+    pub(super) fn has_shrunk(self, options: &crate::config::Snapshots, stored: u64) -> bool {
+        let deleted = self.peak_stored.saturating_sub(stored);
+        deleted > (options.bytes / 8).max(stored / 2)
     }
 
     /// Returns whether the next snapshot is due; see [`crate::config::Snapshots`].
@@ -91,7 +103,7 @@ impl Growth {
         let grown = self.entries >= options.entries || self.bytes >= options.bytes;
         // History makes a snapshot many times larger than the live data, so writing it would dominate a write's cost.
         let for_history = if has_history { last_bytes.saturating_mul(2).min(options.bytes) } else { 0 };
-        grown && self.bytes >= for_history.max(last_bytes / 2)
+        self.is_overdue || grown && self.bytes >= for_history.max(last_bytes / 2)
     }
 }
 
@@ -176,7 +188,7 @@ mod tests {
     #[test]
     fn large_snapshot_requires_proportional_log_growth() {
         let options = Snapshots { entries: 100, bytes: 1000, ..Snapshots::default() };
-        let grown = |entries, bytes| Growth { entries, bytes };
+        let grown = |entries, bytes| Growth { entries, bytes, ..Growth::default() };
         assert!(!grown(99, 999).is_due(&options, 0, false));
         assert!(grown(100, 10).is_due(&options, 20, false));
         assert!(grown(1, 1000).is_due(&options, 2000, false));
@@ -187,8 +199,19 @@ mod tests {
     fn history_delays_a_snapshot_up_to_the_size_threshold() {
         let options = Snapshots { entries: 100, bytes: 1000, ..Snapshots::default() };
         for (last_bytes, needed) in [(100, 200), (800, 1000), (4000, 2000)] {
-            assert!(Growth { entries: 100, bytes: needed }.is_due(&options, last_bytes, true));
-            assert!(!Growth { entries: 100, bytes: needed - 1 }.is_due(&options, last_bytes, true));
+            assert!(Growth { entries: 100, bytes: needed, ..Growth::default() }.is_due(&options, last_bytes, true));
+            assert!(
+                !Growth { entries: 100, bytes: needed - 1, ..Growth::default() }.is_due(&options, last_bytes, true)
+            );
         }
+    }
+
+    #[test]
+    fn deletion_must_be_large_in_bytes_and_in_proportion() {
+        let options = Snapshots { bytes: 800, ..Snapshots::default() };
+        let has_shrunk = |peak_stored, stored| Growth { peak_stored, ..Growth::default() }.has_shrunk(&options, stored);
+        assert!(has_shrunk(101, 0) && !has_shrunk(100, 0));
+        assert!(has_shrunk(3001, 2000) && !has_shrunk(3000, 2000));
+        assert!(!has_shrunk(0, 5000));
     }
 }

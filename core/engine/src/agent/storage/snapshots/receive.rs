@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use crate::disk::file::FileOp;
 use crate::id::{JobId, PeerId, Term};
-use crate::protocol::Protocol;
 use crate::raft::{Piece, Position};
 use crate::state::snapshot::{self, Damaged, Decoder, Snapshot};
 use crate::state::store::image;
@@ -47,14 +46,14 @@ pub(super) enum Received {
 }
 
 impl Receiver {
-    pub(super) fn new(leader: PeerId, term: Term, chunk: &Piece, since: JobId, knows: Protocol) -> Self {
+    pub(super) fn new(leader: PeerId, term: Term, chunk: &Piece, since: JobId, decoder: Decoder) -> Self {
         Self {
             leader,
             term,
             transfer: chunk.transfer,
             position: chunk.snapshot,
             since,
-            decoder: Decoder::knowing(knows),
+            decoder,
             next: 0,
             early: BTreeMap::new(),
             durable: 0,
@@ -195,7 +194,7 @@ mod tests {
         let snapshot = Position { index: Index(9), term: Term(3) };
         let chunk = |transfer| Piece { transfer, snapshot, number: 0, last: false, bytes: bytes::Bytes::new() };
         let leader = PeerId::numbered(2);
-        let receiver = Receiver::new(leader, Term(3), &chunk(2), JobId(0), Protocol::NEWEST);
+        let receiver = Receiver::new(leader, Term(3), &chunk(2), JobId(0), Decoder::new());
         let compare = |transfer| receiver.compare(leader, Term(3), &chunk(transfer));
         assert_eq!([1, 2, 3].map(compare), [Ordering::Less, Ordering::Equal, Ordering::Greater].map(Some));
         assert_eq!(receiver.compare(leader, Term(4), &chunk(2)), None, "each term counts anew");

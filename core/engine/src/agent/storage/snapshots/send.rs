@@ -63,7 +63,6 @@ impl Senders {
     }
 
     /// Returns the number of transfers.
-    #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.by_peer.len()
     }

@@ -80,6 +80,11 @@ impl Downloads {
         Ok(snapshot::Piece { index: download.index, term: download.term, bytes: download.last.clone(), is_last })
     }
 
+    /// Returns the number of downloads.
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
     /// Returns when the next idle download expires.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.by_id.values().map(|download| download.asked + IDLE_TIMEOUT).min()

@@ -33,6 +33,8 @@ pub struct Decoder {
     failed: Option<Damaged>,
     meta: Bytes,
     store: Store,
+    /// The keys whose values the store may share.
+    shared: kv::Table,
     /// Whether to load the partial data of an unfinished restore. A snapshot contains such data if it was taken while a
     /// restore was in progress.
     keep_staging: bool,
@@ -75,6 +77,7 @@ impl Decoder {
             failed: None,
             meta: Bytes::new(),
             store: Store::default(),
+            shared: kv::Table::default(),
             keep_staging: true,
             newest: Protocol::NEWEST,
             kind: Kind::Meta,
@@ -96,6 +99,11 @@ impl Decoder {
     /// Makes the decoder reject images from protocol versions newer than `newest`.
     pub fn limit(&mut self, newest: Protocol) {
         self.newest = newest;
+    }
+
+    /// Makes the decoded store share its long values with `other` where they are equal.
+    pub(crate) fn share_with(&mut self, other: &Store) {
+        self.shared = other.kv.clone();
     }
 
     /// Decodes the next bytes of the image. The input may be split at any offset.
@@ -283,7 +291,7 @@ impl Decoder {
             Row::Session { session } => self.session(session.into_owned())?,
             Row::Entry { entry } => {
                 self.check_key_order(entry.key)?;
-                self.store.kv.load(entry, &self.store.sessions)?;
+                self.store.kv.load(entry, &self.store.sessions, &self.shared)?;
             }
             Row::Tombstone { index, key } => {
                 let key = Key::copy_from_slice(key);
