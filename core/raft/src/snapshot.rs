@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::configuration::Configuration;
 use super::log::Position;
-use super::message::{Message, MessageKind, Piece};
+use super::message::{MessageKind, Piece};
 use super::{Raft, Role};
 use lictor_base::id::{Index, PeerId};
 use lictor_base::time::Duration;
