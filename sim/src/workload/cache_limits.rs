@@ -1,19 +1,19 @@
-//! Scripted cached reads that test the limits of an agent's cache: its capacity, and how long it keeps refreshing an
+//! Scripted cached reads that drive an agent's cache past its limits: its capacity, and how long it keeps refreshing an
 //! unused entry.
 //!
-//! A script starts when the cluster has converged, so that every hit and miss is predictable.
+//! A script starts when the cluster has converged. The shared checkers judge each result, and the component tests in
+//! `reads/` predict each hit and miss.
 
 use std::collections::VecDeque;
 
 use lictor_core::api::catalog::Filter;
-use lictor_core::api::{ReadOptions, Response, cached, health};
+use lictor_core::api::{ReadOptions, cached, health};
 use lictor_core::id::CallId;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
 use crate::check::CheckOutcome;
-use crate::event_log::name;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
 
@@ -36,34 +36,25 @@ const CAPACITY: usize = 4096;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Script {
-    /// Checks that the least recently used entry is evicted when the cache is full.
+    /// Overfills the cache, and reads evicted entries again.
     Eviction,
-    /// Checks that the agent stops refreshing a cache entry after ten minutes without use. The next read of that entry
-    /// must query the servers.
+    /// Reads an entry again after the agent has stopped refreshing it.
     Idle,
 }
 
-/// A step of a script. `Hit` and `Miss` hold the number of the service to read, and `Wait` holds a time in seconds.
+/// A step of a script. `Read` holds the number of a cache entry, and `Wait` holds a time in seconds.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Hit(usize),
-    Miss(usize),
+    Read(usize),
     Wait(u64),
 }
 
 impl Script {
     fn steps(self) -> Vec<Step> {
-        use Step::{Hit, Miss, Wait};
+        use Step::{Read, Wait};
         match self {
-            Self::Eviction => {
-                // Other workloads may still be using a few entries, which evicts more than entry 1.
-                // Entry 0 is therefore used again before the cache is full.
-                let first = 0..CAPACITY - 32;
-                let rest = first.end..=CAPACITY;
-                let overflow = [Wait(1), Hit(0), Hit(32), Hit(CAPACITY), Miss(1)];
-                first.map(Miss).chain([Wait(1), Hit(0)]).chain(rest.map(Miss)).chain(overflow).collect()
-            }
-            Self::Idle => vec![Miss(0), Miss(1), Wait(480), Hit(0), Wait(300), Hit(0), Miss(1), Hit(1)],
+            Self::Eviction => (0..CAPACITY + 32).chain(0..32).map(Read).collect(),
+            Self::Idle => vec![Read(0), Read(1), Wait(480), Read(0), Wait(300), Read(0), Read(1)],
         }
     }
 }
@@ -80,8 +71,11 @@ impl CacheLimits {
         match self.steps.front() {
             None => {}
             Some(Step::Wait(seconds)) => world.set_timer(Duration::from_secs(*seconds), 0),
-            Some(Step::Hit(number) | Step::Miss(number)) => {
-                let (name, filter, read) = (format!("cached-{number}"), Filter::default(), ReadOptions::default());
+            Some(Step::Read(number)) => {
+                // The service always exists, and each value of `near` has its own entry.
+                let name = health::SERVER_SERVICE.to_owned();
+                let filter = Filter { near: Some(format!("cached-{number}")), ..Filter::default() };
+                let read = ReadOptions::default();
                 let request = health::Request::Service { name, tag: None, passing: false, filter, read };
                 world.ask(0, Ask::new(cached::Request::new(request)));
             }
@@ -100,16 +94,9 @@ impl Workload for CacheLimits {
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, _: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
         let step = self.steps.pop_front();
-        let is_hit = matches!(step, Some(Step::Hit(_)));
-        require!(
-            matches!(&answer, Answer::Reply(Ok(Response::Cached(copy))) if copy.age.is_some() == is_hit),
-            "cache/limits",
-            [Host(call.host)],
-            "{} answered a cached read with {answer:?}, expected {step:?}",
-            name(call.host)
-        );
+        require!(matches!(answer, Answer::Reply(Ok(_))), "cache/answers", [], "{step:?} ended with {answer:?}");
         self.start_step(world);
         Ok(())
     }
