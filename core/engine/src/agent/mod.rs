@@ -7,7 +7,7 @@
 //! | `storage/` | the log writer and snapshots |
 //! | `services/` | services and checks, user events, remote execution |
 //! | `access.rs` | the agent's own tokens, and reports of denied requests |
-//! | `cache.rs` | the cache for `?cached` reads |
+//! | `cache.rs` | the cache for DNS and `?cached` reads |
 //! | `copies/` | a client agent's copies of services and key prefixes |
 //!
 //! A state machine has no access to the agent, the open calls, raft or the other state machines. It receives a

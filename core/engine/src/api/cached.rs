@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Response, catalog, health, prepared};
+use super::{Read, Response, catalog, health, prepared};
 use crate::time::Duration;
 
 /// A read that the receiving agent serves from its cache. The read works even while no server is reachable.
@@ -50,11 +50,13 @@ impl Request {
     /// Returns how the cached result is refreshed, or `None` if it cannot be cached. Only DNS caches nodes.
     pub(crate) const fn refresh(&self) -> Option<Refresh> {
         match &self.request {
-            super::Request::Catalog(catalog::Request::Node { .. }) if self.fallback_after.is_some() => {
-                Some(Refresh::Watch)
-            }
+            super::Request::Catalog(catalog::Request::Node { .. }) if self.is_dns() => Some(Refresh::Watch),
             request => Refresh::of(request),
         }
+    }
+
+    pub(crate) const fn is_dns(&self) -> bool {
+        self.fallback_after.is_some()
     }
 
     pub(crate) fn is_fallback_due(&self) -> bool {
@@ -82,6 +84,21 @@ pub struct Answer {
     pub response: Arc<Response>,
     /// The time since the cached result was last known to be current. `None` if the result was fetched for this call.
     pub age: Option<Duration>,
+    /// The lengths of the consecutive runs of a prepared query's instances whose order is random. Only a server's
+    /// reply to a cache has them, so that the cache can shuffle its answers without breaking the order by distance.
+    #[serde(skip)]
+    pub(crate) ties: Vec<u32>,
+}
+
+impl Answer {
+    pub(crate) const fn new(response: Arc<Response>, age: Option<Duration>) -> Self {
+        Self { response, age, ties: Vec::new() }
+    }
+
+    /// Creates the reply to [`refined::Request::with_ties`](super::refined::Request::with_ties).
+    pub(crate) fn with_ties(read: Read<prepared::ExecutedQuery>, ties: Vec<u32>) -> Self {
+        Self { response: Arc::new(Response::Executed(read)), age: None, ties }
+    }
 }
 
 /// How the agent keeps a cached result up to date.

@@ -558,6 +558,7 @@ impl Response {
             Self::Checks(read) => read.value.len(),
             Self::HealthOf(read) => read.value.len(),
             Self::Executed(read) => read.value.instances.len(),
+            Self::Cached(answer) => return answer.response.rows(),
             Self::NodeCoordinates(read) => read.value.len(),
             Self::Sessions(read) => read.value.len(),
             Self::Tokens(read) => read.value.len(),

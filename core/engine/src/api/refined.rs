@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::filter::{Criteria, Filter};
 use super::{Call, Consistency, Error, ReadOptions, Reply, Response, load, operator};
 use crate::id::PeerId;
+use crate::protocol::Protocol;
 use crate::time::Duration;
 
 /// A read with a filter, a bound on staleness, or both.
@@ -21,13 +22,21 @@ pub struct Request {
     pub(crate) filter: Option<Arc<Filter>>,
     max_stale: Option<Duration>,
     pub(crate) load: Option<load::Query>,
+    #[serde(skip)]
+    pub(crate) wants_ties: bool,
 }
 
 impl Request {
     /// Wraps a read. The wrapper has no effect until a filter or a staleness bound is added.
     #[must_use]
     pub fn new(request: impl Into<super::Request>) -> Self {
-        Self { request: request.into(), filter: None, max_stale: None, load: None }
+        Self { request: request.into(), filter: None, max_stale: None, load: None, wants_ties: false }
+    }
+
+    /// Wraps the execution of a prepared query for the cache. The reply is [`Response::Cached`] with the
+    /// [ties](super::cached::Answer::ties) of the result, or the plain reply if a server predates protocol 12.
+    pub(crate) fn with_ties(request: super::Request) -> Self {
+        Self { wants_ties: true, ..Self::new(request) }
     }
 
     /// Creates a request for a server's activity that returns its [load](super::activity::Activity::load), and needs
@@ -70,9 +79,9 @@ impl Request {
     }
 
     /// Returns whether agents may forward this request to each other. The request must be a filtered read of the
-    /// catalog or a request for load, and must have no staleness bound.
+    /// catalog or a request for load or ties, and must have no staleness bound.
     pub(crate) fn is_forwardable(&self) -> bool {
-        self.max_stale.is_none() && (self.load.is_some() || is_filtered_by_servers(&self.request))
+        self.max_stale.is_none() && (self.load.is_some() || self.wants_ties || is_filtered_by_servers(&self.request))
     }
 
     /// Compiles the filter expression, which may take milliseconds. Clones of this request share the result.
@@ -96,6 +105,7 @@ pub(crate) struct Refinement {
     filter: Option<Arc<Filter>>,
     max_stale: Option<Duration>,
     pub(crate) load: Option<load::Query>,
+    pub(crate) wants_ties: bool,
     /// The datacenter that the records come from.
     datacenter: String,
     /// Whether the read was retried on the leader because the first response was too stale.
@@ -107,10 +117,10 @@ impl Refinement {
     /// Returns `None` if there is no wrapper. `own` is the name of the local datacenter.
     pub(crate) fn take(call: &mut Call, own: &str) -> Option<Box<Self>> {
         let super::Request::Refined(refined) = &call.request else { return None };
-        let Request { request, filter, max_stale, load } = Request::clone(refined);
+        let Request { request, filter, max_stale, load, wants_ties } = Request::clone(refined);
         call.request = request;
         let datacenter = call.datacenter.as_deref().unwrap_or(own).to_owned();
-        Some(Box::new(Self { filter, max_stale, load, datacenter, is_refetched: false }))
+        Some(Box::new(Self { filter, max_stale, load, wants_ties, datacenter, is_refetched: false }))
     }
 
     /// Returns the estimated memory of the filter once it is compiled.
@@ -126,10 +136,17 @@ impl Refinement {
         self.filter.is_some()
     }
 
+    /// Returns the oldest protocol version in which [`add_filter_to`](Self::add_filter_to) may be used.
+    pub(crate) const fn forwarded_since(&self) -> Protocol {
+        if self.wants_ties { Protocol::V12 } else { Protocol::V10 }
+    }
+
     /// Adds the filter to a forwarded request if servers can filter that type of read. The staleness bound is not
     /// forwarded, because this agent checks the bound itself.
     pub(crate) fn add_filter_to(&self, request: &mut super::Request) {
-        if self.load.is_some() || self.has_filter() && is_filtered_by_servers(request) {
+        if self.wants_ties {
+            *request = Request::with_ties(request.clone()).into();
+        } else if self.load.is_some() || self.has_filter() && is_filtered_by_servers(request) {
             *request = Request { filter: self.filter.clone(), load: self.load, ..Request::new(request.clone()) }.into();
         }
     }

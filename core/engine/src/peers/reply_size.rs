@@ -38,6 +38,7 @@ pub(crate) fn estimate(reply: &Reply) -> usize {
             | Response::Tokens(_)
             | Response::AclRecords(_)
             | Response::Executed(_)
+            | Response::Cached(_)
             | Response::Changes(_)
             | Response::KvPage(_)
             | Response::History(_)

@@ -35,8 +35,9 @@ fn freshness(max_age: Option<Duration>, stale_if_error: Duration) -> Freshness {
     freshness
 }
 
-/// Creates a prepared query, and returns the request that executes it.
+/// Creates a prepared query with one instance, and returns the request that executes it.
 fn create_query(cluster: &mut Cluster) -> Result<Request, String> {
+    cluster.must(0, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
     let service = prepared::Service { service: "web".to_owned(), ..prepared::Service::default() };
     let query = prepared::Query { name: "q".to_owned(), service, ..prepared::Query::default() };
     cluster.must(0, prepared::Request::Create(Box::new(query)))?;
@@ -49,29 +50,36 @@ fn create_query(cluster: &mut Cluster) -> Result<Request, String> {
 struct Polled {
     period: Duration,
     confirmed: Instant,
-    due: Instant,
-    is_failing: bool,
-    fetches: usize,
+    /// The earliest and the latest time of the next call. They differ after a failure, because of the jitter.
+    due: (Instant, Instant),
+    /// The backoff after the last call, or `None` if that call succeeded.
+    backoff: Option<Duration>,
 }
 
 impl Polled {
     fn fetch(&mut self, now: Instant, fails: bool) {
-        (self.is_failing, self.fetches) = (fails, self.fetches + 1);
-        (self.confirmed, self.due) =
-            if fails { (self.confirmed, now + millis(1_000)) } else { (now, now + self.period) };
+        let longest = self.period.max(millis(1_000));
+        self.backoff = fails.then(|| self.backoff.map_or(millis(1_000), |last| longest.min(last * 2)));
+        if let Some(backoff) = self.backoff {
+            self.due = (now + backoff / 2, now + backoff);
+        } else {
+            self.confirmed = now;
+            self.due = (now + self.period, now + self.period);
+        }
     }
 
-    fn look_up(&mut self, now: Instant, freshness: Freshness, fails: bool) -> Age {
+    /// Returns the result of a read, and whether the read calls the server.
+    fn look_up(&mut self, now: Instant, freshness: Freshness, fails: bool) -> (Age, bool) {
         let age = now.since(self.confirmed);
         let is_tolerated = age < freshness.stale_if_error;
-        if freshness.max_age.is_none_or(|limit| age < limit) || self.is_failing && is_tolerated {
-            return Ok(Some(age));
+        if freshness.max_age.is_none_or(|limit| age < limit) || self.backoff.is_some() && is_tolerated {
+            return (Ok(Some(age)), false);
         }
         self.fetch(now, fails);
         match (fails, is_tolerated) {
-            (false, _) => Ok(None),
-            (true, true) => Ok(Some(age)),
-            (true, false) => Err(CLOSED),
+            (false, _) => (Ok(None), true),
+            (true, true) => (Ok(Some(age)), true),
+            (true, false) => (Err(CLOSED), true),
         }
     }
 }
@@ -80,26 +88,34 @@ impl Polled {
 pub(super) fn polled(rng: &mut Rng) -> CheckOutcome {
     let (ttl, period) = *rng.pick(&[(None, 5_000), (Some(200), 500), (Some(1_400), 700), (Some(6_000), 3_000)]);
     let mut cluster = Cluster::start(rng, Shape::of(1, 1), |config| config.acl.ttl = ttl.map(millis))?;
-    let (request, period) = (create_query(&mut cluster)?, millis(period));
+    let request = create_query(&mut cluster)?;
     same!("cache/age", look_up(&mut cluster, 1, &request, Freshness::default())?, Ok(None), "the first read");
-    let mut model = Polled { period, confirmed: cluster.now, due: cluster.now + period, is_failing: false, fetches: 1 };
+    let due = cluster.now + millis(period);
+    let mut model = Polled { period: millis(period), confirmed: cluster.now, due: (due, due), backoff: None };
+
     let mut fails = false;
     for _ in 0..40 {
         if rng.one_in(4) {
             fails = !fails;
             cluster.set_rates(0, reads_closed(fails))?;
         }
-        let left = model.due.since(cluster.now);
+        let left = model.due.1.since(cluster.now);
+        cluster.sent.clear();
         cluster.run(*rng.pick(&[left, left - TICK, millis(300), millis(1_100)]));
-        while model.due <= cluster.now {
-            model.fetch(model.due, fails);
+        for (sent, _) in cluster.forwards() {
+            let (earliest, latest) = model.due;
+            same!("cache/refresh", sent.at, sent.at.clamp(earliest, latest), "the time of a refresh");
+            model.fetch(sent.at, fails);
         }
+        same!("cache/refresh", model.due.1 <= cluster.now, false, "whether a refresh is overdue");
+
         let age = cluster.now.since(model.confirmed);
         let limits = [Duration::ZERO, age, age + TICK];
         let freshness = freshness((!rng.one_in(4)).then(|| *rng.pick(&limits)), *rng.pick(&limits));
         let expected = model.look_up(cluster.now, freshness, fails);
-        same!("cache/age", look_up(&mut cluster, 1, &request, freshness)?, expected, "a read with {freshness:?}");
-        same!("cache/refresh", cluster.forwards().count(), model.fetches, "the number of calls to the server");
+        cluster.sent.clear();
+        let result = look_up(&mut cluster, 1, &request, freshness)?;
+        same!("cache/age", (result, cluster.forwards().count() > 0), expected, "a read with {freshness:?}");
     }
     Ok(())
 }
@@ -154,15 +170,16 @@ pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
         "the wait time of the last call"
     );
 
-    // While the refresh fails, the response ages, and the cache retries once per second.
+    // While the refresh fails, the response ages. The retry does not block, so that it shows when the server is back.
     cluster.set_rates(0, reads_closed(true))?;
-    let (third, start, age) = (register(&mut cluster, "c")?, cluster.now, millis(rng.between(1_001, 1_999)));
+    let third = register(&mut cluster, "c")?;
+    let age = millis(rng.between(1, 499));
     cluster.run(age);
     same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(Some(age)), "a response during a failure");
     cluster.set_rates(0, reads_closed(false))?;
-    cluster.run(millis(2_050) - age);
-    let expected = [(0, third), (1_000, Index(0)), (2_000, Index(0)), (2_050, third)];
-    same!("cache/refresh", calls(&cluster), expected.map(|(at, index)| (start + millis(at), index, 30)), "the retries");
+    cluster.run(millis(1_050) - age);
+    let indexes: Vec<Index> = calls(&cluster).into_iter().map(|(_, index, _)| index).collect();
+    same!("cache/refresh", indexes, [third, Index(0), third], "the indexes of the retries");
     same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(Some(Duration::ZERO)), "a refreshed response");
     Ok(())
 }

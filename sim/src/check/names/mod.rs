@@ -6,8 +6,10 @@ pub(crate) mod dns;
 pub(crate) mod queries;
 
 use lictor_core::api::health::Instance;
+use lictor_core::api::prepared::ExecutedQuery;
 use lictor_core::api::{Request, Response};
 use lictor_core::id::CallId;
+use lictor_core::protocol::Protocol;
 use lictor_model::State;
 
 use super::window::{Window, sees_everything, unwrapped};
@@ -22,6 +24,8 @@ const MAX_UNSHUFFLED: u32 = 40;
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     unshuffled: u32,
+    /// The same count for cached results. They are counted apart, because the others would end each series.
+    unshuffled_cached: u32,
 }
 
 impl Checker for Discovery {
@@ -38,13 +42,16 @@ impl Checker for Discovery {
         let window = Window::of(world, call);
         queries::check(window, &config.name, request, reply)?;
         let Ok(response) = reply else { return Ok(()) };
-        if let Response::Executed(read) = response
+        let is_cached = matches!(response, Response::Cached(_));
+        if let Response::Executed(read) = unwrapped(response)
+            && (!is_cached || cache_knows_ties(window, &read.value))
             // Instances on the same node have the same distance from any origin, so they are always shuffled.
             && let Some(pair) = read.value.instances.windows(2).find(|pair| pair[0].node == pair[1].node)
         {
-            self.unshuffled = if pair[0].service.id < pair[1].service.id { self.unshuffled + 1 } else { 0 };
+            let unshuffled = if is_cached { &mut self.unshuffled_cached } else { &mut self.unshuffled };
+            *unshuffled = if pair[0].service.id < pair[1].service.id { *unshuffled + 1 } else { 0 };
             require!(
-                self.unshuffled < MAX_UNSHUFFLED,
+                *unshuffled < MAX_UNSHUFFLED,
                 "query/random-order",
                 [],
                 "prepared queries do not shuffle their results"
@@ -53,6 +60,12 @@ impl Checker for Discovery {
         catalog::check_list(window, call, unwrapped(response))?;
         catalog::check_translation(unwrapped(response), call.call.datacenter.as_deref(), &config.datacenter)
     }
+}
+
+/// Returns whether the server of a cached execution must have reported which instances the cache may shuffle.
+fn cache_knows_ties(window: Window<'_>, result: &ExecutedQuery) -> bool {
+    let is_new = window.world.hosts.iter().all(|host| host.config.protocol >= Protocol::V12);
+    is_new && window.is_local() && result.failovers == 0
 }
 
 /// Returns the instances of the named service, or of all services if `name` is `None`, ordered by node and ID.

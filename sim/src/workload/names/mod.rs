@@ -72,6 +72,10 @@ counts! {
         answers: "DNS answers",
         /// DNS answers for names that do not exist.
         missing: "NXDOMAIN",
+        /// DNS lookups by tag that found instances in the cache.
+        tag_hits: "cache hits by tag",
+        /// Executions of prepared queries whose instances the cache put in order.
+        reordered: "cached executions",
         /// Executions of prepared queries that found instances.
         executed: "executions",
         /// Executions that found instances in another datacenter.
@@ -125,7 +129,7 @@ impl Traffic for Names {
             }
             (false, _) => {
                 let mut request = draw.read();
-                if cached::applies_to(&request) && draw.rng.one_in(12) {
+                if cached::applies_to(&request) && draw.rng.one_in(4) {
                     request = cached::Request::new(request).into();
                 }
                 if !draw.rng.one_in(4) {
@@ -156,6 +160,11 @@ impl Traffic for Names {
                     call.call.request
                 );
                 self.counts.stored += 1;
+            }
+            (_, Ok(Response::Cached(answer))) => {
+                let has_choice =
+                    matches!(&*answer.response, Response::Executed(read) if read.value.instances.len() > 1);
+                self.counts.reordered += u64::from(has_choice);
             }
             (_, Ok(Response::Executed(read))) => {
                 self.counts.executed += u64::from(!read.value.instances.is_empty());

@@ -53,7 +53,7 @@ impl Names {
             asked.question.name
         );
         let is_stale = self.options.allow_stale;
-        let is_cached = is_stale && turn.rng.one_in(8);
+        let is_cached = is_stale && turn.rng.one_in(4);
         let since = if is_cached { Instant::ZERO } else { world.now() };
         let resolution = Resolution { host: turn.host, asked, since, reads: 0, is_stale, is_cached };
         self.advance(world, turn, resolution, lookup, None)
@@ -183,7 +183,7 @@ impl Names {
             [Host(*host)],
             "the DNS query for {name} was answered from data that is older than `max_stale` allows: {meta:?}"
         );
-        let is_shuffled = matches!(reply, Ok(Response::HealthOf(_))) && asked.question.kind == Kind::Srv;
+        let is_shuffled = matches!(plain, Ok(Response::HealthOf(_))) && asked.question.kind == Kind::Srv;
         if is_shuffled && matches!(&lookup, Lookup::Answer(found) if found.answers.len() > 1) {
             let varies = (0..1_000).any(|seed| answer(&mut Rng::seeded(seed)) != lookup);
             require!(
@@ -193,6 +193,8 @@ impl Names {
                 "DNS answers for {name} always list the instances in the same order, instead of shuffling them"
             );
         }
+        let is_hit = matches!(reply, Ok(Response::Cached(answer)) if answer.age.is_some());
+        self.counts.tag_hits += u64::from(is_hit && rows > 0 && matches!(asked.subject, Subject::Service(_, Some(_))));
         resolution.is_stale &= !is_too_stale;
         self.advance(world, turn, resolution, lookup, Some(&plain))
     }

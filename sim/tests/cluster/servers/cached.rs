@@ -94,6 +94,25 @@ fn age_counts_from_the_last_contact() {
 }
 
 #[test]
+fn age_includes_the_staleness_of_a_restarted_server() {
+    let mut cluster = with_db(7, DownPolicy::ExtendCache);
+    cluster.run(SECOND * 10);
+    (1..=3).for_each(|server| cluster.kill(server));
+    cluster.power_on(1);
+    let age = |cluster: &mut Cluster| match cluster.ask_as(1, ROOT, health("db")) {
+        Ok(Response::Cached(answer)) => answer.age,
+        other => panic!("no cached answer: {other:?}"),
+    };
+    assert_eq!(age(&mut cluster), None);
+    cluster.run(SECOND * 5);
+    let without_leader = age(&mut cluster).unwrap();
+    assert!(without_leader >= Duration::from_hours(24), "{without_leader:?}");
+
+    cluster.power_on(2);
+    cluster.wait_for("the age is zero again", SECOND * 60, |cluster| age(cluster) == Some(Duration::ZERO));
+}
+
+#[test]
 fn cache_entry_reflects_changes_to_its_token() {
     let mut cluster = with_db(3, DownPolicy::ExtendCache);
     let leader = cluster.leader().unwrap();
@@ -198,6 +217,7 @@ fn refreshes_leave_the_rate_limit_to_other_reads() {
     let mut cluster = Cluster::servers_with(9, 1, |config| config.limits.rates.reads = Some(Rate::new(1.0, 2)));
     let names = ["a", "b", "c", "d", "e", "f"];
     for name in names {
+        register(&mut cluster, "w", name);
         cluster.ask(1, health(name)).unwrap();
         cluster.run(SECOND * 2);
     }
@@ -208,5 +228,5 @@ fn refreshes_leave_the_rate_limit_to_other_reads() {
         cluster.ask(1, health_of("a", ReadOptions::default())).unwrap();
         cluster.run(SECOND * 2);
     }
-    assert!(names.iter().all(|name| nodes_in(&cluster.ask(1, health(name))).0 == ["x"]));
+    assert!(names.iter().all(|name| nodes_in(&cluster.ask(1, health(name))).0 == ["w", "x"]));
 }

@@ -66,7 +66,7 @@ impl Agent {
         let contact_lost_at = self.contact_lost_at(request.datacenter.as_deref());
         let lookup =
             Lookup { ticket, request, token: &token, authority: authority.clone(), may_block, contact_lost_at };
-        match self.cache.look_up(&mut self.cx, lookup) {
+        match self.cache.look_up(&mut self.cx, &mut self.rng, lookup) {
             Outcome::Block => {
                 if let Some(open) = self.calls.get_mut(ticket) {
                     open.authority = authority.ok();

@@ -3,6 +3,7 @@
 use crate::agent::Agent;
 use crate::agent::calls::{Caller, OpenCall, Stage};
 use crate::agent::copies::{self, Lookup, Outcome};
+use crate::api::Response;
 use crate::api::audit::Attribution;
 use crate::id::{Index, Ticket};
 use crate::protocol::Protocol;
@@ -47,5 +48,12 @@ impl Agent {
             }
         }
         false
+    }
+
+    /// Counts a server's response to a read that a copy could have answered, so that repeated reads get a copy.
+    pub(super) fn note_forwarded_read(&mut self, ticket: Ticket, response: &Response) {
+        if let Some(open) = self.calls.get(ticket).filter(|open| open.skips_copy) {
+            self.copies.note_forwarded(&self.cx, &open.call, response.rows().unwrap_or_default());
+        }
     }
 }

@@ -92,7 +92,7 @@ impl Agent {
         call.request.fit(supported);
         // An older server returns every record and wakes on every change. That is still correct, because this agent
         // filters the reply in any case.
-        if let Some(refinement) = open.refinement.as_ref().filter(|_| supported >= Protocol::V10) {
+        if let Some(refinement) = open.refinement.as_ref().filter(|it| supported >= it.forwarded_since()) {
             refinement.add_filter_to(&mut call.request);
         }
 
@@ -248,6 +248,7 @@ impl Agent {
         let Some(ticket) = self.calls.by_caller(&caller) else { return };
 
         self.copies.remove_call(ticket);
+        self.cache.remove_call(ticket);
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.close(ticket).map(|open| *open) {
             self.abandon(attempt.to, ticket);
         }

@@ -210,8 +210,18 @@ impl Agent {
         let known = if open.caller.is_remote() { &[][..] } else { &self.membership.view().datacenters };
         match Failover::new(&self.store, &call.request, &reply, known) {
             Some(failover) => self.fail_over(ticket, Box::new(failover)),
-            None => self.calls.reply(ticket, reply),
+            None => self.reply_to_execution(ticket, reply),
         }
+    }
+
+    /// Answers a prepared query, and adds the ties of its result if a cache has asked for them.
+    fn reply_to_execution(&mut self, ticket: Ticket, mut reply: Reply) {
+        if let Some(open) = self.calls.get(ticket)
+            && open.refinement.as_ref().is_some_and(|refinement| refinement.wants_ties)
+        {
+            reply = reply.map(|found| queries::with_ties(&self.cx.config, &self.store, &open.call.request, found));
+        }
+        self.calls.reply(ticket, reply);
     }
 
     /// Sends a prepared query to the next failover datacenter. The datacenters queried earlier may still answer.
@@ -234,7 +244,7 @@ impl Agent {
             return;
         };
         match failover.handle_reply(reply) {
-            Some(found) => self.calls.reply(ticket, Ok(found)),
+            Some(found) => self.reply_to_execution(ticket, Ok(found)),
             None => self.fail_over(ticket, failover),
         }
     }

@@ -80,6 +80,9 @@ impl Agent {
                         _ => {}
                     }
                 }
+                if let Ok(response) = &reply {
+                    self.note_forwarded_read(ticket, response);
+                }
                 if self.cx.config.acl.is_on() {
                     self.note_deleted_token(ticket, &reply);
                 }

@@ -147,7 +147,8 @@ impl Agent {
     /// Passes the servers' reply to the cache, and serves the calls that are waiting for it.
     pub(in crate::agent) fn handle_cache_reply(&mut self, id: u64, reply: Reply) {
         self.cache.note_contact(id, self.contact_lost_at(self.cache.datacenter_of(id)));
-        for (ticket, outcome) in self.cache.handle_reply(&mut self.cx, id, reply) {
+        self.cache.retain_calls(id, |ticket| self.calls.get(ticket).is_some());
+        for (ticket, outcome) in self.cache.handle_reply(&mut self.cx, &mut self.rng, id, reply) {
             if self.settle_cached(ticket, outcome) {
                 self.restart(ticket);
             }

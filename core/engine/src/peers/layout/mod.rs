@@ -187,16 +187,21 @@ pub(crate) fn read_prefix<T: Layout>(bytes: &[u8], version: Protocol) -> Result<
     Ok((T::read(&mut reader)?, reader.rest))
 }
 
-/// Encodes a reply on its own, for a transfer in chunks or for the record of results.
+/// Encodes a reply on its own, for a transfer in chunks or for the record of results. The encoding is that of
+/// protocol 11, unless the reply has a variant that only protocol 12 can represent.
 pub(crate) fn encode_reply(reply: &Reply) -> bytes::Bytes {
     let mut out = Writer::new(Vec::new(), Protocol::V11);
     reply.write(&mut out);
+    if out.is_broken {
+        out = Writer::new(Vec::new(), Protocol::V12);
+        reply.write(&mut out);
+    }
     out.bytes.into_boxed_slice().into()
 }
 
 /// Decodes the result of [`encode_reply`].
 pub(crate) fn decode_reply(bytes: &[u8]) -> Option<Reply> {
-    read(bytes, Protocol::V11).ok()
+    read(bytes, Protocol::V11).or_else(|_| read(bytes, Protocol::V12)).ok()
 }
 
 /// Implements [`Layout`] for structs. In `Type { a, b; V9: c }`, the fields `a` and `b` exist in all protocol versions,

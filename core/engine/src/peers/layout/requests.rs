@@ -247,7 +247,10 @@ impl Layout for agent::Reloadable {
 /// The number that replaces the inner request in a request for a server's load.
 const LOAD: u32 = 100;
 
-/// Encodes the filter, followed by the request that it applies to. That inner request must be a catalog read, which
+/// The number that precedes the execution of a prepared query whose ties are requested.
+const TIES: u32 = 101;
+
+/// Encodes the filter, followed by the request that it applies to. That inner request is never a wrapper, which
 /// prevents a peer from nesting requests arbitrarily deep.
 impl Layout for refined::Request {
     fn write(&self, out: &mut Writer) {
@@ -255,12 +258,16 @@ impl Layout for refined::Request {
             out.local_variant();
         }
         self.criteria().cloned().unwrap_or_default().write(out);
-        match self.load {
-            Some(query) => {
+        match (self.load, &self.request) {
+            (Some(query), _) => {
                 out.variant(Protocol::V11, LOAD);
                 (query.server, self.request.read_options().cloned().unwrap_or_default().consistency).write(out);
             }
-            None => self.request.write(out),
+            (None, Request::Prepared(request)) if self.wants_ties => {
+                out.variant(Protocol::V12, TIES);
+                request.write(out);
+            }
+            (None, request) => request.write(out),
         }
     }
 
@@ -272,6 +279,11 @@ impl Layout for refined::Request {
             8 => Request::Coordinate(Layout::read(input)?),
             LOAD if input.version >= Protocol::V11 => {
                 return Ok(Self::load(Layout::read(input)?, Layout::read(input)?));
+            }
+            TIES if input.version >= Protocol::V12 => {
+                let request = prepared::Request::read(input)?;
+                let is_execution = matches!(request, prepared::Request::Execute { .. });
+                return is_execution.then(|| Self::with_ties(request.into())).ok_or(Invalid);
             }
             _ => return Err(Invalid),
         };

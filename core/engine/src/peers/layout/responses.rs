@@ -16,9 +16,22 @@ use crate::api::operator::{Health, Problem, RaftConfiguration, RaftServer, Serve
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
 use crate::api::txn::{OpError, OpResult, Outcome};
-use crate::api::{Read, ReadMeta, Response, storage};
+use crate::api::{Read, ReadMeta, Response, cached, storage};
 use crate::error::{Busy, CommitFailure, Error, EventFilter};
 use crate::id::UuidError;
+
+/// Encodes a prepared query's result with its ties. Other cached answers never leave an agent.
+impl Layout for cached::Answer {
+    fn write(&self, out: &mut Writer) {
+        let Response::Executed(read) = &*self.response else { return out.local_variant() };
+        read.write(out);
+        self.ties.write(out);
+    }
+
+    fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {
+        Ok(Self::with_ties(Layout::read(input)?, Layout::read(input)?))
+    }
+}
 
 impl<T: Layout> Layout for Read<T> {
     fn write(&self, out: &mut Writer) {
@@ -132,8 +145,9 @@ enums! {
         40 SnapshotPiece(read),
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
-        V10: 45 AclChanges(read), 46 History(read), 47 Changes(read), 52 Activity(activity), 60 KvPage(read)
-    } => local(Cached, Refetched)
+        V10: 45 AclChanges(read), 46 History(read), 47 Changes(read), 52 Activity(activity), 60 KvPage(read);
+        V12: 70 Cached(answer)
+    } => local(Refetched)
     kv::PageItems { 0 Entries(entries), 1 Keys(keys); V12: 2 Sizes(report) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }

@@ -72,12 +72,7 @@ pub(crate) fn find_visible(
         instances.retain(|instance| has_tags(instance, &tags));
     }
     shuffle(&mut instances, rng);
-    let near = asking.near.filter(|near| !near.is_empty()).unwrap_or(&lookup.near);
-    let near = match near {
-        THIS_AGENT => asking.agent,
-        THIS_CLIENT => asking.client.and_then(|address| node_at(store, address)).unwrap_or_default(),
-        near => near,
-    };
+    let near = origin(store, lookup, asking);
     if !near.is_empty() {
         sort_by_distance(&mut instances, store, near);
     }
@@ -91,6 +86,33 @@ pub(crate) fn find_visible(
         datacenter: asking.datacenter.to_owned(),
         failovers: 0,
     }
+}
+
+/// Returns the node by whose distance an execution sorts, or an empty string if it does not sort.
+fn origin<'a>(store: &'a Store, lookup: &'a Service, asking: Asking<'a>) -> &'a str {
+    match asking.near.filter(|near| !near.is_empty()).unwrap_or(&lookup.near) {
+        THIS_AGENT => asking.agent,
+        THIS_CLIENT => asking.client.and_then(|address| node_at(store, address)).unwrap_or_default(),
+        near => near,
+    }
+}
+
+/// Returns the lengths of the consecutive runs of `found.instances` that the execution could have put in any order.
+pub(crate) fn ties(store: &Store, lookup: &Service, asking: Asking<'_>, found: &ExecutedQuery) -> Vec<u32> {
+    // Another datacenter sorts only by a node that the query names, with coordinates that are unknown here.
+    let near = match (found.failovers, lookup.near.as_str()) {
+        (0, _) => origin(store, lookup, asking),
+        (_, "" | THIS_AGENT | THIS_CLIENT) => "",
+        _ => return Vec::new(),
+    };
+
+    let from = store.coordinate(near);
+    let rank = |Instance { node, .. }: &Instance| {
+        let far = from.zip(store.coordinate(&node.name)).map(|(from, to)| distance(from, to));
+        (node.name.eq_ignore_ascii_case(near), far)
+    };
+    let ranks: Vec<_> = found.instances.iter().map(rank).collect();
+    ranks.chunk_by(|one, next| one == next).map(|run| u32::try_from(run.len()).unwrap_or(u32::MAX)).collect()
 }
 
 fn instances_of(store: &Store, service: &str) -> Vec<Instance> {
@@ -129,7 +151,7 @@ fn has_tags(instance: &Instance, tags: &[String]) -> bool {
 }
 
 /// Shuffles instances uniformly (Durstenfeld 1964).
-fn shuffle(instances: &mut [Instance], rng: &mut Rng) {
+pub(crate) fn shuffle(instances: &mut [Instance], rng: &mut Rng) {
     for end in (1..instances.len()).rev() {
         let other = usize::try_from(rng.below(end as u64 + 1)).unwrap_or(end);
         instances.swap(end, other);

@@ -8,8 +8,8 @@
 pub mod execute;
 pub mod template;
 
-pub(crate) use execute::find_visible;
 pub use execute::{Asking, candidates, execute, explain, find};
+pub(crate) use execute::{find_visible, shuffle, ties};
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 use super::{View, is_certain};
 use crate::api::catalog::Filter;
 use crate::api::prepared::{Query, Request, THIS_CLIENT};
-use crate::api::{Call, Error, Read, ReadMeta, ReadOptions, Reply, Request as AnyRequest, Response, health};
+use crate::api::{Call, Error, Read, ReadMeta, ReadOptions, Reply, Request as AnyRequest, Response, cached, health};
 use crate::config::Config;
 use crate::id::Index;
 use crate::rng::Rng;
@@ -76,6 +76,20 @@ pub(crate) fn own_token(store: &Store, request: &AnyRequest) -> Option<String> {
         _ => return None,
     };
     Some(token).filter(|token| !token.is_empty())
+}
+
+/// Adds the [ties](cached::Answer::ties) to the result of the execution `request`.
+pub(crate) fn with_ties(config: &Config, store: &Store, request: &AnyRequest, response: Response) -> Response {
+    let AnyRequest::Prepared(Request::Execute { name, limit, near, agent, client, .. }) = request else {
+        return response;
+    };
+    let Response::Executed(read) = response else { return response };
+
+    let datacenter = &config.datacenter;
+    let asking = Asking { name, limit: *limit, near: near.as_deref(), agent, client: *client, datacenter };
+    // The query may have been deleted during a failover.
+    let ties = prepared::explain(store, name).map(|query| prepared::ties(store, &query.service, asking, &read.value));
+    Response::Cached(cached::Answer::with_ties(read, ties.unwrap_or_default()))
 }
 
 /// Executes or explains a prepared query, and filters the result by the token's permissions.
