@@ -22,8 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[command(
     disable_help_flag = true,
     long_about = "Lists the callers that have caused the most load on the servers in the last 30 to 60 seconds, by\n\
-                  agent, token accessor and endpoint. The command needs operator:read, and acl:read to show accessors.\n\
-                  It also works without a leader.\n\n    \
+                  agent, token accessor and endpoint. The command needs operator:read, node:read to show agents, and\n\
+                  acl:read to show accessors. It also works without a leader.\n\n    \
                   $ lictor operator top"
 )]
 pub(crate) struct Args {
@@ -132,11 +132,12 @@ fn rank(reports: Vec<Report>) -> Vec<Rates> {
 
 fn format_callers(callers: &[Rates]) -> String {
     let title = ["Agent", "Accessor", "Endpoint", "Requests/s", "Rows/s", "kB/s", "Share"].map(str::to_owned).to_vec();
+    let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     let row = |rates: &Rates| {
         let Caller { agent, accessor, endpoint } = rates.caller.clone();
         vec![
-            agent,
-            if accessor.is_empty() { "-".to_owned() } else { accessor },
+            or_dash(agent),
+            or_dash(accessor),
             endpoint,
             format!("{:.2}", rates.requests_per_second),
             format!("{:.1}", rates.rows_per_second),

@@ -266,7 +266,7 @@ pub(crate) static SUBJECTS: Table = &[
             "Returns the number of nodes, services and service instances."),
         row("GET", "operator/top", operator::top, "dc stale consistent id", "`operator:read`", "guide/monitoring.md#finding-the-source-of-load",
             "Returns the callers that cause the most load on the leader, or on the server with this `?id`. Token \
-             accessors need `acl:read`."),
+             accessors need `acl:read`, and node names `node:read`."),
         row("GET", "operator/storage", operator::storage, "dc stale consistent prefix limit", "`key:read` filters the keys", "guide/monitoring.md#finding-what-fills-the-store",
             "Returns the sizes of the `?limit` (20) largest folders and keys below `?prefix`. With `operator:read`, also \
              returns the sizes of all tables and the quota."),

@@ -21,7 +21,7 @@ pub(crate) struct Query {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Load {
-    /// The server's node name.
+    /// The server's node name, or an empty string if the token may not read that node.
     pub server: String,
     /// The time that the counts cover, up to the present.
     pub period: Duration,
@@ -35,7 +35,8 @@ pub struct Load {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Caller {
-    /// The node name of the agent that sent the requests. For the server's own clients, this is the server.
+    /// The node name of the agent that sent the requests. For the server's own clients, this is the server. The name
+    /// is empty if the token may not read the node.
     pub agent: String,
     /// The token's accessor. It is `None` without access control, for an unknown token, and without `acl:read`.
     pub accessor: Option<Uuid>,

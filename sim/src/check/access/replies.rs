@@ -112,6 +112,8 @@ impl Shown {
                     if load.callers.iter().any(|caller| caller.accessor.is_some()) {
                         self.read("acl", "");
                     }
+                    let names = load.callers.iter().map(|caller| &caller.agent).chain([&load.server]);
+                    names.filter(|name| !name.is_empty()).for_each(|name| self.read("node", name));
                 }
                 activity.failing.iter().for_each(|check| self.read("node", &check.node));
                 for event in &activity.events {

@@ -288,6 +288,10 @@ fn command_rule_grants_only_the_acquisition_of_a_readable_service() {
     let mut cluster = with_web(13);
     let secret = token(&mut cluster, "command \"deploy\" { policy = \"write\" }\nservice \"db\" { policy = \"deny\" }");
     let reader = token(&mut cluster, "");
+    let denied = token(
+        &mut cluster,
+        "command \"deploy\" { policy = \"write\" }\nkey_prefix \"_rexec/rollouts/\" { policy = \"deny\" }",
+    );
     let mut job = Job::new(deploy("1"), Options { token: Some(secret.clone()), ..gated(0) });
     job.next_start(&mut cluster);
     let session = job.events.iter().find_map(|event| match event {
@@ -299,6 +303,7 @@ fn command_rule_grants_only_the_acquisition_of_a_readable_service() {
     for (secret, service, value, mode, is_allowed) in [
         (&secret, "web", "", acquire(), true),
         (&reader, "web", "", acquire(), false),
+        (&denied, "web", "", acquire(), false),
         (&secret, "db", "", acquire(), false),
         (&secret, "web", "data", acquire(), false),
         (&secret, "web", "", kv::PutMode::Set, false),

@@ -69,16 +69,25 @@ impl Agent {
         authorize::check(&self.cx.config, &self.store, &permit, authority.clone())?;
         let (mut costs, period) = self.calls.load.recent(self.cx.now, authority.acl_access() >= Access::Read);
         costs.truncate(REPORTED);
+
         let names = self.member_names();
-        let callers = costs.sources.into_iter().map(|(Source { agent, accessor, endpoint }, cost)| load::Caller {
-            agent: names.get(&agent).map_or_else(|| agent.0.to_string(), |name| (*name).to_owned()),
+        let visible = |name: String| if authority.may_read_node(&name) { name } else { String::new() };
+        // The agents whose names are hidden share their rows.
+        let mut rows: BTreeMap<_, Cost> = BTreeMap::new();
+        for (Source { agent, accessor, endpoint }, cost) in costs.sources {
+            let name = names.get(&agent).map_or_else(|| agent.0.to_string(), |name| (*name).to_owned());
+            *rows.entry((visible(name), accessor, endpoint)).or_default() += cost;
+        }
+        let callers = rows.into_iter().map(|((agent, accessor, endpoint), cost)| load::Caller {
+            agent,
             accessor,
             endpoint: endpoint.to_owned(),
             cost,
         });
         let mut callers: Vec<_> = callers.collect();
         callers.sort_by_key(|caller| Reverse(caller.cost.weight()));
-        let load = Load { server: self.cx.config.name.clone(), period, callers, others: costs.others };
+
+        let load = Load { server: visible(self.cx.config.name.clone()), period, callers, others: costs.others };
         Ok(Response::Activity(Box::new(Activity { load: Some(load), ..Activity::default() })))
     }
 

@@ -151,6 +151,12 @@ impl Authority {
             || self.grants_keys_of_command(key, Access::Write)
     }
 
+    /// Returns whether a `key` rule denies access to a key. The default policy does not count as a rule.
+    pub(crate) fn has_deny_rule_for_key(&self, key: &[u8]) -> bool {
+        let Kind::Limited { policies, .. } = &self.kind else { return false };
+        Prefixes::access(policies.iter().map(|policy| &policy.keys), key) == Some(Access::Deny)
+    }
+
     /// Returns whether the caller may list the keys with this prefix. The listing still contains only the keys that the
     /// caller may read.
     #[must_use]

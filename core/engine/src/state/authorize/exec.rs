@@ -28,12 +28,14 @@ pub(super) fn runs_command_of(authority: &Authority, session: &Session) -> bool 
 
 /// Returns whether `key` is the rollout lock of a service that the caller may read, and the caller may run a job with
 /// `session`. Such a caller needs no `key` rule to acquire the lock, so rollouts with unrelated tokens exclude each other.
+/// An explicit `deny` rule for the key takes precedence.
 pub(super) fn may_lock_rollout(authority: &Authority, store: &Store, key: &[u8], session: &str) -> bool {
     let may_run_job = |session: &Session| {
         runs_command_of(authority, session)
             || authority.may_write_event("_rexec") && authority.may_write_sessions(&session.node)
     };
     service_of_rollout_lock(key).is_some_and(|service| authority.may_read_service(service))
+        && !authority.has_deny_rule_for_key(key)
         && SessionId::parse(session)
             .and_then(|id| store.session(id))
             .is_some_and(|session| session.behavior == Behavior::Delete && may_run_job(session))

@@ -209,7 +209,8 @@ pub(crate) fn keeps_tokens(config: &Config) -> bool {
 /// ACL records. A local token may be allowed to save snapshots, but its holder must not learn the secrets of global
 /// tokens.
 pub(crate) fn exportable(config: &Config, store: &Store) -> Store {
-    if config.acl.is_on() && !keeps_tokens(config) { store.clone().without_replica() } else { store.clone() }
+    let store = store.clone().without_work_in_progress();
+    if config.acl.is_on() && !keeps_tokens(config) { store.without_replica() } else { store }
 }
 
 /// Returns whether a request must be served by the datacenter that stores the tokens.

@@ -149,6 +149,12 @@ impl fmt::Debug for Staging {
 }
 
 impl Store {
+    /// Returns the store without the results of forwarded writes and the chunks of an unfinished restore. A restore
+    /// ignores both, and both can hold values that have been purged since.
+    pub(crate) fn without_work_in_progress(self) -> Self {
+        Self { results: super::results::WriteResults::default(), staging: None, ..self }
+    }
+
     /// Returns the store after the first log entry of a cluster that starts from `image`. That entry acts like a restore
     /// with this `id`, at a visible index above `min_index`. Returns `None` if an index is too large.
     pub(crate) fn bootstrapped(id: Uuid, image: Self, min_index: Index) -> Option<Self> {
