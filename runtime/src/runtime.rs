@@ -12,7 +12,9 @@ use lictor_core::api::Call;
 use lictor_core::api::agent::Request;
 use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::io::Notice;
+use lictor_core::migration::script_default;
 use lictor_core::recovery::Recovered;
+use lictor_core::registrations::ScriptDefault;
 use tokio::time::timeout;
 
 use crate::auto_encrypt;
@@ -88,6 +90,7 @@ pub struct Runtime {
     address: SocketAddr,
     gossip_address: SocketAddr,
     per_address: AddressLimit,
+    scripts: ScriptDefault,
     parts: Option<Parts>,
 }
 
@@ -151,6 +154,7 @@ impl Runtime {
                 (recovered, link, Some(disk))
             }
         };
+        let scripts = if path.is_some() { script_default(&recovered.files) } else { ScriptDefault::OwnUser };
 
         let clock = Clock::start();
         config.local.time_of_day = clock::time_of_day();
@@ -199,7 +203,7 @@ impl Runtime {
             .map_err(StartError::Thread)?;
 
         let parts = Some(Parts { agent, disk, tasks: tasks_end, listening });
-        Ok(Self { handle, shared, events, address, gossip_address, per_address, parts })
+        Ok(Self { handle, shared, events, address, gossip_address, per_address, scripts, parts })
     }
 
     /// Registers a hook that runs before the process exits after a fatal error of any agent. The error has been logged by
@@ -211,6 +215,12 @@ impl Runtime {
     /// Changes [`Options::connections_per_address`] for new connections.
     pub fn set_connections_per_address(&self, limit: Option<usize>) {
         self.per_address.set(limit);
+    }
+
+    /// Returns the default for script checks over HTTP, which follows from the history of the data directory.
+    #[must_use]
+    pub const fn script_default(&self) -> ScriptDefault {
+        self.scripts
     }
 
     /// Returns a handle for making calls to the agent.

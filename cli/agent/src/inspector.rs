@@ -1,4 +1,5 @@
-//! Periodically reports the state of the certificates and the audit log to the agent, and logs the resulting warnings.
+//! Periodically reports the state of the certificates, the audit log and script checks to the agent, and logs the
+//! resulting warnings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const REMINDER: Duration = Duration::from_hours(24);
 
 /// The conditions that this module logs. The others are logged where they occur, with their causes.
-const LOGGED: [Kind; 4] = [Kind::CertificateExpiry, Kind::HttpsExpiry, Kind::CaExpiry, Kind::Datacenter];
+const LOGGED: [Kind; 5] =
+    [Kind::CertificateExpiry, Kind::HttpsExpiry, Kind::CaExpiry, Kind::Datacenter, Kind::OpenScripts];
 
 /// An inspection, and the agent's conditions after it.
 #[derive(Clone, Debug, Default)]

@@ -220,12 +220,13 @@ impl Instance {
         self.running.handle().view().config().acl.token.clone()
     }
 
-    /// Applies the DNS settings and the connection limits.
+    /// Applies the DNS settings, the connection limits, and the HTTP server's rules for commands.
     fn apply_to_listeners(&self, plan: &Plan) {
         let options = plan.dns.options.clone();
         let total = http_connections(!options.recursors.is_empty());
         self.running.dns.set_options(options);
         self.running.dns.set_caching(plan.dns.caching);
+        self.running.commands.follow(plan);
         let limit = |given: Option<usize>| given.filter(|most| *most > 0);
         self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));
         self.running.runtime.set_connections_per_address(limit(plan.given.0.rpc_max_conns_per_client));

@@ -45,6 +45,12 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
             report.problem("setting", key, "Lictor has no built-in cloud providers: replace provider= with exec=");
         }
     }
+    if config["EnableLocalScriptChecks"] == false && config["EnableRemoteScriptChecks"] == false {
+        let why = "scripts over HTTP stay disabled on an imported data directory, unless the default policy is deny and \
+                   the caller has agent:write. An agent with an empty directory accepts them from its own user and \
+                   root. To disable all scripts, set this setting to false";
+        report.note("setting", "enable_script_checks", why);
+    }
     if is_on("/ACLsEnabled") && !is_on("/ACLEnableTokenPersistence") && !is_on("/ACLTokens/EnablePersistence") {
         let why = "the setting is off, so any token from `acl set-agent-token` is lost when the agent stops";
         report.note("setting", "acl.enable_token_persistence", why);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use lictor_core::identity::NotReady;
+use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value};
 
 use crate::restrictions::Restrictions;
@@ -45,6 +46,10 @@ impl Options {
     pub(crate) fn allows_remote_scripts(&self) -> bool {
         self.process.as_ref().and_then(|process| process.allows_remote_scripts()).unwrap_or(self.remote_scripts)
     }
+
+    pub(crate) fn command_policy(&self) -> Option<CommandPolicy> {
+        self.process.as_ref()?.command_policy()
+    }
 }
 
 /// A source of information about the process that runs the agent. The engine does not have this information.
@@ -62,6 +67,11 @@ pub trait Process: fmt::Debug + Send + Sync {
 
     /// Returns the current value of [`Options::remote_scripts`], or `None` if the value never changes.
     fn allows_remote_scripts(&self) -> Option<bool> {
+        None
+    }
+
+    /// Returns the current rules for requests that run commands, or `None` if all local users are trusted alike.
+    fn command_policy(&self) -> Option<CommandPolicy> {
         None
     }
 

@@ -7,16 +7,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, FORWARDED, VIA};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use lictor_core::api::agent::CheckDefinition;
 use lictor_core::api::{self, Call};
+use lictor_core::registrations::{CommandPolicy, LocalUser};
 
 use crate::cross_origin::{self, Sender};
 use crate::endpoints::agent::ready;
 use crate::endpoints::mesh;
-use crate::form::{ApiCall, Form, Parsed, Route, Unparsed};
+use crate::form::{ApiCall, Form, Parsed, Route, ServerTask, Unparsed};
 use crate::options::Options;
 use crate::params::Params;
 use crate::question::Question;
@@ -95,6 +96,20 @@ pub struct Routed<'r> {
     name: &'r [u8],
     /// The query parameters.
     pub params: Params<'r>,
+    user: LocalUser,
+}
+
+impl Routed<'_> {
+    /// Names the user that owns the client's end of the connection. A relayed request keeps an unknown user, because
+    /// the connection belongs to the proxy, or to an agent that runs another user's HTTP check.
+    pub fn set_user(&mut self, user: LocalUser) {
+        let headers = &self.head.headers;
+        let is_relayed =
+            headers.contains_key(VIA) || headers.contains_key(FORWARDED) || headers.contains_key("x-forwarded-for");
+        if !is_relayed {
+            self.user = user;
+        }
+    }
 }
 
 /// The result of [`Api::translate`].
@@ -231,7 +246,7 @@ impl Api {
             Found::Route(route, name) => {
                 let params = Params::parse(head.query());
                 match mesh::check_scope(&params, &head.headers) {
-                    Ok(()) => return Ok(Routed { head, route, name, params }),
+                    Ok(()) => return Ok(Routed { head, route, name, params, user: LocalUser::Unknown }),
                     Err(refusal) => refusal.into_response(),
                 }
             }
@@ -270,7 +285,7 @@ impl Api {
         body: Option<Bytes>,
         remark: &dyn Fn(Vec<String>),
     ) -> Result<Parsed, Unparsed> {
-        let Routed { head, route, name, params } = routed;
+        let Routed { head, route, name, params, .. } = routed;
         let token = params.token(head.token.as_deref());
         (route.parse)(Form {
             route,
@@ -286,6 +301,27 @@ impl Api {
         })
     }
 
+    /// Returns whether the server must call [`Routed::set_user`] before it proceeds with a parsed request. Only requests
+    /// that run commands depend on the user.
+    #[must_use]
+    #[inline]
+    pub fn needs_user(&self, parsed: &Parsed) -> bool {
+        let runs_commands = match parsed {
+            Parsed::Call(call) => CommandPolicy::concerns(&call.request),
+            Parsed::Server(_, task) => matches!(task, ServerTask::StartJob),
+        };
+        runs_commands && self.options.command_policy().is_some_and(CommandPolicy::needs_user)
+    }
+
+    /// Checks that the client's user may start a task.
+    ///
+    /// # Errors
+    /// Fails if the task runs commands, and the [`CommandPolicy`] refuses the user.
+    pub fn admit_task(&self, routed: &Routed<'_>, task: &ServerTask) -> Result<(), Refusal> {
+        let policy = matches!(task, ServerTask::StartJob).then(|| self.options.command_policy()).flatten();
+        policy.map_or(Ok(()), |policy| policy.admit_job(routed.user).map_err(forbidden))
+    }
+
     /// Completes a parsed call with the token, the filter and the other parameters that all endpoints share. If the
     /// resulting question has a filter expression, the caller must call [`validate`](Question::validate).
     ///
@@ -293,7 +329,7 @@ impl Api {
     /// Fails if this client may not make the call, or a parameter is invalid.
     #[inline]
     pub fn question(&self, routed: &Routed<'_>, call: ApiCall) -> Result<Question, Refusal> {
-        let Routed { head, route, name, params } = routed;
+        let Routed { head, route, name, params, user } = routed;
         let ApiCall { mut request, datacenter, shape } = call;
         if let Some(address) = head.peer.ip {
             request.name_client(address);
@@ -303,6 +339,11 @@ impl Api {
         }
         if !head.peer.is_local && runs_programs(&request) && !self.options.allows_remote_scripts() {
             return Err(forbidden(REMOTE_SCRIPT));
+        }
+        if CommandPolicy::concerns(&request)
+            && let Some(policy) = self.options.command_policy()
+        {
+            policy.admit(&mut request, *user).map_err(forbidden)?;
         }
         if !self.options.restrictions.is_empty() {
             self.options.restrictions.check_objects(&request)?;

@@ -475,7 +475,7 @@ mod tests {
     }
 
     fn client() -> Client {
-        Client::of_unix("test".to_owned())
+        Client::of_unix("test".to_owned(), crate::socket_owner::Owner::Unknown)
     }
 
     async fn body(response: HttpResponse) -> Bytes {

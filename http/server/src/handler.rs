@@ -218,7 +218,7 @@ impl Handler {
         if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_ui_request(&path, &head.headers)) {
             return Box::pin(visit(ui, arrival, &path, body, memory)).await;
         }
-        let routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
+        let mut routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
         *found = Some(routed.route);
         if let Some(response) = self.api.probe(&routed) {
             return Ok(response::of(response));
@@ -230,9 +230,14 @@ impl Handler {
             let parser = if is_large { Some(memory.memory().await.parsers.acquire().await) } else { None };
             let parsed = self.api.parse(&routed, read.take(), &|remarks| self.remarks.log(remarks));
             drop(parser);
+            if parsed.as_ref().is_ok_and(|parsed| self.api.needs_user(parsed)) {
+                let user = Box::pin(client.owner.user()).await;
+                routed.set_user(user);
+            }
             let limits = match parsed {
                 Ok(Parsed::Call(call)) => break self.api.question(&routed, call).map_err(Refusal::into_response)?,
                 Ok(Parsed::Server(permission, task)) => {
+                    self.api.admit_task(&routed, &task).map_err(Refusal::into_response)?;
                     let (context, params, header_token) = (&self.context, &routed.params, head.token.as_deref());
                     let mut exchange =
                         Exchange { context, params, header_token, client, announced: *announced, body, memory };

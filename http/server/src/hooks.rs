@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
 use lictor_core::api::Error;
 use lictor_core::identity::NotReady;
+use lictor_core::registrations::CommandPolicy;
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
@@ -29,6 +30,7 @@ type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Readiness = dyn Fn() -> Result<(), NotReady> + Send + Sync;
 type Switch = dyn Fn() -> bool + Send + Sync;
+type Commands = dyn Fn() -> CommandPolicy + Send + Sync;
 type HostName = dyn Fn(&str) -> BoxFuture<'static, Result<bool, Error>> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
@@ -46,6 +48,7 @@ pub struct Hooks {
     host_name: Option<Arc<HostName>>,
     remote_exec: Option<Arc<Switch>>,
     remote_scripts: Option<Arc<Switch>>,
+    commands: Option<Arc<Commands>>,
     pub(crate) audit: Option<Arc<dyn AuditSink>>,
     pub(crate) memory_limit: Option<u64>,
 }
@@ -148,6 +151,13 @@ impl Hooks {
         Self { remote_scripts: Some(Arc::new(is_allowed)), ..self }
     }
 
+    /// Sets the callback that returns the current rules for requests that run commands. Without it, the server does not
+    /// distinguish between the users of its machine.
+    #[must_use]
+    pub fn on_command_policy(self, policy: impl Fn() -> CommandPolicy + Send + Sync + 'static) -> Self {
+        Self { commands: Some(Arc::new(policy)), ..self }
+    }
+
     /// Sets the callback that decides whether a host name belongs to this agent. It is called if a browser uses a name
     /// that is not in [`Options::allowed_hosts`](crate::Options::allowed_hosts).
     #[must_use]
@@ -221,6 +231,10 @@ impl lictor_api::Process for Hooks {
 
     fn allows_remote_scripts(&self) -> Option<bool> {
         self.remote_scripts.as_ref().map(|is_allowed| is_allowed())
+    }
+
+    fn command_policy(&self) -> Option<CommandPolicy> {
+        self.commands.as_ref().map(|policy| policy())
     }
 
     fn readiness(&self) -> Option<Result<(), NotReady>> {

@@ -63,6 +63,7 @@ mod resolvers;
 mod restarts;
 mod revocation;
 mod round_trip;
+mod script_users;
 mod security_page;
 mod settings;
 mod start_page;

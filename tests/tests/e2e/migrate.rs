@@ -84,6 +84,20 @@ fn local_state_is_imported_once_and_consuls_files_stay() {
 }
 
 #[test]
+fn imported_directory_refuses_scripts_as_consul_did() {
+    let directory = consul_directory(&[]);
+    let script = json!({"Name": "script", "Args": ["true"], "Interval": "1h"}).to_string();
+    for (more, status) in [(None, 403), (None, 403), (Some("-enable-script-checks"), 200)] {
+        let mut options = server_options(directory.path());
+        options.extend(more.map(str::to_owned));
+        let agent = Agent::start(&options);
+        let answer = agent.ask("PUT", "/v1/agent/check/register", script.as_bytes());
+        assert_eq!((answer.status, answer.text().contains("enable_script_checks")), (status, status == 403));
+        agent.end(Signal::KILL);
+    }
+}
+
+#[test]
 fn client_agent_rejoins_and_its_checks_never_turn_critical() {
     // The second token cannot read the service's checks, so only the result of a run can preserve the status.
     for token in ["root", "node"] {

@@ -1,6 +1,7 @@
 //! Starts and stops an agent together with its HTTP and DNS servers.
 
 mod certificates;
+mod commands;
 mod debug_config;
 mod https;
 mod listeners;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use lictor_client::{Client, HttpTransport};
-use lictor_core::config::{ApiScripts, Config, DefaultPolicy};
+use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::id::PeerId;
 use lictor_core::migration::keyring_file;
 use lictor_http::{Connector, Hooks, Listener};
@@ -26,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 pub(crate) use self::certificates::Certificates;
+use self::commands::Commands;
 use self::debug_config::DebugConfig;
 pub(crate) use self::listeners::Addresses;
 use self::listeners::Listeners;
@@ -80,6 +82,7 @@ pub(crate) struct Running {
     pub(crate) has_keyring: bool,
     pub(crate) certificates: Certificates,
     pub(crate) debug_config: DebugConfig,
+    pub(crate) commands: Commands,
     pub(crate) reloads: mpsc::Receiver<ReloadRequest>,
     /// Duplicates of the HTTP and DNS sockets, for the next run. Empty unless systemd supervises the agent.
     pub(crate) sockets: Vec<OwnedFd>,
@@ -156,7 +159,8 @@ impl Running {
         let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
-        let inspector = start_inspector(runtime.handle(), certificates.clone(), audit_log.clone());
+        let commands = Commands::new(&runtime, plan);
+        let inspector = start_inspector(runtime.handle(), certificates.clone(), audit_log.clone(), commands.clone());
         let metrics = Metrics::start(
             plan.telemetry.clone(),
             plan.data_dir.clone(),
@@ -181,7 +185,7 @@ impl Running {
             let shown = Arc::clone(&log);
             hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
         }
-        let hooks = with_switches(hooks, runtime.handle()).with_memory_limit(memory_limit);
+        let hooks = commands.with_hooks(hooks).with_memory_limit(memory_limit);
         let http = lictor_http::Server::start_with(listeners, &http_options, hooks, call);
         metrics.set_connections(http.connections());
         Ok(Self {
@@ -196,6 +200,7 @@ impl Running {
             has_keyring,
             certificates,
             debug_config,
+            commands,
             reloads,
             sockets,
             audit,
@@ -234,9 +239,15 @@ impl Running {
     }
 }
 
-fn start_inspector(agent: Handle, certificates: Certificates, audit: Option<Arc<audit::AuditLog>>) -> Inspector {
+fn start_inspector(
+    agent: Handle,
+    certificates: Certificates,
+    audit: Option<Arc<audit::AuditLog>>,
+    commands: Commands,
+) -> Inspector {
     Inspector::start(agent, move || {
         let mut inspection = certificates.inspect();
+        inspection.has_open_scripts = commands.policy().is_unguarded();
         if let Some(health) = audit.as_ref().map(|log| log.health()) {
             inspection.is_audit_failing = health.failure.is_some();
             inspection.is_audit_rotation_failing = health.rotation_failure.is_some();
@@ -384,16 +395,6 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
         Some(log) => hooks.on_monitor(move |level| lines(&log, level)).on_json_line(json_line::converted),
         None => hooks,
     }
-}
-
-/// Makes the HTTP server follow the engine's current settings for running commands, so that a reload changes both at
-/// once.
-fn with_switches(hooks: Hooks, agent: Handle) -> Hooks {
-    let other = agent.clone();
-    hooks.on_remote_exec(move || other.view().config().exec.enabled).on_remote_scripts(move || {
-        let view = agent.view();
-        view.config().local.api_scripts == ApiScripts::Allowed || view.config().acl.guards_checks()
-    })
 }
 
 /// Returns a stream of log lines. If there are too many subscribers, the stream contains only an error message.

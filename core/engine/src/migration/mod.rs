@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `agent/importing` | An import has begun. After a crash, the next start discards `agent/` and repeats the import. |
 //! | `agent/imported` | The import is complete. The last step renames `agent/importing` to this name. |
+//! | `agent/strict-scripts` | Release 0.5 or later has created or imported the directory. See [`script_default`]. |
 //! | `lictor-import` | The hash of Consul's gossip log. If the log differs, Consul has run since the import. |
 //! | `lictor-bootstrap` | The same hash at the time of `lictor snapshot bootstrap`, until the snapshot has been used. |
 
@@ -16,9 +17,10 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::Config;
@@ -27,6 +29,7 @@ use crate::disk::state_file::{self, FOLDER, IMPORTED, UNFINISHED};
 use crate::disk::wal;
 use crate::peers::keyring;
 use crate::recovery::{Files, PEERS, Recovered, bootstrap};
+use crate::services::registrations::ScriptDefault;
 use crate::state::snapshot;
 
 /// The directories whose entries the driver must list, besides those for recovery. `""` is the data directory itself.
@@ -43,6 +46,8 @@ const WAN_LOG: &str = "serf/remote.snapshot";
 const RAFT: [&str; 3] = ["raft/raft.db", "raft/wal", "raft/snapshots"];
 
 const IMPORTING: &str = "agent/importing";
+/// The first state file of a directory. Only its existence matters, so a crash while it is written does no harm.
+const STRICT_SCRIPTS: &str = "agent/strict-scripts";
 const LAST_RUN: &str = "lictor-import";
 /// The file that records Consul's last run before `lictor snapshot bootstrap`.
 pub const BOOTSTRAP_RUN: &str = "lictor-bootstrap";
@@ -118,7 +123,7 @@ impl Listing {
     pub fn awaits_import(&self) -> bool {
         let has_registrations = [SERVICES, CHECKS, STATES].iter().any(|folder| self.records(folder).next().is_some());
         let is_from_consul = has_registrations || self.has(TOKENS) || self.has(LAN_LOG) || self.consul_raft().is_some();
-        self.has(IMPORTING) || (is_from_consul && !self.has_log() && self.state_files().next().is_none())
+        self.has(IMPORTING) || (is_from_consul && self.is_unused())
     }
 
     /// Returns whether Lictor must preserve the files that both programs use: the node ID and the keyrings.
@@ -131,13 +136,19 @@ impl Listing {
         self.0.contains(name)
     }
 
+    /// Returns whether no Lictor agent has stored anything in the directory.
+    fn is_unused(&self) -> bool {
+        !self.has_log() && self.state_files().next().is_none()
+    }
+
     fn has_log(&self) -> bool {
         self.0.iter().any(|name| wal::segment_number(name).is_some() || snapshot::position_of(name).is_some())
     }
 
     /// Returns the files that an agent has written. `lictor snapshot bootstrap` runs before the first start.
     fn state_files(&self) -> impl Iterator<Item = &FileName> {
-        self.0.iter().filter(|name| name.starts_with(FOLDER) && !name.starts_with(bootstrap::FILE))
+        let precedes_start = |name: &str| name.starts_with(bootstrap::FILE) || name == STRICT_SCRIPTS;
+        self.0.iter().filter(move |name| name.starts_with(FOLDER) && !precedes_start(name))
     }
 
     fn consul_raft(&self) -> Option<&'static str> {
@@ -155,7 +166,7 @@ impl Listing {
     }
 }
 
-/// The changes that prepare a data directory for an agent. There are none if Consul has never used the directory.
+/// The changes that prepare a data directory for an agent.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Takeover {
@@ -186,6 +197,11 @@ impl Takeover {
                 return Err(Refusal::OutdatedSnapshot);
             }
         }
+        // The marker must be durable before any other state, or a crash would leave a directory that looks old.
+        if (listing.is_unused() || listing.awaits_import()) && !listing.has(STRICT_SCRIPTS) {
+            takeover.write(STRICT_SCRIPTS, state_file::seal(&()));
+        }
+
         let was_imported = listing.has(LAST_RUN) && !listing.has(IMPORTING);
         let consul_has_run =
             was_imported && listing.has(LAN_LOG) && read(files, LAST_RUN)? != last_run(files, &listing)?;
@@ -256,6 +272,17 @@ pub fn record_bootstrap<F: Files<Error: Display>>(files: &mut F) -> Result<Vec<F
         takeover.record_run(BOOTSTRAP_RUN, last_run(files, &listing)?);
     }
     Ok(takeover.ops)
+}
+
+/// Returns the default for script checks in a data directory. `files` are the state files that recovery has found after
+/// the [`Takeover`].
+#[must_use]
+pub fn script_default(files: &BTreeMap<FileName, Bytes>) -> ScriptDefault {
+    match (files.contains_key(STRICT_SCRIPTS), files.contains_key(IMPORTED)) {
+        (false, _) => ScriptDefault::LocalUsers,
+        (true, false) => ScriptDefault::OwnUser,
+        (true, true) => ScriptDefault::Nobody,
+    }
 }
 
 /// Removes Consul's files from the names that the driver lists for recovery, if the directory has been imported.

@@ -81,6 +81,7 @@ fn interrupted_import_starts_over() {
     let finish = |mut directory: Directory| {
         directory.0.remove("checks/01");
         directory.start(&config()).unwrap();
+        directory.0.get_mut(STRICT_SCRIPTS).expect("the marker exists").clear();
         directory
     };
     for (done, next) in ops.iter().enumerate() {
@@ -92,12 +93,36 @@ fn interrupted_import_starts_over() {
 }
 
 #[test]
+fn script_default_follows_the_first_start_in_a_directory() {
+    let old_import = consul().with(IMPORTED, "");
+    for (mut directory, expected) in [
+        (Directory::default(), ScriptDefault::OwnUser),
+        (Directory::default().with("node-id", ""), ScriptDefault::OwnUser),
+        (Directory::default().with(bootstrap::FILE, ""), ScriptDefault::OwnUser),
+        (Directory::default().with(STRICT_SCRIPTS, ""), ScriptDefault::OwnUser),
+        (consul(), ScriptDefault::Nobody),
+        (consul().with(IMPORTING, ""), ScriptDefault::Nobody),
+        (consul().with(STRICT_SCRIPTS, ""), ScriptDefault::Nobody),
+        (Directory::default().with("agent/members", ""), ScriptDefault::LocalUsers),
+        (Directory::default().with(&wal::segment_name(1), ""), ScriptDefault::LocalUsers),
+        (old_import, ScriptDefault::LocalUsers),
+    ] {
+        for _ in 0..2 {
+            directory.start(&config()).unwrap();
+            let files = directory.0.iter().map(|(name, bytes)| (name.clone(), bytes.clone().into())).collect();
+            assert_eq!(script_default(&files), expected, "{:?}", directory.0.keys());
+            directory = directory.with("agent/members", "");
+        }
+    }
+}
+
+#[test]
 fn only_a_directory_without_lictor_state_is_imported() {
     let mut imported = consul();
     let first = imported.start(&config()).unwrap();
     assert!(first.skipped.is_empty() && !first.imported.concat().contains("secret"), "{first:?}");
     let used = [consul().with("agent/members", ""), consul().with(&wal::segment_name(1), "")];
-    for mut directory in used.into_iter().chain([imported.with("services/01", "{"), Directory::default()]) {
+    for mut directory in used.into_iter().chain([imported.with("services/01", "{")]) {
         assert_eq!(directory.start(&config()).unwrap().ops, []);
     }
 }

@@ -99,6 +99,8 @@ kinds! {
     Quota = 'q', "storage-quota", "Storage quota";
     /// The stored data exceeds the default quota, which is not enforced yet.
     QuotaSuspended = 'w', "storage-quota-suspended", "Suspended storage quota";
+    /// Every user of the agent's machine may register script checks, although no setting allows that.
+    OpenScripts = 'x', "open-scripts", "Script checks";
 }
 
 /// A current problem of one agent. The most important conditions sort first.

@@ -38,6 +38,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::Datacenter => "A datacenter is unreachable.",
         Kind::CatalogSync => "Registrations are rejected.",
         Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
+        Kind::OpenScripts => "Every local user can run commands as an agent.",
     })
 }
 
@@ -196,6 +197,11 @@ impl Condition {
             }
             Kind::CatalogSync => format!("The servers reject the registrations of {who}. {ASK}"),
             Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
+            Kind::OpenScripts => format!(
+                "Every local user can run commands as {who} by registering a script check. Set \
+                 enable_local_script_checks to true to allow scripts only in files, or enable_script_checks to true to \
+                 accept the risk."
+            ),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::id::Ticket;
 use crate::io::{Notice, Output};
 use crate::rules::acl::{Access, Authority};
 use crate::services::registrations::{
-    Counts, NODE_MAINTENANCE, RegistrationsOutput, StateFileChange, is_same_id, mark_unprivileged, runs_program,
+    Counts, NODE_MAINTENANCE, RegistrationsOutput, StateFileChange, is_same_id, mark_scripts,
 };
 use crate::time::Instant;
 
@@ -32,7 +32,7 @@ impl Services {
             Err(error) => return Served::Now(Err(error)),
         }
         if authority.agent_access(&cx.config.name) < Access::Write {
-            mark_scripts(&cx.config, &mut request);
+            mark_scripts(&mut request);
         }
         let reply = match request {
             agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx, |_| true))),
@@ -225,15 +225,4 @@ fn unknown(config: &Config, request: agent::Request) -> Reply {
         agent::Request::RegisterCheck(check) => Error::NoSuchService(check.service_id),
         other => unreachable!("{other:?} does not refer to a service or check by ID"),
     })
-}
-
-/// Marks the script checks in `request` as unprivileged, which means that they were registered by a caller without
-/// `agent:write`.
-fn mark_scripts(config: &Config, request: &mut agent::Request) {
-    let checks = match request {
-        agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) => &mut service.checks[..],
-        agent::Request::RegisterCheck(check) => std::slice::from_mut(&mut **check),
-        _ => return,
-    };
-    checks.iter_mut().filter(|check| runs_program(check, &config.local)).for_each(mark_unprivileged);
 }

@@ -41,7 +41,7 @@ const NO_SCRIPTS: &str = "Scripts are disabled on this agent; to enable, configu
 const NO_API_SCRIPTS: &str =
     "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true";
 
-/// A marker for a script check that was registered without the `agent:write` permission. The marker is stored in the
+/// A marker for a script check that was registered by a caller whom the default settings refuse. It is stored in the
 /// check's list of HTTP headers, so that state files preserve it. The check's options are stored in the same way.
 const UNPRIVILEGED: &str = ":without-agent-write";
 
@@ -357,9 +357,9 @@ pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> 
     )
 }
 
-/// Marks a script check as having been registered without the `agent:write` permission. If the settings become
+/// Marks a script check as having been registered by a caller whom the default settings refuse. If the settings become
 /// stricter, the agent does not run the marked script.
-pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
+pub(super) fn mark_unprivileged(check: &mut CheckDefinition) {
     check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
 }
 
@@ -388,8 +388,8 @@ impl ScriptAuthor {
             _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
             (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
             (Origin::Client, ApiScripts::NeedAgentWrite) if self.is_unprivileged => Err(invalid(
-                "registering a script check requires a token with the agent:write permission, unless the agent's \
-                 configuration explicitly sets 'enable_script_checks' to true",
+                "the script was registered without the agent:write permission, or by a user that the agent does not \
+                 trust by default; to enable, configure 'enable_script_checks' to true",
             )),
             _ => Ok(()),
         }

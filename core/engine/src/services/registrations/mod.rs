@@ -17,6 +17,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `definition.rs` | validation of definitions |
+//! | `local_users.rs` | the users of the machine that may register scripts |
 //! | `registry.rs` | the registered services and checks |
 //! | `register.rs` | registration and deregistration |
 //! | `maintenance.rs` | maintenance mode |
@@ -40,6 +41,7 @@ mod definition;
 mod event;
 mod evidence;
 pub(crate) mod imported;
+mod local_users;
 mod maintenance;
 mod other_nodes;
 mod persisted;
@@ -60,9 +62,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use definition::runs_program;
 pub use definition::{check_definitions, judge, names_a_kind};
-pub(crate) use definition::{mark_unprivileged, runs_program};
 pub use event::RegistrationEvent;
+pub(crate) use local_users::mark_scripts;
+pub use local_users::{CommandPolicy, LocalUser, ScriptDefault};
 pub(crate) use maintenance::id_of as maintenance_id;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use persisted::StateFileChange;
