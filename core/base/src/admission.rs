@@ -2,13 +2,18 @@
 //! refused connections.
 //!
 //! These rules apply to all ports, regardless of protocol. A single client cannot use up all connections. Refused
-//! connections are counted and logged as a summary, so they cannot flood the log.
+//! connections are counted and logged as a summary, so they cannot flood the log. On the ports for clients, a
+//! [`ConnectionTable`] also makes room by evicting unused connections.
+
+mod table;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Add;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+pub use table::{Activity, ConnectionTable, FIRST_REQUEST_GRACE, Full, Outlook, Phase, Slot, Urgency};
 
 /// The minimum interval between two log lines for the same kind of event.
 pub const LINE_EVERY: Duration = Duration::from_secs(10);

@@ -4,12 +4,13 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::body::{Body, Frame, SizeHint};
+use lictor_core::admission::{Activity, Phase};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep};
@@ -18,6 +19,12 @@ use crate::long_heads::HeadBuffer;
 use crate::memory::Pool;
 use crate::request_line::{MAX_URL_BYTES, RequestLines};
 use crate::socket_owner::Owner;
+
+/// Returns the time for the phases of connections.
+pub(crate) fn now() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}
 
 /// The state of one client connection.
 #[derive(Debug)]
@@ -32,6 +39,8 @@ pub(crate) struct Client {
     pub(crate) owner: Owner,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
+    /// The phase by which the connection limit decides whether the connection may be evicted.
+    pub(crate) activity: Activity,
     /// Whether a large response was sent on this connection. Such a response holds memory until the client reads it.
     has_large_response: AtomicBool,
     /// Whether the client has closed its half of the connection.
@@ -104,6 +113,7 @@ impl Client {
             is_local,
             owner,
             is_encrypted: false,
+            activity: Activity::default(),
             has_large_response,
             has_closed: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
@@ -131,6 +141,7 @@ impl Client {
     pub(crate) fn served(&self) -> Served {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
+        self.activity.set_busy();
         Served(Arc::clone(&self.open))
     }
 
@@ -190,6 +201,7 @@ const READ_BYTES: usize = 16 << 10;
 ///
 /// - It fails a write if the client leaves a large response unread for too long.
 /// - It charges long request heads to their memory limit.
+/// - It reports when the connection is idle, or waits for the rest of a request head.
 /// - It delays EOF while a request is in progress.
 /// - It percent-encodes the URLs in request lines.
 /// - It adds a message to the empty response with which `hyper` rejects a long URL.
@@ -206,6 +218,8 @@ pub(crate) struct ClientStream<S> {
     head: HeadBuffer,
     /// The number of bytes of the response to a long URL that have been written.
     refusal_written: usize,
+    /// The number of earlier requests at the time when bytes of a request head were last read.
+    head_after: Option<usize>,
 }
 
 impl<S> ClientStream<S> {
@@ -219,6 +233,16 @@ impl<S> ClientStream<S> {
             lines: RequestLines::default(),
             head: HeadBuffer::new(heads),
             refusal_written: 0,
+            head_after: None,
+        }
+    }
+
+    /// Reports an incomplete request head, if the stream waits for input after a part of one.
+    fn note_waiting(&self) {
+        let Client { requests, activity, .. } = &*self.client;
+        let is_incomplete = self.head_after == Some(requests.load(Ordering::Relaxed));
+        if is_incomplete && matches!(activity.phase(), Phase::Silent | Phase::Idle) {
+            activity.set(Phase::Receiving, now());
         }
     }
 
@@ -246,12 +270,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             ready!(Pin::new(&mut self.stream).poll_read(cx, &mut some))?;
             let length = some.filled().len();
             buffer.advance(length);
-        } else {
-            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        } else if Pin::new(&mut self.stream).poll_read(cx, buffer)?.is_pending() {
+            self.note_waiting();
+            return Poll::Pending;
         }
         let has_ended = buffer.filled().len() == before && buffer.remaining() > 0;
         if !is_answering {
             let requests = self.client.requests.load(Ordering::Relaxed);
+            self.head_after = Some(requests);
             self.head.add(requests, buffer.filled().len() - before)?;
             self.lines.escape(buffer, before, requests);
         }
@@ -318,7 +344,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        // hyper flushes the stream only once its own buffer is empty, so the whole response has been sent.
+        if self.client.open.load(Ordering::Relaxed) == 0 && self.client.activity.phase() == Phase::Busy {
+            self.client.activity.set(Phase::Idle, now());
+            self.note_waiting();
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -334,7 +366,9 @@ mod tests {
 
     #[test]
     fn clients_on_the_same_machine_are_local() {
-        let client = |from: &str, to: &str| Client::of_tcp(from.parse().unwrap(), to.parse().ok().map(|ip| SocketAddr::new(ip, 2)));
+        let client = |from: &str, to: &str| {
+            Client::of_tcp(from.parse().unwrap(), to.parse().ok().map(|ip| SocketAddr::new(ip, 2)))
+        };
         assert!(client("127.0.0.5:1", "127.0.0.1").is_local);
         assert!(client("10.0.0.1:1", "10.0.0.1").is_local && client("[::ffff:10.0.0.1]:1", "10.0.0.1").is_local);
         assert!(!client("10.0.0.2:1", "10.0.0.1").is_local && !client("[2001:db8::1]:1", "::").is_local);

@@ -9,8 +9,8 @@ use lictor_api::restrictions::Restrictions;
 /// The HTTP server's limits, timeouts and other settings.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The maximum number of open connections across all listeners. Further connections wait briefly and are then
-    /// rejected.
+    /// The maximum number of open connections across all listeners. At the limit, a new connection replaces an unused
+    /// one. If all are in use, it waits briefly and is then rejected.
     pub max_connections: usize,
     /// The maximum number of open connections from one address. If this field is `None`, one address may use three
     /// quarters of `max_connections`.

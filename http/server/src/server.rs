@@ -12,7 +12,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use lictor_core::admission::{self, Full, Slot};
 use lictor_core::api::{Call, Extensions, Reply};
+use lictor_core::log_text::RATE_LIMITED;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -21,8 +23,8 @@ use tracing::{debug, warn};
 use warp::http::Request;
 
 use crate::backend::Backend;
-use crate::client::{Client, ClientStream};
-use crate::connection_limit::{ConnectionSlots, Connections, Refusals};
+use crate::client::{Client, ClientStream, now};
+use crate::connection_limit::{Admitted, ConnectionSlots, Connections, Place, RESERVE_TIMEOUT, evicted};
 use crate::handler::Handler;
 use crate::header_timer::HeaderTimer;
 use crate::hooks::Hooks;
@@ -45,6 +47,9 @@ const IDLE_GRACE: Duration = Duration::from_millis(100);
 /// How long a draining server waits for the first request of a connection that it has accepted. Clients repeat no
 /// request that fails on a new connection.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+
+/// The time for a handshake, by which the connection limit extends the grace of a new connection.
+const HANDSHAKE_GRACE: Duration = Duration::from_millis(750);
 
 /// The state of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +145,7 @@ impl Server {
                         }
                     };
                     if let Err(error) = ended {
-                        debug!(target: lictor_core::log_text::RATE_LIMITED, "http: connection ended: {error}");
+                        debug!(target: RATE_LIMITED, "http: connection ended: {error}");
                     }
                 }
             };
@@ -223,25 +228,17 @@ async fn accept<C, Fut>(
     connection: C,
 ) -> JoinSet<()>
 where
-    C: Fn(Accepted, Arc<Client>, watch::Receiver<Phase>) -> Fut + Clone + Send + 'static,
+    C: Fn(Accepted, Arc<Client>, watch::Receiver<Phase>) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let mut open = JoinSet::new();
-    let mut refusals = Refusals::default();
     let mut stopped = pin!(stop_requested(stop.clone()));
+    let service = Arc::new(Service { slots, handshake: listener.handshake.clone(), stop, connection });
     loop {
-        let next = async {
-            let accepted = listener.accept().await;
-            if accepted.is_ok() && !listener.is_within_process() {
-                slots.wait().await;
-            }
-            accepted
-        };
         let accepted = tokio::select! {
             biased;
             phase = &mut stopped => Err(phase),
-            accepted = next => Ok(accepted),
-            never = refusals.report() => match never {},
+            accepted = listener.accept() => Ok(accepted),
         };
         let accepted = match accepted {
             Ok(accepted) => accepted,
@@ -252,43 +249,113 @@ where
             Err(_) => return open,
         };
         while open.try_join_next().is_some() {}
-        match accepted {
-            Ok((stream, mut client)) => {
-                let handshake = listener.handshake.clone();
-                client.is_encrypted = handshake.is_some();
-                // In-process connections use no file descriptors, so they do not count towards the limit.
-                let place = match listener.is_within_process() {
-                    true => None,
-                    false => match slots.enter(client.ip) {
-                        Ok(place) => Some(place),
-                        Err(why) => {
-                            refusals.note(&client, why);
-                            if let Some(refusing) = slots.refuse(stream, handshake, why) {
-                                open.spawn(refusing);
-                            }
-                            continue;
-                        }
-                    },
-                };
-                let (stop, connection) = (stop.clone(), connection.clone());
-                open.spawn(async move {
-                    let stream = match handshake {
-                        None => Some(stream),
-                        Some(handshake) => secure(&handshake, stream, &client, stop.clone()).await,
-                    };
-                    if let Some(stream) = stream {
-                        let serving = connection(stream, Arc::new(client), stop);
-                        serving.await;
-                    }
-                    drop(place);
-                });
-            }
+
+        let (stream, mut client) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 warn!("http: cannot accept connections: {error}");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
             }
+        };
+        client.is_encrypted = service.handshake.is_some();
+        let service = Arc::clone(&service);
+        // In-process connections use no file descriptors, so they do not count towards the limit.
+        if listener.is_within_process() {
+            open.spawn(async move { service.serve_unlimited(stream, client).await });
+            continue;
+        }
+        match service.slots.enter(client.ip).await {
+            Ok(Place::Slot(slot)) => drop(open.spawn(async move { service.serve(stream, client, slot).await })),
+            Ok(Place::Reserve(slot, full)) => {
+                open.spawn(async move { service.serve_from_reserve(stream, client, slot, full).await });
+            }
+            Err(full) => service.slots.refuse(&stream, &client, full),
         }
     }
+}
+
+/// The state that the connections of one listener share.
+struct Service<C> {
+    slots: ConnectionSlots,
+    handshake: Option<Handshake>,
+    stop: watch::Receiver<Phase>,
+    /// The function that serves HTTP on a connection after the handshake.
+    connection: C,
+}
+
+impl<C, Fut> Service<C>
+where
+    C: Fn(Accepted, Arc<Client>, watch::Receiver<Phase>) -> Fut + Send + Sync,
+    Fut: Future<Output = ()> + Send,
+{
+    /// Serves a connection that needs no slot.
+    async fn serve_unlimited(&self, stream: Accepted, client: Client) {
+        let stream = match &self.handshake {
+            None => Some(stream),
+            Some(handshake) => secure(handshake, stream, &client, self.stop.clone()).await,
+        };
+        if let Some(stream) = stream {
+            (self.connection)(stream, Arc::new(client), self.stop.clone()).await;
+        }
+    }
+
+    /// Serves a connection that has a regular slot.
+    async fn serve(&self, stream: Accepted, client: Client, slot: Slot) {
+        if let Some(stream) = self.secure_in(&slot, stream, &client).await {
+            self.serve_until_evicted(stream, client, &slot).await;
+        }
+    }
+
+    /// Serves a connection that has only a slot in the reserve.
+    async fn serve_from_reserve(&self, stream: Accepted, client: Client, reserved: Slot, full: Full) {
+        let Some(stream) = self.secure_in(&reserved, stream, &client).await else { return };
+        match self.slots.admit(stream, &client, &reserved, full).await {
+            Some(Admitted::Regular(stream, slot)) => {
+                drop(reserved);
+                self.serve_until_evicted(stream, client, &slot).await;
+            }
+            Some(Admitted::Probe(stream)) => {
+                // The connection ends with its first response.
+                client.begin_draining();
+                let _ = timeout(RESERVE_TIMEOUT, self.serve_until_evicted(stream, client, &reserved)).await;
+            }
+            None => {}
+        }
+    }
+
+    async fn serve_until_evicted(&self, stream: Accepted, mut client: Client, slot: &Slot) {
+        client.activity = slot.activity().clone();
+        let client = Arc::new(client);
+        tokio::select! {
+            biased;
+            () = (self.connection)(stream, Arc::clone(&client), self.stop.clone()) => {}
+            () = evicted(slot) => log_eviction(&client),
+        }
+    }
+
+    /// Performs the listener's handshake, if it has one. Returns `None` if the connection has ended or been evicted.
+    async fn secure_in(&self, slot: &Slot, stream: Accepted, client: &Client) -> Option<Accepted> {
+        let Some(handshake) = &self.handshake else { return Some(stream) };
+        slot.activity().set(admission::Phase::Silent, now() + HANDSHAKE_GRACE);
+        let secured = tokio::select! {
+            biased;
+            secured = secure(handshake, stream, client, self.stop.clone()) => secured,
+            () = evicted(slot) => {
+                log_eviction(client);
+                None
+            }
+        };
+        slot.activity().set(admission::Phase::Silent, now());
+        secured
+    }
+}
+
+fn log_eviction(client: &Client) {
+    warn!(
+        target: RATE_LIMITED,
+        "http: closed an unused connection from {client} at the connection limit: check that client for a leak"
+    );
 }
 
 /// Performs a listener's handshake. Returns `None` if the client is refused or the server stops.
@@ -312,7 +379,7 @@ async fn secure(
         secured = handshake(stream) => match secured {
             Ok(stream) => stream.map(Either::Right),
             Err(why) => {
-                warn!(target: lictor_core::log_text::RATE_LIMITED, "http: refused a connection from {from}: {why}");
+                warn!(target: RATE_LIMITED, "http: refused a connection from {from}: {why}");
                 None
             }
         },

@@ -4,6 +4,7 @@ mod acl;
 mod agent;
 mod catalog;
 mod client;
+mod connection_limit;
 mod event;
 mod exec;
 mod operator;
@@ -241,35 +242,6 @@ async fn shutdown_closes_idle_connections_and_cancels_blocked_requests() {
     assert!(idle.read().await.is_none());
     assert!(blocked.read().await.is_none());
     assert_eq!(waiting.load(Ordering::SeqCst), 0);
-}
-
-#[tokio::test]
-async fn connection_over_the_limit_waits_for_a_slot() {
-    let server = Server::start_with(&lictor_http::Options { max_connections: 1, ..Default::default() }, one_entry);
-    let mut first = server.client();
-    assert_eq!(first.get("/").await.status, 200);
-    let mut second = server.client();
-    second.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await;
-    assert!(second.is_silent(Duration::from_millis(100)).await);
-    drop(first);
-    assert_eq!(second.read().await.unwrap().status, 200);
-}
-
-#[tokio::test]
-async fn connections_over_the_per_address_limit_get_429() {
-    let options = lictor_http::Options { max_connections_per_client: Some(2), ..Default::default() };
-    let server = Server::start_with(&options, one_entry);
-    let mut open = [server.client(), server.client()];
-    for client in &mut open {
-        assert_eq!(client.get("/").await.status, 200);
-    }
-    // Open more connections than the limit on concurrent rejections.
-    for _ in 0..40 {
-        let refused = server.client().get("/v1/kv/zip").await;
-        assert_eq!((refused.status, refused.header("connection")), (429, Some("close")));
-        assert!(refused.text().contains("too many concurrent connections"), "{}", refused.text());
-    }
-    assert_eq!(open[1].get("/").await.status, 200);
 }
 
 #[tokio::test]

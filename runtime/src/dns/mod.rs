@@ -31,10 +31,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 use std::thread::available_parallelism;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use lictor_core::admission::Addresses;
+use lictor_core::admission::{Activity, ConnectionTable, Full, Outlook, Phase, Slot, Urgency};
 use lictor_core::dns;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -68,6 +68,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a draining server waits for the first query of a TCP connection that it has accepted.
 const FIRST_QUERY_GRACE: Duration = Duration::from_millis(250);
+
+/// The time that an evicted TCP connection has to read a query that has already arrived. Any timer suffices, because tokio
+/// polls the sockets before it fires a timer.
+const SETTLE: Duration = Duration::from_millis(1);
 
 /// The DNS server's options.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,16 +212,17 @@ impl Server {
             slots: Slots::new((processors / 2).max(1), MAX_WAITING_FOR_SLOT),
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             recursing: Recursing::new(Share::Recursors.size()),
+            started: Instant::now(),
         });
         let server = Self { threads: Some(threads), counts, options, caching, own, draining };
         let within = server.threads.as_ref().map(Runtime::enter);
         let connections = Share::Dns.size().max(sockets.len());
-        let tcp_limits = (Arc::new(Semaphore::new(connections)), Addresses::new(connections, None));
+        let table = ConnectionTable::new(connections, None);
         for Sockets { udp, tcp } in sockets {
             let (udp, tcp) = (Datagrams::new(udp)?, TcpListener::from_std(tcp)?);
             let draining = Draining(server.draining.subscribe());
             tokio::spawn(Arc::clone(&resolver).serve_udp(Arc::new(udp), draining.clone()));
-            tokio::spawn(Arc::clone(&resolver).serve_tcp(tcp, tcp_limits.clone(), draining));
+            tokio::spawn(Arc::clone(&resolver).serve_tcp(tcp, table.clone(), draining));
         }
         drop(within);
         Ok(server)
@@ -312,6 +317,8 @@ struct Resolver {
     /// The permits for pending UDP queries. A query holds one permit if it cannot be answered immediately.
     waiting: Arc<Semaphore>,
     recursing: Recursing,
+    /// The instant from which the phases of TCP connections are timed.
+    started: Instant,
 }
 
 impl Resolver {
@@ -358,46 +365,40 @@ impl Resolver {
     }
 
     /// Accepts and serves TCP connections. All listeners share one total connection limit and one per-address limit. At
-    /// the total limit, new clients wait until a connection closes.
-    async fn serve_tcp(
-        self: Arc<Self>,
-        listener: TcpListener,
-        (places, addresses): (Arc<Semaphore>, Addresses),
-        draining: Draining,
-    ) {
+    /// a limit, a new connection replaces an unused one.
+    async fn serve_tcp(self: Arc<Self>, listener: TcpListener, table: ConnectionTable, draining: Draining) {
         let mut connections = JoinSet::new();
         let mut refusals = Refusals::of(&listener);
         loop {
-            let next = async {
-                let permit = Arc::clone(&places).acquire_owned().await;
-                (listener.accept().await, permit)
-            };
-            let (accepted, permit) = tokio::select! {
+            let accepted = tokio::select! {
                 biased;
                 () = draining.begun() => break,
                 Some(_) = connections.join_next() => continue,
-                next = next => next,
+                accepted = listener.accept() => accepted,
                 never = refusals.report() => match never {},
             };
             match accepted {
                 Ok((stream, from)) => {
-                    let Some(place) = addresses.enter(from.ip().to_canonical()) else {
-                        refusals.note(
-                            from,
-                            format_args!(
-                                "the limit of {} connections per IP address has been reached",
-                                addresses.limit()
-                            ),
-                        );
-                        continue;
+                    let slot = match self.take_slot(&table, from.ip().to_canonical()).await {
+                        Ok(slot) => slot,
+                        Err(full) => {
+                            refusals.note(from, format_args!("{full}"));
+                            continue;
+                        }
                     };
                     let resolver = Arc::clone(&self);
                     let draining = draining.clone();
                     connections.spawn(async move {
-                        if let Err(error) = resolver.serve_connection(stream, from.ip(), &draining).await {
+                        let ended = tokio::select! {
+                            biased;
+                            ended = resolver.serve_connection(stream, from.ip(), slot.activity(), &draining) => ended,
+                            () = slot.evicted(|| tokio::time::sleep(SETTLE)) => {
+                                Err(io::Error::other("it was unused, and the connection limit has been reached"))
+                            }
+                        };
+                        if let Err(error) = ended {
                             tracing::debug!("dns: connection from {from} ended: {error}");
                         }
-                        drop((permit, place));
                     });
                 }
                 Err(error) => {
@@ -409,11 +410,23 @@ impl Resolver {
         while connections.join_next().await.is_some() {}
     }
 
+    /// Takes a slot for a TCP connection. At the total limit, waits until a connection closes or can be evicted.
+    async fn take_slot(&self, table: &ConnectionTable, from: IpAddr) -> Result<Slot, Full> {
+        loop {
+            match table.enter(Some(from), self.started.elapsed(), Urgency::Now) {
+                Err(full) if full.outlook == Outlook::Closing => tokio::time::sleep(SETTLE).await,
+                Err(full) if !full.is_per_address => tokio::time::sleep(SETTLE * 10).await,
+                entered => return entered,
+            }
+        }
+    }
+
     /// Answers the queries on one TCP connection sequentially. A draining server closes the connection between queries.
     async fn serve_connection(
         self: &Arc<Self>,
         mut stream: TcpStream,
         from: IpAddr,
+        activity: &Activity,
         draining: &Draining,
     ) -> io::Result<()> {
         // A client repeats a query if a used connection closes, but reports a failure if a new one does.
@@ -432,10 +445,12 @@ impl Resolver {
             if !has_query {
                 return Ok(());
             }
+            activity.set(Phase::Receiving, self.started.elapsed());
             let mut question = Vec::new();
             let length = u64::from(u16::from_be_bytes(length));
             // The buffer grows as data arrives, instead of being sized by the untrusted length prefix.
             timeout(IDLE_TIMEOUT, (&mut stream).take(length).read_to_end(&mut question)).await??;
+            activity.set_busy();
             let answering = timeout(ANSWER_TIMEOUT * 2, self.respond(&question, from, Transport::Tcp)).await?;
             let Some(answer) = answering else { return Ok(()) };
             let length = u16::try_from(answer.len()).expect("TCP responses are truncated to fit a 16-bit length");
@@ -444,6 +459,7 @@ impl Resolver {
             if draining.has_begun() {
                 return Ok(());
             }
+            activity.set(Phase::Idle, self.started.elapsed());
             grace = Duration::ZERO;
         }
     }

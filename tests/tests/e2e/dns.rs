@@ -366,6 +366,22 @@ fn silent_recursor_delays_one_query_and_is_preferred_again_after_recovery() {
 }
 
 #[test]
+fn silent_tcp_connections_make_room_for_a_query() {
+    let agent = Agent::start_with_files(1024, &["-dev", "-dns-port=0"]);
+    agent.wait_for_leader();
+    let connect = || TcpStream::connect(format!("127.0.0.1:{}", port(&agent))).unwrap();
+    let _leaked: Vec<_> = (0..60).map(|_| connect()).collect();
+
+    let mut connection = connect();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let question = question(7, "consul.service.consul", A);
+    connection.write_all(&[&(question.len() as u16).to_be_bytes()[..], &question].concat()).unwrap();
+    let mut start = [0; 4];
+    connection.read_exact(&mut start).unwrap();
+    assert_eq!(start[2..], 7_u16.to_be_bytes());
+}
+
+#[test]
 fn small_queries_do_not_wait_behind_large_responses() {
     const LONG: u16 = 10;
     let agent = Agent::start(&["-dev", "-dns-port=0"]);

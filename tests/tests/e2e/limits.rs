@@ -13,6 +13,7 @@ fn idle_connections_leave_file_descriptors_for_the_raft_log() {
     let agent = Agent::start_with_files(200, &server_options(directory.path()));
     agent.wait_for_leader();
     let mut writer = agent.http();
+    assert_eq!(writer.request("PUT", "/v1/kv/before", b"").unwrap().status, 200);
     let idle: Vec<_> = (0..400).map_while(|_| TcpStream::connect(agent.address()).ok()).collect();
     assert!(idle.len() > 100, "{}", idle.len());
     // Write enough to fill several log segments.
@@ -45,7 +46,7 @@ fn idle_connections_to_all_ports_leave_file_descriptors_for_the_raft_log() {
     }
     let refused = |port: &u16| agent.output().contains(&format!("to port {port}: "));
     until("the refusals are logged", || {
-        (ports.iter().any(refused) && agent.output().contains("with status 429")).then_some(())
+        (ports.iter().any(refused) && agent.output().contains("closed an unused connection")).then_some(())
     });
     drop(idle);
 }

@@ -118,13 +118,18 @@ fn reload_changes_dns_settings_but_not_the_domain() {
 fn reload_changes_the_connection_limit() {
     let running = Configured::start(&json!({}));
     let mut open: Vec<_> = (0..3).map(|_| running.agent.http()).collect();
-    for http in &mut open {
-        assert_eq!(http.request("GET", "/v1/status/leader", b"").unwrap().status, 200);
-    }
     running.reload(&json!({ "limits": { "http_max_conns_per_client": 3 } }));
-    assert_eq!(running.agent.http().request("GET", "/v1/status/leader", b"").unwrap().status, 429);
     let shown = open[0].request("GET", "/v1/agent/self", b"").unwrap().json();
     assert_eq!(shown["DebugConfig"]["HTTPMaxConnsPerClient"], 3);
+
+    // An incomplete body keeps each connection in use.
+    for http in &mut open {
+        http.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n").unwrap();
+    }
+    assert_eq!(running.agent.http().request("GET", "/v1/status/leader", b"").unwrap().status, 429);
+    open[0].write(b"x").unwrap();
+    assert_eq!(open[0].read().unwrap().status, 200);
+
     fs::write(&running.file, "{}").unwrap();
     assert_eq!(open[0].request("PUT", "/v1/agent/reload", b"").unwrap().status, 200);
     assert_eq!(running.agent.http().request("GET", "/v1/status/leader", b"").unwrap().status, 200);

@@ -88,6 +88,11 @@ impl Client {
         self.stream.shutdown().await.unwrap();
     }
 
+    /// Closes the connection with a reset, which the server cannot take for a half-close.
+    pub(crate) fn reset(self) {
+        self.stream.set_zero_linger().unwrap();
+    }
+
     pub(crate) async fn send(&mut self, request: &[u8]) -> Answer {
         self.write(request).await;
         self.read().await.expect("the connection was closed without an answer")
