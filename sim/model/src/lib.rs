@@ -5,6 +5,8 @@
 
 pub mod acl;
 pub mod catalog;
+#[doc(hidden)]
+pub mod exec;
 pub mod history;
 pub mod random;
 mod state;

@@ -1,33 +1,38 @@
-//! Checks the guarantees of remote execution:
+//! Checks the guarantees of remote execution, from the commands on the agents to the user:
 //!
-//! - The user receives a command's output completely and in order.
+//! - The user receives a command's output completely and in order, and then its true exit code.
 //! - A job runs at most once on each agent, and only after the agent has acknowledged it.
-//! - The user learns the outcome for every agent that acknowledged the job.
-//! - A job is not reported as successful if a targeted agent did not run it.
 //! - A command can write only a bounded amount of output that is neither stored nor received by the user.
 //!
-//! [`intent`] checks which commands may start, [`deadline`] checks timeouts, and [`outages`] and [`gated`] check
-//! health-gated rollouts. [`interference`] covers restores, rollbacks and other clients.
+//! [`coordinator`] checks each job's requests, events and outcome. [`intent`] checks which commands may start,
+//! [`deadline`] checks timeouts, and [`outages`] and [`gated`] check health-gated rollouts. [`interference`] covers
+//! restores, rollbacks and other clients.
 
 pub(crate) mod buffers;
+pub(crate) mod coordinator;
 pub(crate) mod deadline;
 pub(crate) mod gated;
 pub(crate) mod intent;
 pub(crate) mod interference;
 pub(crate) mod outages;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::MutexGuard;
 
-use bytes::Bytes;
-use lictor_core::exec::coordinator::{CoordinatorEvent, NodeStatus, Summary};
-use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX, JobPath, KILLED, NOT_RUN, TIMED_OUT, UNHEALTHY};
+use lictor_core::config::{Config, Exec};
+use lictor_core::exec::JobEvent;
+use lictor_core::exec::coordinator::CoordinatorEvent;
+use lictor_core::exec::layout::{JobPath, KILLED, NOT_RUN, TIMED_OUT, UNHEALTHY};
 use lictor_core::id::SessionId;
 
 use super::CheckOutcome;
 use super::model::Model;
+use crate::event_log::name;
+use crate::kernel::World;
 use crate::tally::exempts;
 use crate::{require, violation};
 use intent::Intent;
+use interference::{is_rewritten, is_rewritten_in, is_valid_reason};
 
 /// The maximum number of output bytes in flight when output is streamed directly. These are bytes that the command has
 /// written but its reader has not yet received.
@@ -44,20 +49,6 @@ const TRUNCATION_NOTICE: &[u8] = b"\n[lictor: ";
 pub(crate) struct Run {
     pub(crate) job: u64,
     pub(crate) node: String,
-}
-
-/// Returns the command that job number `job` runs.
-pub(crate) fn command_of(job: u64) -> CommandSpec {
-    CommandSpec::Command(format!("job {job}"))
-}
-
-/// Returns the number of the job that a command belongs to, if any.
-pub(crate) fn job_of(order: &CommandSpec) -> Option<u64> {
-    match order {
-        CommandSpec::Command(line) => line.strip_prefix("job ")?.parse().ok(),
-        CommandSpec::Program(args) => intent::job_in(args),
-        CommandSpec::Script(_) | CommandSpec::Named { .. } => None,
-    }
 }
 
 /// Returns `bytes` bytes of the command's simulated output, starting at offset `from`.
@@ -80,44 +71,32 @@ enum RunState {
     Rejected,
 }
 
-/// The output and exit code that the user received from one agent.
+/// The checker's record of the jobs of all datacenters.
 #[derive(Debug, Default)]
-struct Received {
-    output: Vec<u8>,
-    code: Option<i32>,
-}
-
-/// The checker's record of all jobs.
-#[derive(Debug)]
 pub(crate) struct Jobs {
-    /// Maximum number of output bytes that an agent forwards per command.
-    pub(crate) limit: u64,
     created: u64,
+    /// The settings of each agent, by datacenter and by every name that the agent has had.
+    agents: BTreeMap<(String, String), Exec>,
     paths: BTreeMap<u64, JobPath>,
     intents: BTreeMap<u64, Intent>,
     /// The commands that timed out and received SIGTERM. The value is true if the agent was also leaving the cluster.
     expired: BTreeMap<Run, bool>,
     runs: BTreeMap<Run, RunState>,
-    /// The data that the user has received, keyed by job and agent. An entry starts when the agent acknowledges the
-    /// job.
-    received: BTreeMap<Run, Received>,
-    /// For each job, the agents that the coordinator reported as targets.
-    expected: BTreeMap<u64, Vec<String>>,
+    /// The maximum number of output bytes that the agent forwards, for each command that has started.
+    limits: BTreeMap<Run, u64>,
+    /// The output that the user has received.
+    received: BTreeMap<Run, Vec<u8>>,
 }
 
 impl Jobs {
-    /// Creates a checker for agents that forward at most `limit` bytes of output per command.
-    pub(crate) fn new(limit: u64) -> Self {
-        Self {
-            limit,
-            created: 0,
-            paths: BTreeMap::new(),
-            intents: BTreeMap::new(),
-            expired: BTreeMap::new(),
-            runs: BTreeMap::new(),
-            received: BTreeMap::new(),
-            expected: BTreeMap::new(),
-        }
+    /// Returns the record that all datacenters share.
+    pub(crate) fn lock(world: &World) -> MutexGuard<'_, Self> {
+        world.record.shared.lock()
+    }
+
+    /// Records the settings of an agent.
+    pub(crate) fn agent_started(&mut self, config: &Config) {
+        self.agents.insert((config.datacenter.clone(), config.name.clone()), config.exec.clone());
     }
 
     /// Allocates and returns a new job number.
@@ -131,26 +110,40 @@ impl Jobs {
         self.intents.entry(job).or_default()
     }
 
-    /// Records a job's session, even if the user never receives the session ID.
-    pub(crate) fn session_created(&mut self, job: u64, session: SessionId) {
-        let prefix = self.intent(job).name.map_or(DEFAULT_PREFIX.to_owned(), |name| format!("_rexec/named/{name}"));
-        self.paths.insert(job, JobPath::new(&prefix, session));
+    /// Records the location of a job's keys, even if the user never reads the session ID.
+    pub(crate) fn session_created(&mut self, job: u64, path: JobPath) {
+        self.paths.insert(job, path);
     }
 
-    /// Returns whether `session` is the session of one of these jobs.
-    pub(crate) fn has_session(&self, session: SessionId) -> bool {
-        self.paths.values().any(|path| path.session() == session)
+    /// Returns the job that has this session.
+    pub(crate) fn job_with(&self, session: SessionId) -> Option<u64> {
+        self.paths.iter().find(|(_, path)| path.session() == session).map(|(job, _)| *job)
     }
 
-    /// Returns whether a restore, a rollback or another client has changed the keys of a job.
-    pub(crate) fn is_rewritten(&self, job: u64, model: &Model) -> bool {
-        self.paths.get(&job).is_some_and(|path| interference::is_rewritten(model, path.session()))
-    }
-
-    /// Records that an agent has acknowledged a job but must not run it, because the agent's configuration forbids the
-    /// job.
-    pub(crate) fn rejected(&mut self, run: Run) {
-        self.runs.insert(run, RunState::Rejected);
+    /// Checks the reasons for which the agent on `host` rejects or abandons a job.
+    pub(crate) fn check_notice(&self, world: &World, host: usize, event: &JobEvent) -> CheckOutcome {
+        match event {
+            JobEvent::Lost { place, why } => require!(
+                is_valid_reason(world, host, place.session(), why),
+                "exec/gives-up-with-reason",
+                [Host(host)],
+                "{} abandoned the job {place:?} for a reason that does not apply: {why:?}",
+                name(host)
+            ),
+            JobEvent::Malformed { place, why } => {
+                let intent = self.job_with(place.session()).and_then(|job| self.intents.get(&job));
+                // The forger tampers with named commands.
+                require!(
+                    intent.is_none_or(|intent| intent.name.is_some()),
+                    "exec/command-intact",
+                    [Host(host)],
+                    "{} rejected the valid job {place:?} as malformed: {why}",
+                    name(host)
+                );
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Records that a command got SIGTERM after its timeout had expired.
@@ -159,8 +152,8 @@ impl Jobs {
     }
 
     /// Records that a command has started. Checks that the agent acknowledged the job first, and that the command has
-    /// not started before.
-    pub(crate) fn started(&mut self, run: &Run, model: &Model) -> CheckOutcome {
+    /// not started before. The agent forwards at most `limit` bytes of the command's output.
+    pub(crate) fn started(&mut self, run: &Run, limit: u64, model: &Model) -> CheckOutcome {
         let Some(place) = self.paths.get(&run.job) else {
             return Err(violation!("exec/session-known", [], "{run:?} started, but the job's session is unknown"));
         };
@@ -170,9 +163,10 @@ impl Jobs {
             [],
             "{run:?} started before the agent acknowledged the job"
         );
+        self.limits.insert(run.clone(), limit);
         let before = self.runs.insert(run.clone(), RunState::Unknown);
         // After a restart, an agent recognizes a job only by its acknowledgement.
-        if !exempts("exec/started-once", before.is_some() && self.is_rewritten(run.job, model)) {
+        if !exempts("exec/started-once", before.is_some() && is_rewritten(model, place.session())) {
             require!(before.is_none(), "exec/started-once", [], "{run:?} started twice");
         }
         Ok(())
@@ -185,39 +179,42 @@ impl Jobs {
         self.runs.insert(run.clone(), fate);
     }
 
-    /// Checks an event that the coordinator reports to the user. Output may be missing only if the keys that held it
-    /// were rewritten.
-    pub(crate) fn handle_event(&mut self, job: u64, event: CoordinatorEvent, model: &Model) -> CheckOutcome {
+    /// Checks an event that the user has read. Output may be missing only if the keys that held it were rewritten.
+    pub(crate) fn handle_event(&mut self, world: &World, job: u64, event: &CoordinatorEvent) -> CheckOutcome {
+        let datacenter = self.intent(job).datacenter.clone();
+        let path = self.paths.get(&job).cloned();
+        let is_rewritten = || path.as_ref().is_some_and(|path| is_rewritten_in(world, &datacenter, path));
+
         match event {
             CoordinatorEvent::Acknowledged(node) => {
-                let before = self.received.insert(Run { job, node: node.clone() }, Received::default());
-                require!(before.is_none(), "exec/acknowledged-once", [], "{node} acknowledged the job twice");
+                let accepted = self.agents.get(&(datacenter.clone(), node.clone()));
+                if accepted.is_some_and(|accepted| self.intents[&job].is_rejected_by(accepted)) {
+                    self.runs.insert(Run { job, node: node.clone() }, RunState::Rejected);
+                }
+                Ok(())
             }
-            CoordinatorEvent::Wrote { node, output } => self.wrote(&Run { job, node }, &output, model)?,
-            CoordinatorEvent::Ended { node, code } => self.exited(&Run { job, node }, code, model)?,
-            CoordinatorEvent::Expected { nodes, .. } => drop(self.expected.insert(job, nodes)),
-            CoordinatorEvent::Finished(summary) => self.finished(job, &summary)?,
-            _ => {}
+            CoordinatorEvent::Wrote { node, output } => {
+                self.wrote(&Run { job, node: node.clone() }, output, is_rewritten)
+            }
+            CoordinatorEvent::Ended { node, code } => {
+                self.exited(&Run { job, node: node.clone() }, *code, is_rewritten)
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    fn received(&mut self, run: &Run) -> Result<&mut Received, String> {
-        let received = self.received.get_mut(run);
-        received.ok_or_else(|| {
-            violation!(
-                "exec/acknowledged-before-output",
-                [],
-                "{} reported output or an exit code before it acknowledged the job",
-                run.node
-            )
-        })
+    fn limit_of(&self, run: &Run) -> u64 {
+        self.limits.get(run).copied().unwrap_or(u64::MAX)
+    }
+
+    fn received_bytes(&self, run: &Run) -> u64 {
+        self.received.get(run).map_or(0, |output| output.len() as u64)
     }
 
     /// Checks backpressure on a command's output. At most `MAX_BYTES_AHEAD` of the `written` bytes may be in flight.
     /// The rest must have reached the KV store or the user.
     pub(crate) fn check_progress(&self, run: &Run, written: u64, model: &Model) -> CheckOutcome {
-        let received = self.received.get(run).map_or(0, |received| received.output.len() as u64);
+        let received = self.received_bytes(run);
         if written <= received + MAX_BYTES_AHEAD {
             return Ok(());
         }
@@ -234,28 +231,23 @@ impl Jobs {
         Ok(())
     }
 
-    fn wrote(&mut self, run: &Run, output: &Bytes, model: &Model) -> CheckOutcome {
-        let (limit, is_rejected) = (self.limit, self.runs.get(run) == Some(&RunState::Rejected));
-        let received = self.received(run)?;
-        require!(
-            received.code.is_none(),
-            "exec/no-output-after-exit",
-            [],
-            "{} sent output after its exit code",
-            run.node
-        );
-        if is_rejected {
+    fn wrote(&mut self, run: &Run, output: &[u8], is_rewritten: impl Fn() -> bool) -> CheckOutcome {
+        if self.runs.get(run) == Some(&RunState::Rejected) {
             // The output is the agent's reason for rejecting the job.
             return Ok(());
         }
-        let known = (received.output.len() as u64).min(limit);
-        received.output.extend_from_slice(output);
-        let length = received.output.len() as u64;
+
+        let limit = self.limit_of(run);
+        let received = self.received.entry(run.clone()).or_default();
+        let known = (received.len() as u64).min(limit);
+        received.extend_from_slice(output);
+        let length = received.len() as u64;
+
         let expected = text(run, known, length.min(limit) - known);
-        let (own, rest) = self.received[run].output[known as usize..].split_at(expected.len());
+        let (own, rest) = received[known as usize..].split_at(expected.len());
         // Only the truncation notice may follow the limit. Like any other output, the notice may be split into chunks.
         let is_limited = rest.iter().zip(TRUNCATION_NOTICE).all(|(found, expected)| found == expected);
-        if exempts("exec/output-intact", (own != expected || !is_limited) && self.is_rewritten(run.job, model)) {
+        if exempts("exec/output-intact", (own != expected || !is_limited) && is_rewritten()) {
             return Ok(());
         }
         require!(
@@ -270,9 +262,9 @@ impl Jobs {
         Ok(())
     }
 
-    fn exited(&mut self, run: &Run, code: i32, model: &Model) -> CheckOutcome {
-        let (limit, fate) = (self.limit, self.runs.get(run).copied());
-        let (has_expired, is_gated) = (self.expired.contains_key(run), self.intent(run.job).max_unhealthy.is_some());
+    fn exited(&mut self, run: &Run, code: i32, is_rewritten: impl Fn() -> bool) -> CheckOutcome {
+        let has_expired = self.expired.contains_key(run);
+        let is_gated = self.intent(run.job).max_unhealthy.is_some();
         require!(
             (code == TIMED_OUT) == has_expired || self.expired.get(run) == Some(&true),
             "exec/timeout-reported",
@@ -281,16 +273,10 @@ impl Jobs {
             run.node,
             if has_expired { "had" } else { "had not" }
         );
-        let received = self.received(run)?;
-        require!(
-            received.code.replace(code).is_none(),
-            "exec/exits-once",
-            [],
-            "{} reported an exit code twice",
-            run.node
-        );
-        let length = received.output.len() as u64;
-        match fate {
+
+        let limit = self.limit_of(run);
+        let length = self.received_bytes(run);
+        match self.runs.get(run).copied() {
             Some(RunState::Rejected) => {
                 require!(
                     code == NOT_RUN,
@@ -309,7 +295,7 @@ impl Jobs {
                     run.node
                 );
                 require!(
-                    length >= bytes.min(limit) || exempts("exec/output-complete", self.is_rewritten(run.job, model)),
+                    length >= bytes.min(limit) || exempts("exec/output-complete", is_rewritten()),
                     "exec/output-complete",
                     [],
                     "the command on {} wrote {bytes} bytes, but only {length} were received",
@@ -336,122 +322,37 @@ impl Jobs {
         }
         Ok(())
     }
-
-    /// Checks that the job's summary accounts for every agent that acknowledged the job. Each such agent must be
-    /// counted as completed or listed as unfinished.
-    fn finished(&self, job: u64, summary: &Summary) -> CheckOutcome {
-        let of_job = || self.received.iter().filter(move |(run, _)| run.job == job);
-        let acknowledged: BTreeSet<&str> = of_job().map(|(run, _)| run.node.as_str()).collect();
-        let ended: BTreeSet<&str> =
-            of_job().filter(|(_, received)| received.code.is_some()).map(|(run, _)| run.node.as_str()).collect();
-        let unfinished: BTreeSet<&str> = summary.unfinished.iter().map(String::as_str).collect();
-        require!(
-            acknowledged == &ended | &unfinished && (&ended & &unfinished).is_empty(),
-            "exec/summary-unfinished",
-            [],
-            "the job summary is inconsistent: the nodes {acknowledged:?} acknowledged the job and {ended:?} finished \
-             it, but the summary lists {unfinished:?} as unfinished"
-        );
-        require!(
-            (summary.completed, summary.acknowledged) == (ended.len(), acknowledged.len()),
-            "exec/summary-counts",
-            [],
-            "the job summary wrongly counts {} nodes as completed and {} as acknowledged; the nodes that acknowledged \
-             the job are {acknowledged:?}",
-            summary.completed,
-            summary.acknowledged
-        );
-        let silent = summary.silent.iter().find(|node| acknowledged.contains(node.as_str()));
-        require!(
-            silent.is_none(),
-            "exec/summary-silent",
-            [],
-            "{silent:?} acknowledged the job, but the summary lists that node as not responding"
-        );
-        self.check_results(job, summary)
-    }
-
-    /// Checks that the summary lists each target once. A target must be marked as succeeded if and only if it reported
-    /// exit code 0, unless its service turned unhealthy during a health-gated rollout.
-    fn check_results(&self, job: u64, summary: &Summary) -> CheckOutcome {
-        let results = summary.results.iter().map(|result| &result.node);
-        let listed: Vec<&String> = results.chain(summary.skipped.iter().map(|skipped| &skipped.node)).collect();
-        for node in self.expected.get(&job).into_iter().flatten() {
-            let count = listed.iter().filter(|listed| **listed == node).count();
-            require!(count == 1, "exec/summary-complete", [], "the summary lists the target {node} {count} times");
-        }
-        let is_gated = self.intents.get(&job).is_some_and(|intent| intent.max_unhealthy.is_some());
-        for result in &summary.results {
-            let is_unhealthy = is_gated && result.status == NodeStatus::Unhealthy;
-            let code = self.received.get(&Run { job, node: result.node.clone() }).and_then(|received| received.code);
-            require!(
-                result.code == code && (result.status == NodeStatus::Succeeded) == (code == Some(0) && !is_unhealthy),
-                "exec/summary-results",
-                [],
-                "the summary has the result {result:?}, but the node reported the exit code {code:?}"
-            );
-        }
-        Ok(())
-    }
-
-    /// Checks a job that was reported as successful. Each target for which `must_answer` returns `true` must have
-    /// reported exit code 0.
-    pub(crate) fn succeeded(&self, job: u64, must_answer: impl Fn(&str) -> bool) -> CheckOutcome {
-        let has_answer = self.received.keys().any(|run| run.job == job);
-        require!(
-            has_answer || self.expected.get(&job).is_none_or(Vec::is_empty),
-            "exec/success-is-real",
-            [],
-            "the job was reported as successful, although none of its targets answered"
-        );
-        for node in self.expected.get(&job).into_iter().flatten().filter(|node| must_answer(node)) {
-            let code = self.received.get(&Run { job, node: node.clone() }).and_then(|received| received.code);
-            require!(
-                code == Some(0),
-                "exec/success-is-real",
-                [],
-                "the job was reported as successful, but the exit code from {node} is {code:?}"
-            );
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns a checker, and a run of job 1 on node `n1`. The node has already acknowledged the job. The checker's
-    /// output limit is ten bytes.
-    fn acknowledged() -> (Jobs, Run) {
-        let (mut jobs, run) = (Jobs::new(10), Run { job: 1, node: "n1".to_owned() });
-        jobs.handle_event(run.job, CoordinatorEvent::Acknowledged(run.node.clone()), &Model::default()).unwrap();
-        (jobs, run)
+    /// Returns a checker, and a run of job 1 on node `n1` whose output limit is ten bytes.
+    fn started() -> (Jobs, Run) {
+        let run = Run { job: 1, node: "n1".to_owned() };
+        (Jobs { limits: [(run.clone(), 10)].into(), ..Jobs::default() }, run)
     }
 
     fn wrote(jobs: &mut Jobs, run: &Run, output: &[u8]) -> CheckOutcome {
-        jobs.handle_event(
-            run.job,
-            CoordinatorEvent::Wrote { node: run.node.clone(), output: Bytes::copy_from_slice(output) },
-            &Model::default(),
-        )
+        jobs.wrote(run, output, || false)
     }
 
     #[test]
     fn truncation_notice_may_be_split() {
         let sentence = b"\n[lictor: the output is cut off here, after 10 bytes]\n";
         for cut in 0..sentence.len() {
-            let (mut jobs, run) = acknowledged();
+            let (mut jobs, run) = started();
             let whole = [&text(&run, 0, 10), &sentence[..]].concat();
             let (first, second) = whole.split_at(10 + cut);
             wrote(&mut jobs, &run, first).unwrap();
             wrote(&mut jobs, &run, second).unwrap();
         }
         for more in [1, 2, 5, 20] {
-            let (mut jobs, run) = acknowledged();
+            let (mut jobs, run) = started();
             assert!(wrote(&mut jobs, &run, &text(&run, 0, 10 + more)).is_err(), "{more} bytes too many");
         }
-        let (mut jobs, run) = acknowledged();
+        let (mut jobs, run) = started();
         assert!(wrote(&mut jobs, &run, &[&text(&run, 0, 9), &sentence[..]].concat()).is_err(), "cut off too early");
     }
 }

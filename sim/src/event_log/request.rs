@@ -41,6 +41,10 @@ pub(crate) fn job(options: &Options) -> String {
         "Wait": time(options.wait),
         "MaxParallel": options.max_parallel,
         "Canary": canary,
+        "MaxFailures": options.max_failures,
+        "ServiceName": options.service_name,
+        "Filter": options.filter,
+        "DryRun": options.dry_run,
     });
     put("exec", "").flag("stale", options.stale).params("dc", &options.datacenter).json(&body).to_string()
 }

@@ -10,7 +10,7 @@ pub(super) const NAME: &str = crate::plan::MIXED;
 
 /// The features that a seed selects, each with the percentage of seeds that have it regardless of the [pairs](Pairs). All
 /// but the first three are workloads. The first three workloads affect all others.
-const SELECTED: [(&str, u64); 29] = [
+const SELECTED: [(&str, u64); 28] = [
     ("datacenters", 5),
     ("mistakes", 5),
     ("pool", 10),
@@ -27,7 +27,6 @@ const SELECTED: [(&str, u64); 29] = [
     ("filters", 0),
     ("guests", 0),
     ("exec", 0),
-    ("rollouts", 0),
     ("names", 0),
     ("checks", 0),
     ("service_watchers", 0),

@@ -253,7 +253,7 @@ pub const SCENARIOS: [Scenario; 33] = [
     },
     Scenario {
         name: "rollouts",
-        about: "remote execution with canaries, limited parallelism, filters and interruptions, also in other datacenters",
+        about: "frequent remote execution with canaries, limited parallelism and filters, also in other datacenters",
         preset: Preset {
             servers: &[1, 2, 3, 3],
             datacenters: &[1, 2],

@@ -280,7 +280,8 @@ impl Workload for Operators {
             [],
             "rotating gossip keys requires encryption: set `encrypted` in the plan's `pool`"
         );
-        let has_leaves = Severity::of(&plan.faults) == Severity::Full && (plan.has("pools") || plan.has("rollouts"));
+        let has_leaves =
+            Severity::of(&plan.faults) == Severity::Full && (plan.has("pools") || super::exec::may_cause_leaves(plan));
         let has_newcomers = plan.hosts.iter().any(|host| host.joins)
             || plan.faults.iter().any(|fault| !matches!(fault.needs(), Needs::Nothing | Needs::Encryption));
         world.record.shared.lock::<Turnover>().0 |= has_leaves || has_newcomers;

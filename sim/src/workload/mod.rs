@@ -40,7 +40,6 @@ pub(crate) mod recipes;
 mod records;
 pub mod registrations;
 pub mod resolvers;
-mod rollouts;
 mod service_watchers;
 mod text;
 mod timers;
@@ -93,7 +92,7 @@ pub const KINDS: [&Kind; 40] = [
     &wan_keys::KIND,
     &pools::KIND,
     &peers_file::KIND,
-    &rollouts::KIND,
+    &exec::ROLLOUTS,
     &upgrade::KIND,
     &users::KIND,
     &archives::KIND,
@@ -134,6 +133,10 @@ pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
 pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
     let mut workloads: Vec<Box<dyn Workload>> = vec![keys::KeyClients::boxed(plan)];
     for (key, settings) in plan.workloads.iter().filter(|(key, settings)| *key != access::KEY && !settings.is_null()) {
+        // Only one workload can run the agents' commands, so `exec` reads the settings under both keys.
+        if key == exec::ROLLOUTS.key && plan.has(exec::KIND.key) {
+            continue;
+        }
         let Some(kind) = kinds().find(|kind| kind.key == key) else {
             let keys: Vec<&str> = kinds().map(|kind| kind.key).chain([access::KEY]).collect();
             return Err(format!("unknown workload `{key}`: expected one of {}", keys.join(", ")));

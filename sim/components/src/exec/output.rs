@@ -19,9 +19,9 @@ use crate::harness::{CheckOutcome, RngExt as _, address, peer};
 
 const CHUNK: u64 = 4_096;
 const FLUSH: Duration = millis(500);
-const INBOX: Uuid = Uuid::from_u128(9);
+pub(super) const INBOX: Uuid = Uuid::from_u128(9);
 
-fn job(wait: Duration, has_inbox: bool) -> String {
+pub(super) fn job(wait: Duration, has_inbox: bool) -> String {
     let inbox = has_inbox.then(|| Inbox { id: INBOX, peer: peer(1), address: address(1) });
     let spec = Spec { order: CommandSpec::Command("uptime".to_owned()), wait, inbox };
     String::from_utf8_lossy(&spec.encode()).into_owned()

@@ -83,8 +83,17 @@ impl Pool {
         self.expect(expected)
     }
 
-    pub(super) fn reply(&mut self, reply: Reply, expected: &str) -> CheckOutcome {
+    /// Answers the job's open read or write, and leaves the outputs in the runner.
+    pub(super) fn answer(&mut self, reply: Reply) {
         self.runner.handle_answer(self.now, PendingRequest { run: RunId(self.job), kind: RequestKind::Work }, reply);
+    }
+
+    pub(super) fn outputs(&mut self) -> Vec<RunnerOutput> {
+        std::iter::from_fn(|| self.runner.poll_output()).collect()
+    }
+
+    pub(super) fn reply(&mut self, reply: Reply, expected: &str) -> CheckOutcome {
+        self.answer(reply);
         self.expect(expected)
     }
 

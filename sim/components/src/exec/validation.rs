@@ -58,7 +58,7 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
     let shortest = Duration::from_nanos(u64::from(!is_invalid));
     let named = |name: &str, params: BTreeMap<String, String>| CommandSpec::Named { name: name.to_owned(), params };
     let mut other = None;
-    let defect = match rng.below(13) {
+    let defect = match rng.below(17) {
         0 => {
             options.wait = limit;
             "wait must not exceed 24h"
@@ -93,8 +93,16 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
             options.filter = if is_invalid { "Meta.rack == 7" } else { "Node.Meta.rack == 7" }.to_owned();
             "selectors begin with Node, Service or Checks"
         }
-        8 => {
-            command = named(if is_invalid { "" } else { "a" }, BTreeMap::new());
+        8 | 12 => {
+            let word = if is_invalid { "" } else { "a" };
+            let commands = [
+                named(word, BTreeMap::new()),
+                CommandSpec::Command(word.to_owned()),
+                CommandSpec::Script(word.into()),
+                CommandSpec::Program(word.split_terminator(' ').map(str::to_owned).collect()),
+                CommandSpec::Program(vec![word.to_owned(), "argument".to_owned()]),
+            ];
+            command = rng.pick(&commands).clone();
             "Must specify a command"
         }
         9 => {
@@ -106,6 +114,20 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
             let (names, defect) = draw_parameter_names(rng);
             (command, other) = (named("a", names.into_iter().map(|name| (name, web())).collect()), Some(defect));
             ""
+        }
+        13 => {
+            options.service = if is_invalid { String::new() } else { web() };
+            "blue".clone_into(&mut options.tag);
+            "Cannot provide tag filter without service filter"
+        }
+        14 => {
+            let filter = if rng.one_in(2) { &mut options.node } else { &mut options.service };
+            *filter = if is_invalid { "(" } else { "()" }.to_owned();
+            "filter regexp: error parsing regexp"
+        }
+        15 => {
+            options.max_parallel = Some(usize::from(!is_invalid));
+            "max-parallel must be at least 1"
         }
         _ => {
             let (value, defect) = draw_value(rng);
@@ -123,7 +145,7 @@ pub(super) fn check_options(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-fn parameter(pattern: &str, values: &[&str], default: Option<&str>) -> Parameter {
+pub(super) fn parameter(pattern: &str, values: &[&str], default: Option<&str>) -> Parameter {
     let mut parameter = Parameter::default();
     pattern.clone_into(&mut parameter.pattern);
     parameter.values = values.iter().map(|value| (*value).to_owned()).collect();

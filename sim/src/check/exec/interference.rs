@@ -6,14 +6,13 @@
 use lictor_core::acl::Access;
 use lictor_core::api::Error;
 use lictor_core::exec::Loss;
-use lictor_core::exec::layout::DEFAULT_PREFIX;
+use lictor_core::exec::layout::{DEFAULT_PREFIX, JobPath};
 use lictor_core::id::{Index, SessionId};
-
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::CheckOutcome;
-
 use crate::check::model::Model;
+use crate::check::window::Window;
 use crate::kernel::World;
 use crate::require;
 
@@ -28,6 +27,19 @@ pub(crate) fn is_rewritten(model: &Model, session: SessionId) -> bool {
         let is_held = version.row.as_ref().is_some_and(|row| row.holder == Some(session));
         model.at(version.index).session(session).is_some() && (!is_held || version.is_reverted)
     })
+}
+
+/// Returns whether the keys of a job were [rewritten](is_rewritten). In a remote datacenter, only a removal is visible.
+pub(crate) fn is_rewritten_in(world: &World, datacenter: &str, path: &JobPath) -> bool {
+    let window = Window { world, datacenter, since: Instant::ZERO, is_stale: true };
+    if window.is_local() {
+        return is_rewritten(&world.record.model, path.session());
+    }
+
+    let root = path.root();
+    let mut newest_first = window.states();
+    newest_first.retain(|state| state.session(path.session()).is_some());
+    newest_first.windows(2).any(|pair| pair[1].under(root.as_bytes()).any(|old| !pair[0].keys.contains_key(&old.key)))
 }
 
 /// Returns whether the job has lost its session or one of its keys.

@@ -4,16 +4,16 @@
 use bytes::Bytes;
 use lictor_core::exec::child::{Action, Ended, Event as ChildEvent, Signal};
 use lictor_core::exec::layout::CommandSpec;
-use lictor_core::id::RunId;
+use lictor_core::id::{RunId, SessionId};
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
-use super::{Executors, Step, session_of};
+use super::{Executors, Step};
 use crate::check::CheckOutcome;
 use crate::check::exec::deadline::Deadline;
-
-use crate::check::exec::{Run, job_of, text};
+use crate::check::exec::intent::job_of;
+use crate::check::exec::{Jobs, Run, text};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
@@ -26,6 +26,8 @@ const DEADLINE_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(super) struct Child {
     run: Run,
+    /// The session of the job.
+    session: Option<SessionId>,
     /// The total number of bytes that the command will write.
     total: u64,
     written: u64,
@@ -42,12 +44,30 @@ pub(super) struct Child {
     ignores_terminate: bool,
     /// Whether the command's next step is scheduled.
     is_scheduled: bool,
+    /// Whether the agent has reported that it abandons the job.
+    is_abandoned: bool,
+    /// Whether the command has received any signal.
+    is_signalled: bool,
     /// Whether a signal is terminating the command.
     is_ending: bool,
 }
 
+/// An agent's request to start a command.
+#[derive(Clone, Copy, Debug)]
+struct Start<'a> {
+    id: RunId,
+    order: &'a CommandSpec,
+    credit: u64,
+    session: Option<SessionId>,
+}
+
+/// Returns the session of a job, given the environment of its command.
+fn session_of(env: &[(String, String)]) -> Option<SessionId> {
+    env.iter().find(|(name, _)| name == "LICTOR_JOB_ID").and_then(|(_, id)| SessionId::parse(id))
+}
+
 impl Child {
-    fn draw(rng: &mut Rng, run: Run, credit: u64) -> Self {
+    fn draw(rng: &mut Rng, run: Run, session: Option<SessionId>, credit: u64) -> Self {
         let total = match rng.below(16) {
             0 | 1 => 0,
             2 | 3 => rng.between(20_000, 200_000),
@@ -58,6 +78,7 @@ impl Child {
         let (burst, longest) = if total > 200_000 { (90_000, 20) } else { (20_000, 800) };
         Self {
             run,
+            session,
             total,
             written: 0,
             burst: rng.between(burst / 20, burst),
@@ -67,6 +88,8 @@ impl Child {
             code: (!rng.one_in(8)).then(|| *rng.pick(&[0, 0, 0, 1, 2, 127])),
             ignores_terminate: rng.one_in(4),
             is_scheduled: false,
+            is_abandoned: false,
+            is_signalled: false,
             is_ending: false,
         }
     }
@@ -85,34 +108,86 @@ impl Executors {
         match action {
             // Another workload has submitted this job.
             Action::Start { order, env, .. }
-                if job_of(order).is_none() && session_of(env).is_some_and(|id| !self.jobs.has_session(id)) => {}
-            Action::Start { id, order, credit, .. } => {
-                return self.start_child(world, host, *id, order, *credit as u64);
+                if job_of(order).is_none()
+                    && session_of(env).is_some_and(|id| Jobs::lock(world).job_with(id).is_none()) => {}
+            Action::Start { id, order, credit, env } => {
+                let start = Start { id: *id, order, credit: *credit as u64, session: session_of(env) };
+                return self.start_child(world, host, start);
             }
             Action::Read { id, bytes } => self.with_child(world, host, *id, |child| child.credit += *bytes as u64),
-            Action::Discard { id } => self.with_child(world, host, *id, |child| child.is_discarded = true),
-            Action::Signal { id, signal } => {
-                if let Some(deadline) = self.deadlines.get_mut(&(host, *id))
-                    && deadline.handle_signal(world.hosts[host].clock.local(world.now()), *signal)
-                {
-                    self.jobs.expired(deadline.run.clone(), world.hosts[host].is_stopping());
-                }
-                self.with_child(world, host, *id, |child| {
-                    child.is_ending |= *signal == Signal::Kill || !child.ignores_terminate;
-                });
-            }
+            Action::Discard { id } => return self.discard_output(world, host, *id),
+            Action::Signal { id, signal } => return self.signal_child(world, host, *id, *signal),
         }
         Ok(())
     }
 
-    fn start_child(
-        &mut self,
-        world: &mut World,
-        host: usize,
-        id: RunId,
-        order: &CommandSpec,
-        credit: u64,
-    ) -> CheckOutcome {
+    fn discard_output(&mut self, world: &mut World, host: usize, id: RunId) -> CheckOutcome {
+        let Some(child) = self.children.get(&(host, id)) else { return Ok(()) };
+        require!(
+            child.is_abandoned || child.written > world.hosts[host].config.exec.output_bytes,
+            "exec/command-left-alone",
+            [Host(host)],
+            "{} discards the output of job {} without a reason",
+            name(host),
+            child.run.job
+        );
+
+        self.with_child(world, host, id, |child| child.is_discarded = true);
+        Ok(())
+    }
+
+    fn signal_child(&mut self, world: &mut World, host: usize, id: RunId, signal: Signal) -> CheckOutcome {
+        let is_leaving = world.hosts[host].is_stopping();
+        let mut has_expired = false;
+        if let Some(deadline) = self.deadlines.get_mut(&(host, id))
+            && deadline.handle_signal(world.hosts[host].clock.local(world.now()), signal)
+        {
+            has_expired = true;
+            Jobs::lock(world).expired(deadline.run.clone(), is_leaving);
+        }
+
+        let Some(child) = self.children.get(&(host, id)) else { return Ok(()) };
+        let has_reason = match signal {
+            Signal::Terminate => !child.is_signalled && (has_expired || is_leaving || child.is_abandoned),
+            Signal::Kill => child.is_signalled,
+        };
+        require!(
+            has_reason,
+            "exec/command-left-alone",
+            [Host(host)],
+            "{} sends the signal {signal:?} to the command of job {} without a reason",
+            name(host),
+            child.run.job
+        );
+
+        self.with_child(world, host, id, |child| {
+            child.is_signalled = true;
+            child.is_ending |= signal == Signal::Kill || !child.ignores_terminate;
+        });
+        Ok(())
+    }
+
+    /// Records that the agent on `host` has abandoned the job with this session.
+    pub(super) fn abandon_child(&mut self, host: usize, session: SessionId) {
+        for ((other, _), child) in &mut self.children {
+            child.is_abandoned |= *other == host && child.session == Some(session);
+        }
+    }
+
+    /// Checks that an agent has terminated its commands before it left the cluster.
+    pub(super) fn check_left(&self, host: usize) -> CheckOutcome {
+        require!(
+            self.children.iter().all(|((other, _), child)| *other != host || child.is_signalled),
+            "exec/leave-terminates-commands",
+            [Host(host)],
+            "{} has left the cluster without terminating its running commands",
+            name(host)
+        );
+        Ok(())
+    }
+
+    fn start_child(&mut self, world: &mut World, host: usize, start: Start<'_>) -> CheckOutcome {
+        let Start { id, order, credit, session } = start;
         require!(
             world.hosts[host].config.exec.enabled,
             "exec/stays-disabled",
@@ -130,23 +205,25 @@ impl Executors {
         })?;
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };
-        let intent = self.jobs.intent(job).clone();
-        intent.check_start(&run, order, &world.hosts[host].config.exec)?;
-        self.jobs.started(&run, &world.record.model)?;
+        let intent = Jobs::lock(world).intent(job).clone();
+        intent.check_start(&run, order, &world.hosts[host].config)?;
+        Jobs::lock(world).started(&run, world.hosts[host].config.exec.output_bytes, &world.record.model)?;
         self.counts.started += 1;
         self.control_counts.named += u64::from(intent.name.is_some());
+        self.rollout_counts.remote += u64::from(intent.is_remote);
+        self.maybe_leave(world, host, 40);
         if self.rng.one_in(12) {
             let ended = Ended::Failed { reason: "no such file".to_owned() };
-            self.jobs.ended(&run, None);
+            Jobs::lock(world).ended(&run, None);
             world.feed(host, Input::Child { id, event: ChildEvent::Ended(ended) });
             return Ok(());
         }
-        let mut child = Child::draw(&mut self.rng, run.clone(), credit);
+        let mut child = Child::draw(&mut self.rng, run.clone(), session, credit);
         if let Some(allowed) = intent.max_unhealthy {
             self.outages.begin(world.now(), &run, host, allowed)?;
-            if !self.rng.one_in(6) {
-                child.make_routine();
-            }
+        }
+        if (intent.is_rollout || intent.max_unhealthy.is_some()) && !self.rng.one_in(6) {
+            child.make_routine();
         }
         if let Some(timeout) = intent.timeout {
             let expires = world.hosts[host].clock.local(world.now()) + timeout;
@@ -202,8 +279,12 @@ impl Executors {
         if child.is_ending || child.written == child.total {
             let code = child.code.filter(|_| !child.is_ending);
             let Some(child) = self.children.remove(&(host, id)) else { return Ok(()) };
-            self.jobs.ended(&child.run, code.map(|code| (code, child.total)));
+            Jobs::lock(world).ended(&child.run, code.map(|code| (code, child.total)));
             self.recover(world, &child.run);
+            // After this exit, the agent waits for the service to become healthy.
+            if code == Some(0) && Jobs::lock(world).intent(child.run.job).max_unhealthy.is_some() {
+                self.maybe_leave(world, host, 20);
+            }
             self.counts.killed += u64::from(child.is_ending);
             world.feed(host, Input::Child { id, event: ChildEvent::Ended(Ended::Exited { code }) });
             return Ok(());
@@ -215,7 +296,7 @@ impl Executors {
         if !child.is_discarded {
             child.credit -= bytes;
             self.counts.bytes += bytes;
-            self.jobs.check_progress(&child.run, child.written, &world.record.model)?;
+            Jobs::lock(world).check_progress(&child.run, child.written, &world.record.model)?;
             world.feed(host, Input::Child { id, event: ChildEvent::Wrote(Bytes::from(written)) });
         }
         self.schedule_child(world, host, id);

@@ -16,8 +16,8 @@ use super::Executors;
 use super::callers::Caller;
 use crate::check::CheckOutcome;
 use crate::check::exec::gated::SERVICE;
-use crate::check::exec::intent::{Intent, PARAMETER, args_of};
-use crate::check::exec::{Run, command_of};
+use crate::check::exec::intent::{Intent, PARAMETER, ShellForm, TAGGED_SERVICE, args_of};
+use crate::check::exec::{Jobs, Run};
 use crate::kernel::World;
 use crate::kernel::host::FROM_FILE;
 use crate::kernel::rng::RngExt as _;
@@ -87,6 +87,16 @@ impl Controls {
         }
     }
 
+    /// Returns the settings with which every agent has the commands and the service, and runs all jobs.
+    pub(super) const fn everywhere() -> Self {
+        Self {
+            only_named: Vec::new(),
+            without_commands: Vec::new(),
+            without_service: Vec::new(),
+            check_interval_ms: 2_000,
+        }
+    }
+
     pub(super) fn validate(&self) -> Result<(), String> {
         match self.check_interval_ms {
             0 => Err("`controls.check_interval_ms` must be at least 1".to_owned()),
@@ -128,10 +138,29 @@ pub(super) fn named(name: &str, job: u64) -> CommandSpec {
 }
 
 impl Draft {
-    /// Creates a job that runs a shell command with the given options.
-    fn shell(job: u64, options: Options) -> Self {
-        let intent = Intent { is_for_some_nodes: !options.node.is_empty(), ..Intent::default() };
-        Self { command: command_of(job), options, min_healthy_time: Duration::ZERO, intent }
+    /// Generates a job that runs a shell command, with the options that all plans use.
+    fn shell(rng: &mut Rng, job: u64) -> Self {
+        let options = Options {
+            node: if rng.one_in(4) { "n[1-3]".to_owned() } else { String::new() },
+            service: if rng.one_in(6) { "service-0".to_owned() } else { String::new() },
+            wait: Duration::from_millis(*rng.pick(&[500, 2_000, 5_000])),
+            wait_repl: Duration::from_millis(*rng.pick(&[0, 1, 50, 200])),
+            stale: rng.one_in(8),
+            max_parallel: rng.one_in(6).then(|| rng.between(1, 3) as usize),
+            ..Options::default()
+        };
+        let command = ShellForm::Line.command(job);
+        Self { command, options, min_healthy_time: Duration::ZERO, intent: Intent::default() }
+    }
+
+    /// Copies the options that choose the job's targets into its intent. `here` is the user's datacenter.
+    fn record_targets(&mut self, here: &str) {
+        let Self { options, intent, .. } = self;
+        intent.datacenter = options.datacenter.clone().unwrap_or_else(|| here.to_owned());
+        intent.is_remote = intent.datacenter != here;
+        intent.node_filter.clone_from(&options.node);
+        intent.tag = (options.service == TAGGED_SERVICE).then(|| options.tag.clone());
+        intent.is_rollout = options.max_parallel.is_some() || options.canary.is_some();
     }
 
     /// Randomly adds a timeout, a health gate and a named command to a job.
@@ -181,15 +210,25 @@ impl Draft {
 }
 
 impl Executors {
-    /// Generates the command and the optional features of a job.
-    pub(super) fn draw_job(&mut self, world: &World, job: u64, options: Options) -> Draft {
-        let (mut draft, rng) = (Draft::shell(job, options), &mut self.rng);
+    /// Generates the command and all options of a job.
+    pub(super) fn draw_job(&mut self, world: &World, job: u64) -> Draft {
+        let rng = &mut self.rng;
         let has_access_control = world.plan.has_access_control();
-        match self.controls {
-            Some(_) if has_access_control && rng.one_in(8) => draft.smuggle(),
-            Some(_) => draft.add_controls(rng, job, has_access_control),
-            None => {}
+        let mut draft = Draft::shell(rng, job);
+        if self.controls.is_some() && has_access_control && rng.one_in(8) {
+            draft.smuggle();
+        } else {
+            // Almost every option makes the coordinator name its targets, so jobs without them need their own share.
+            let is_plain = self.rollouts.is_some() && rng.one_in(4);
+            if self.controls.is_some() && !is_plain {
+                draft.add_controls(rng, job, has_access_control);
+            }
+            if self.rollouts.is_some() {
+                draft.add_rollout_options(rng, world, job, is_plain);
+            }
         }
+        draft.record_targets(&world.hosts[0].config.datacenter);
+
         if let Some(max_unhealthy) = draft.intent.max_unhealthy {
             self.gated.begin(job, max_unhealthy);
         }
@@ -199,17 +238,10 @@ impl Executors {
         draft
     }
 
-    /// Checks an event from a job's coordinator. Records which nodes must reject the job's command. In a health-gated
-    /// rollout, also checks that a node reports success only after its service has recovered.
+    /// Checks that a node of a health-gated rollout reports success only after its service has recovered.
     pub(super) fn check_controls(&mut self, world: &World, job: u64, event: &CoordinatorEvent) -> CheckOutcome {
         match event {
-            CoordinatorEvent::Acknowledged(node) => {
-                let accepted = self.hosts.get(node).map(|host| &world.hosts[*host].config.exec);
-                if accepted.is_some_and(|accepted| self.jobs.intent(job).is_rejected_by(accepted)) {
-                    self.jobs.rejected(Run { job, node: node.clone() });
-                }
-            }
-            CoordinatorEvent::Ended { node, code: 0 } if self.jobs.intent(job).max_unhealthy.is_some() => {
+            CoordinatorEvent::Ended { node, code: 0 } if Jobs::lock(world).intent(job).max_unhealthy.is_some() => {
                 self.control_counts.healthy += 1;
                 self.outages.check_success(world.now(), &Run { job, node: node.clone() })?;
             }

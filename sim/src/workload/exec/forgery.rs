@@ -10,6 +10,7 @@ use lictor_core::time::Duration;
 use super::callers::Caller;
 use super::controls::{Draft, GRANTED, named};
 use super::{Executors, Step};
+use crate::check::exec::Jobs;
 use crate::check::exec::intent::Intent;
 use crate::kernel::{Ask, World};
 
@@ -37,7 +38,7 @@ impl Executors {
     /// Lets the simulated forger inspect a coordinator's outgoing request. If the job is the forger's own, the request
     /// may be tampered with in place. If the job belongs to another user, a forged variant may be scheduled for later.
     pub(super) fn intercept(&mut self, world: &mut World, job: u64, request: &mut Request) {
-        let Intent { name: Some(name), is_forbidden, .. } = *self.jobs.intent(job) else { return };
+        let Intent { name: Some(name), is_forbidden, .. } = *Jobs::lock(world).intent(job) else { return };
         let forged = match request {
             Request::Kv(kv::Request::Put { value, .. }) if is_forbidden => {
                 let is_smuggled = Spec::decode(value).is_ok_and(|spec| matches!(spec.order, CommandSpec::Command(_)));
@@ -48,7 +49,7 @@ impl Executors {
                 None
             }
             _ if is_forbidden || !world.plan.has_access_control() || !self.rng.one_in(3) => None,
-            Request::Kv(kv::Request::Put { key, value, mode, .. }) => self.altered(key, value, mode, name),
+            Request::Kv(kv::Request::Put { key, value, mode, .. }) => self.altered(world, key, value, mode, name),
             Request::Event(event::Request::Fire(event)) => self.replayed(event),
             _ => None,
         };
@@ -59,9 +60,16 @@ impl Executors {
     }
 
     /// Returns a write that replaces the parameters of a named job.
-    fn altered(&mut self, key: &Bytes, value: &Bytes, mode: &PutMode, name: &'static str) -> Option<Request> {
-        let forged = self.jobs.create();
-        *self.jobs.intent(forged) = Intent { name: Some(name), is_forbidden: true, ..Intent::default() };
+    fn altered(
+        &mut self,
+        world: &World,
+        key: &Bytes,
+        value: &Bytes,
+        mode: &PutMode,
+        name: &'static str,
+    ) -> Option<Request> {
+        let forged = Jobs::lock(world).create();
+        *Jobs::lock(world).intent(forged) = Intent { name: Some(name), is_forbidden: true, ..Intent::default() };
         let mode = if self.rng.one_in(2) { mode.clone() } else { PutMode::Set };
         let value = with_command(value, named(name, forged))?;
         Some(kv::Request::Put { key: key.clone(), value, flags: 0, mode }.into())

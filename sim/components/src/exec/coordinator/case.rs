@@ -1,4 +1,4 @@
-//! Generates a job and the datacenter in which it runs, and derives the job's targets from both.
+//! Generates a job and the datacenter in which it runs, and decides which mock nodes respond.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub(super) const SERVICE: &str = "web";
 pub(super) const COMMAND: &str = "deploy";
 /// The maximum number of nodes whose services the coordinator looks up in a remote datacenter. Each node takes one
 /// lookup. The limit applies only to plain jobs, because they can run without the results.
-pub(super) const MAX_REMOTE_LOOKUPS: usize = 512;
+const MAX_REMOTE_LOOKUPS: usize = 512;
 
 /// A node of the job's datacenter.
 #[derive(Clone, Debug)]
@@ -194,23 +194,6 @@ impl Case {
             Some(MemberStatus::Leaving) => Some(SkipReason::Leaving),
             _ if node.exec == Some(false) => Some(SkipReason::Disabled),
             _ => (node.is_old() && self.needs_new_agents()).then_some(SkipReason::Unable),
-        }
-    }
-
-    /// Returns whether the job runs a named command but might be announced by an old agent that does not support named
-    /// commands.
-    pub(super) fn has_old_announcer(&self) -> bool {
-        let announces = |name: &str, node: &Node| name == AGENT || node.is_server && self.has_access_control;
-        let mut live = self.nodes.iter().filter(|(_, node)| node.status == Some(MemberStatus::Alive));
-        self.is_named() && !self.is_remote() && live.any(|(name, node)| node.is_old() && announces(name, node))
-    }
-
-    /// Returns the number of canaries among `all` targets.
-    pub(super) fn canaries(&self, all: usize) -> usize {
-        match self.options.canary {
-            None => 0,
-            Some(Canary::Nodes(count)) => count.min(all),
-            Some(Canary::Percent(share)) => (0..all).find(|count| count * 100 >= all * share as usize).unwrap_or(all),
         }
     }
 }

@@ -54,7 +54,7 @@ impl Trouble {
             Purpose::Destroy,
             Purpose::DeleteKeys,
         ];
-        let often = [Purpose::List, Purpose::Read(String::new()), Purpose::Collect, Purpose::Health];
+        let often = [Purpose::List, Purpose::Read, Purpose::Collect, Purpose::Health];
         let (purpose, after) =
             if rng.one_in(2) { (rng.pick(&once).clone(), 0) } else { (rng.pick(&often).clone(), rng.below(4)) };
         let reply = match rng.below(9) {
@@ -80,10 +80,10 @@ enum Act {
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) purpose: Purpose,
-    pub(super) request: Request,
+    request: Request,
     earliest: Instant,
     /// The reply from an injected fault, which replaces the normal reply.
-    pub(super) forced: Option<Reply>,
+    forced: Option<Reply>,
 }
 
 /// The state of the mock cluster.
@@ -147,6 +147,14 @@ impl<'a> Mock<'a> {
             _ => false,
         };
         if blocks && pending.forced.is_none() { pending.earliest + BLOCK } else { pending.earliest }
+    }
+
+    /// Returns the `exit` key that a node has written.
+    pub(super) fn exit_of(&self, node: &str) -> Option<&Exit> {
+        match self.keys.get(self.case.key(&format!("{node}/exit")).as_bytes()) {
+            Some(Reply::Exit(exit)) => Some(exit),
+            _ => None,
+        }
     }
 
     pub(super) fn next_act(&self) -> Instant {
@@ -225,7 +233,7 @@ impl<'a> Mock<'a> {
         let case = self.case;
         match (&pending.forced, &pending.purpose) {
             (Some(Reply::Nothing), Purpose::List) => return Reply::Listing(self.index.prev(), Vec::new()),
-            (Some(Reply::Nothing), Purpose::FindServer | Purpose::Lock | Purpose::WriteJob | Purpose::Read(..)) => {
+            (Some(Reply::Nothing), Purpose::FindServer | Purpose::Lock | Purpose::WriteJob | Purpose::Read) => {
                 return Reply::Nothing;
             }
             (Some(Reply::Nothing) | None, _) => {}
@@ -250,7 +258,7 @@ impl<'a> Mock<'a> {
                 let index = if rng.one_in(30) { Index(rng.below(2) * 5) } else { self.index };
                 return Reply::Listing(index, self.keys.keys().cloned().collect());
             }
-            Purpose::Read(..) => {
+            Purpose::Read => {
                 let Request::Kv(kv::Request::Get { key, .. }) = &pending.request else { return Reply::Nothing };
                 return self.keys.get(key).map_or(Reply::Nothing, Reply::clone);
             }
@@ -307,7 +315,7 @@ pub(super) fn render(case: &Case, purpose: &Purpose, reply: &Reply) -> Answer {
     };
     Ok(match (reply, purpose) {
         (&Reply::Error { is_transient }, _) => return Err(RequestError { text: ERROR.to_owned(), is_transient }),
-        (Reply::Unexpected, Purpose::Read(..)) | (Reply::Nothing, Purpose::Lock | Purpose::WriteJob) => {
+        (Reply::Unexpected, Purpose::Read) | (Reply::Nothing, Purpose::Lock | Purpose::WriteJob) => {
             Response::Done(false)
         }
         (Reply::Nothing, Purpose::FindServer) => Response::HealthOf(Read::new(Vec::new())),

@@ -42,7 +42,7 @@ pub(super) enum Purpose {
     Fire(Vec<String>),
     List,
     /// A read of a node's output or exit code.
-    Read(String),
+    Read,
     Collect,
     Renew,
     CloseInbox,
@@ -117,10 +117,7 @@ impl Purpose {
             Request::Kv(kv::Request::Put { key, .. }) if key.ends_with(b"/rollouts/web/lock") => Self::Lock,
             Request::Kv(kv::Request::Keys { prefix, .. }) if *prefix == case.key("") => Self::List,
             Request::Kv(kv::Request::DeleteTree { prefix }) if *prefix == case.key("") => Self::DeleteKeys,
-            Request::Kv(kv::Request::Get { key, .. }) => {
-                let rest = String::from_utf8_lossy(key).replace(&case.key(""), "");
-                Self::Read(rest.split('/').next().unwrap_or_default().to_owned())
-            }
+            Request::Kv(kv::Request::Get { .. }) => Self::Read,
             Request::Event(event::Request::Fire(event)) if case.names_targets() => {
                 let names = event.node_filter.replace(['^', '(', ')', '$', '\\'], "");
                 Self::Fire(names.split('|').map(str::to_owned).collect())
@@ -128,7 +125,7 @@ impl Purpose {
             Request::Event(event::Request::Fire(event)) if event.node_filter == case.options.node => {
                 Self::Fire(Vec::new())
             }
-            other => return Err(violation!("coordinator/requests", "the coordinator sent {other:?}")),
+            other => return Err(violation!("exec/known-requests", "the coordinator sent {other:?}")),
         })
     }
 }
