@@ -272,6 +272,9 @@ impl Plan {
             (false, false) if name.name == mixed::NAME => fault::connections::add(&mut rng, frame, &mut plan),
             (false, _) => {}
         }
+        if name.name == mixed::NAME {
+            fault::runaway::add(&mut rng, frame, &mut plan.faults);
+        }
         if plan.has(bystanders::KIND.key) && preset.datacenters == [1] && !preset.has_mistakes {
             fault::neighbours::append(&mut rng, frame, &mut plan);
         }

@@ -28,6 +28,7 @@ pub(crate) mod invariants;
 pub(crate) mod keyring;
 pub(crate) mod keys;
 pub(crate) mod leases;
+pub(crate) mod limits;
 pub(crate) mod linear;
 pub(crate) mod locks;
 pub(crate) mod login;

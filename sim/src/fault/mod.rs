@@ -22,6 +22,7 @@ pub mod newcomers;
 pub(crate) mod rare_choices;
 pub mod replacement;
 pub mod routine;
+pub(crate) mod runaway;
 pub(crate) mod storm;
 pub mod strangers;
 
@@ -210,7 +211,7 @@ pub fn kinds() -> impl Iterator<Item = &'static Kind> {
         &messages::Intercept::KIND,
         &rare_choices::RareChoice::KIND,
     ];
-    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed)
+    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed).chain([&runaway::Runaway::KIND])
 }
 
 /// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.

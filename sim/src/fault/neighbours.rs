@@ -46,6 +46,9 @@ pub(crate) fn append(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
             ms + frame.election_ms * 3 + 1_000
         }
     };
+    if rng.one_in(2) {
+        super::runaway::add_at(rng, frame, at_ms, &mut plan.faults);
+    }
     plan.fault_ms = at_ms + ms;
     plan.network.loss_ppm = 0;
     plan.network.damage_ppm = 0;

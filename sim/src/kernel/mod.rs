@@ -29,6 +29,7 @@ mod mistakes;
 mod neighbor;
 pub(crate) mod net;
 pub(crate) mod oracle;
+pub(crate) mod overload;
 mod packets;
 mod phases;
 pub mod plan;
@@ -194,6 +195,8 @@ pub struct World {
     pub(crate) aims: Vec<Aim>,
     /// The rare choices that faults have enabled, with their odds.
     choices: Vec<(Choice, u16)>,
+    /// The runaway client and the limits, while that fault lasts.
+    pub(crate) overload: Option<overload::Overload>,
     /// Whether an operator manages the membership instead of the agents.
     pub(crate) is_operated: bool,
     /// Whether the cluster started with agents of an earlier release.
@@ -253,6 +256,7 @@ impl World {
             reached_after: BTreeMap::new(),
             aims: Vec::new(),
             choices: Vec::new(),
+            overload: None,
             is_operated: false,
             had_old_build: false,
             removing: BTreeMap::new(),

@@ -40,6 +40,7 @@ pub(crate) mod recipes;
 mod records;
 pub mod registrations;
 pub mod resolvers;
+mod runaway;
 mod service_watchers;
 mod text;
 mod timers;
@@ -144,6 +145,7 @@ pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);
     }
     workloads.extend(access::AccessPlan::of(plan)?.iter().flat_map(access::workloads));
+    workloads.extend(runaway::of(plan));
     // Sort the login workload last: its end-of-run test partitions datacenters, so it must follow the revocation test
     // of access control.
     workloads.sort_by_key(|workload| workload.name() == login::KEY);

@@ -1,0 +1,67 @@
+//! The small limits that apply while a client runs away.
+
+use lictor_core::api::agent::{Reloadable, Request};
+use lictor_core::api::rate_limit::Rate;
+use lictor_core::api::storage;
+use lictor_core::io::Incoming;
+use serde::{Deserialize, Serialize};
+
+use super::World;
+
+/// The records that a runaway client creates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Flood {
+    /// Keys with large values.
+    Keys,
+    /// Sessions without a TTL.
+    Sessions,
+    /// Service instances in the catalog.
+    Services,
+    /// Keys, without a valid token.
+    Denied,
+}
+
+/// A runaway client, and the limits that the operator has set for the servers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Overload {
+    /// The agent that the client uses.
+    pub(crate) host: usize,
+    pub(crate) flood: Flood,
+    /// The storage quota in bytes.
+    pub(crate) quota: u64,
+    /// The writes per second that a server accepts, which is also the size of a burst.
+    pub(crate) write_rate: u32,
+}
+
+impl World {
+    /// Starts or ends an overload, and reloads the limits of the running servers.
+    pub(crate) fn set_overload(&mut self, overload: Option<Overload>) {
+        self.overload = overload;
+        for host in 0..self.plan.servers() {
+            self.reload_limits(host);
+        }
+    }
+
+    /// Gives a running server the limits of the current overload, or its configured limits if there is none.
+    pub(crate) fn reload_limits(&mut self, host: usize) {
+        let config = &self.hosts[host].config;
+        if self.agent(host).is_none() || !config.server {
+            return;
+        }
+
+        let mut storage = storage::Settings::default();
+        let mut settings = Reloadable::of(config);
+        if let Some(Overload { quota, write_rate, .. }) = self.overload {
+            storage.quota = Some(quota);
+            settings.rate_limits.writes = Some(Rate::new(write_rate.into(), write_rate));
+        }
+        self.feed(host, Incoming::Quota(storage));
+
+        // This reload would undo those of the workloads that check their own reloads.
+        if !self.plan.has("administrator") && !self.plan.has("agent_tokens") {
+            self.tell(host, Request::Reconfigure(Box::new(settings)));
+        }
+    }
+}
