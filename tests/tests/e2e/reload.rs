@@ -126,7 +126,10 @@ fn reload_changes_the_connection_limit() {
     for http in &mut open {
         http.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n").unwrap();
     }
-    assert_eq!(running.agent.http().request("GET", "/v1/status/leader", b"").unwrap().status, 429);
+    until("the limit applies", || {
+        let answer = running.agent.http().request("GET", "/v1/status/leader", b"").ok()?;
+        (answer.status == 429).then_some(())
+    });
     open[0].write(b"x").unwrap();
     assert_eq!(open[0].read().unwrap().status, 200);
 

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use lictor_tests::agent::{Signal, server_options};
 use lictor_tests::{Agent, binary, require, require_program, until};
+use serde_json::json;
 
 const REGISTER: &str = "/v1/agent/check/register";
 const SCRIPT: &str = r#"{"Name": "script", "Args": ["true"], "Interval": "1h"}"#;
@@ -89,5 +90,18 @@ fn development_mode_runs_commands_only_for_its_own_user() {
         );
         assert_refused(&put_as_other_user(&agent, "/v1/event/fire/_rexec", "{}", options), "disable_remote_exec");
     }
+    assert!(!has_script(&agent));
+}
+
+#[test]
+fn http_check_does_not_count_as_the_agents_own_user() {
+    let agent = Agent::dev();
+    let url = format!("http://{}{REGISTER}", agent.address());
+    let check = json!({ "Name": "relay", "HTTP": url, "Method": "PUT", "Body": SCRIPT, "Interval": "1s" });
+    assert_eq!(agent.ask("PUT", REGISTER, check.to_string().as_bytes()).status, 200);
+    until("the agent refuses its own check", || {
+        let checks = agent.get("/v1/agent/checks").json();
+        checks["relay"]["Output"].as_str()?.contains("cannot identify the caller").then_some(())
+    });
     assert!(!has_script(&agent));
 }

@@ -2,7 +2,7 @@
 //! and makes agents sync the catalog again.
 
 use lictor_core::api::snapshot::{Request, Step, conditional_id};
-use lictor_core::api::{Error, ReadOptions, Reply, Response, agent, kv, session};
+use lictor_core::api::{Error, ReadOptions, Reply, Response, agent, history, kv, session, txn};
 use lictor_core::config::DownPolicy;
 use lictor_core::id::Index;
 use lictor_sim::Cluster;
@@ -90,5 +90,39 @@ fn agents_resynchronize_within_five_seconds() {
         assert!(cluster.run_until(SECOND * 5, has_web));
         restore_now(&mut cluster, &steps);
         assert!(cluster.run_until(SECOND, |cluster| !has_web(cluster)));
+    }
+}
+
+#[test]
+fn purged_value_is_in_no_later_snapshot() {
+    const SECRET: &str = "stored-by-mistake";
+    let has_secret = |bytes: &[u8]| bytes.windows(SECRET.len()).any(|window| window == SECRET.as_bytes());
+    let chunk = |step| if let Step::Piece { bytes, .. } = step { bytes } else { bytes::Bytes::new() };
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    assert_eq!(cluster.ask_as(1, ROOT, put("secret", SECRET)), DONE);
+
+    // An unfinished restore and the result of a forwarded transaction both hold the value.
+    let mut earlier = save(&mut cluster);
+    earlier.pop();
+    assert!(earlier.iter().any(|step| has_secret(&chunk(step.clone()))));
+    for step in earlier {
+        cluster.ask_as(1, ROOT, Request::Restore { id: Uuid::from_u128(1), step }).unwrap();
+    }
+    let op = |verb, key: &'static str| {
+        txn::KvOp { verb, key: key.into(), value: "".into(), flags: 0, index: Index(0), session: String::new() }.into()
+    };
+    let ops = vec![op(txn::Verb::Get, "secret"), op(txn::Verb::Set, "other")];
+    cluster.ask_as(CLIENT, ROOT, txn::Request { ops, read: ReadOptions::default() }).unwrap();
+    let purge = history::Request::Purge { scope: history::Scope::Key("secret".into()), delete: true, cas: None };
+    assert_eq!(cluster.ask_as(1, ROOT, purge), DONE);
+
+    assert!(!save(&mut cluster).into_iter().any(|step| has_secret(&chunk(step))));
+    for number in 0.. {
+        let download = Request::Read { id: Uuid::from_u128(2), number, read: ReadOptions::default() };
+        let Ok(Response::SnapshotPiece(read)) = cluster.ask_as(CLIENT, ROOT, download) else { panic!("no chunk") };
+        assert!(!has_secret(&read.value.bytes));
+        if read.value.is_last {
+            break;
+        }
     }
 }
