@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::agent::Agent;
 use lictor_core::api::kv::{self, PutMode};
-use lictor_core::api::{Error, Kind, Request, catalog, session};
+use lictor_core::api::{Error, Request, catalog, session};
 use lictor_core::error::Busy;
 use lictor_core::id::{CallId, Index, Term};
 use lictor_core::store::{self, Command};
@@ -180,7 +180,7 @@ impl Limits {
         let is_denied = overload.flood == Flood::Denied
             && world.hosts[call.host].config.acl.is_on()
             && requested_record(&call.call.request).is_some();
-        if is_denied || call.call.request.kind() != Kind::Write {
+        if is_denied || call.call.request.read_options().is_some() {
             return;
         }
 

@@ -288,7 +288,7 @@ impl Sender {
                 RunnerOutput::Child(Action::Read { bytes, .. }) => self.credit += bytes,
                 RunnerOutput::Event(JobEvent::Uncollected { .. }) => has_fallen_back = true,
                 RunnerOutput::Request { request: kv::Request::Put { key, value, .. }, .. } => {
-                    stored = Some((key, value))
+                    stored = Some((key, value));
                 }
                 other => return Err(violation!(RULE, "the runner emitted {other:?}")),
             }
