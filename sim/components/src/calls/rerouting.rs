@@ -8,8 +8,7 @@ use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::time::Duration;
 
-use crate::harness::cluster::{Cluster, Sent, Shape, TICK, millis};
-use crate::harness::packets::Signal;
+use crate::harness::cluster::{Cluster, Shape, TICK, millis};
 use crate::harness::requests::{blocking, get, index_of, list, put, stale};
 use crate::harness::{CheckOutcome, RngExt as _, address, peer};
 
@@ -52,12 +51,6 @@ impl LostCall {
 
 fn read() -> Request {
     get("k", ReadOptions::default())
-}
-
-/// Returns whether a message is a probe. Before protocol 11, a probe is a plain leader query.
-fn is_probe(sent: &Sent) -> bool {
-    let is_old = sent.envelope.knows < Protocol::V11;
-    sent.envelope.body == Body::LeaderQuery && (is_old || matches!(sent.header.signal, Some(Signal::Probe(_))))
 }
 
 /// Runs the checks of this module on three servers and a client agent.
@@ -171,14 +164,21 @@ fn check_server_choice(cluster: &mut Cluster) -> CheckOutcome {
     // A blocking query is slow even on a healthy server, so the agent first probes the server.
     let index = index_of(cluster.must(CLIENT, read())?);
     for answers_probes in [true, false] {
+        // The timers of earlier calls must not bring the first probe forward.
+        cluster.run(millis(2_000));
         let (start, lost) = (cluster.now, LostCall::send(cluster, CLIENT, blocking(get("k", stale()), index, None))?);
-        cluster.intercepts = Some(is_probe);
-        cluster.run(millis(501));
-        // Deliver the probe with some latency, as a real network does.
-        for probe in std::mem::take(&mut cluster.intercepted).iter().filter(|_| answers_probes) {
-            cluster.deliver(probe);
+        cluster.intercepts = Some(|sent| sent.envelope.body == Body::LeaderQuery);
+        let outage = millis(if answers_probes { 501 } else { 1_500 });
+        cluster.run(outage);
+
+        // Deliver the probe with some latency, as a real network does. A silent server gets no query at all.
+        cluster.intercepts = None;
+        for query in std::mem::take(&mut cluster.intercepted) {
+            if answers_probes || query.to != lost.server {
+                cluster.deliver(&query);
+            }
         }
-        cluster.run(millis(1_100));
+        cluster.run(millis(1_600) - outage);
 
         let moved = cluster.forwards().find(|(sent, _)| sent.to != lost.server).map(|(sent, _)| sent.at.since(start));
         let search = if lost.envelope.knows < Protocol::V11 { Duration::ZERO } else { millis(250) / 4 };
@@ -186,7 +186,6 @@ fn check_server_choice(cluster: &mut Cluster) -> CheckOutcome {
         same!(RULE, moved, expected, "when a blocking query moves to another server");
         cluster.feed(CLIENT, Input::Hangup { id: lost.id });
     }
-    cluster.intercepts = None;
     Ok(())
 }
 
@@ -217,7 +216,7 @@ fn check_leader_change(cluster: &mut Cluster, follower: usize) -> CheckOutcome {
         cluster.send(old, Call::new(blocking(request, index, None)));
     }
     let (reading, writing) =
-        (LostCall::send(cluster, follower, read())?, LostCall::send(cluster, follower, put("k", 6))?);
+        (LostCall::send(cluster, follower, read())?, LostCall::send(cluster, follower, put("unwatched", 6))?);
     cluster.must(old, operator::Request::TransferLeader { to: Some(peer(new)) })?;
     same!(RULE, cluster.take(reading.id).map(|(_, reply)| reply.is_ok()), Some(true), "whether a read has succeeded");
     same!(

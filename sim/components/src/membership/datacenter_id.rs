@@ -88,19 +88,25 @@ pub(super) fn leader(rng: &mut Rng) -> CheckOutcome {
 }
 
 /// Joins a server to a cluster that has already agreed on a datacenter ID. The server must replace its stored ID with
-/// the leader's ID.
+/// the leader's ID. If the stored ID is another final one, the server belongs to another cluster and stays outside.
 pub(super) fn follower(rng: &mut Rng) -> CheckOutcome {
-    let (mut config, id) = (peers::wan_server(US, "dc1"), Uuid::from_u128(2));
+    // Protocol 10 does not keep clusters apart.
+    let protocol = if rng.one_in(3) { Protocol::V10 } else { Protocol::NEWEST };
+    let mut config = Config { protocol, ..peers::wan_server(US, "dc1") };
+    let id = Uuid::from_u128(2);
     let stored = draw(rng);
     let mut cluster = start(&config, stored, rng);
     same!(RULE, advertised(&cluster)?, stored, "the ID after a restart");
-    cluster.start_agent(
-        &Config { bootstrap: Some(peers::voters(&[10])), datacenter_id: Some(id), ..peers::server(10) },
-        rng,
-    );
+
+    let bootstrap = Some(peers::voters(&[10]));
+    cluster.start_agent(&Config { bootstrap, datacenter_id: Some(id), protocol, ..peers::server(10) }, rng);
     config.gossip.retry_join = vec![address(10, false).to_string()];
     cluster.start_agent(&config, rng);
     cluster.run(secs(1));
-    same!(RULE, advertised(&cluster)?, Some((id, true)), "the ID of a follower that had {stored:?}");
+
+    let is_foreign = protocol > Protocol::V10 && stored.is_some_and(|(own, is_agreed)| is_agreed && own != id);
+    let expected = if is_foreign { stored } else { Some((id, true)) };
+    same!(RULE, advertised(&cluster)?, expected, "the ID of a follower that had {stored:?}");
+    same!(RULE, cluster.us().raft().is_blank(), is_foreign, "whether a server that had {stored:?} stays outside");
     Ok(())
 }
