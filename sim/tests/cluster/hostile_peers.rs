@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::api::{Call, ReadOptions, Request, agent, kv};
 use lictor_core::id::{CallId, Index, PeerId, Term};
-use lictor_core::io::{Input, JobOutcome, Notice, Output};
+use lictor_core::io::{Input, JobOutcome, Notice, Outgoing, Output};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Entry, Message, MessageKind, Payload, Position};
 use lictor_core::recovery::Recovered;
@@ -28,12 +28,13 @@ struct Victim {
 impl Victim {
     fn new(seed: u64) -> Self {
         let config = initial_servers(3).remove(1);
-        Self { agent: Agent::new(config, seed, Recovered::default(), Instant::ZERO), dropped: Vec::new() }
+        Self { agent: Agent::start(config, seed, Recovered::default(), Instant::ZERO), dropped: Vec::new() }
     }
 
     fn feed(&mut self, now: Instant, input: Input) {
-        self.agent.handle_input(now, input);
-        while let Some(output) = self.agent.poll_output() {
+        self.agent.handle(now, input.into());
+        while let Some(outgoing) = self.agent.poll() {
+            let Outgoing::Output(output) = outgoing else { continue };
             let answer = match output {
                 Output::Persist(write) => Input::Persisted(write.seq),
                 Output::Job(job) => Input::JobDone { id: job.id, outcome: JobOutcome::Done },
@@ -48,7 +49,7 @@ impl Victim {
                 }
                 _ => continue,
             };
-            self.agent.handle_input(now, answer);
+            self.agent.handle(now, answer.into());
         }
     }
 }

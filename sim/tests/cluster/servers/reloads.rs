@@ -74,6 +74,6 @@ fn first_view_after_a_start_has_the_stored_tokens() {
     config.acl.token = Some("configured".to_owned());
     let stored = state_file::seal(&BTreeMap::from([(AgentToken::Default, "stored".to_owned())]));
     let files = BTreeMap::from([(format!("{}tokens", state_file::FOLDER), stored.into())]);
-    let agent = Agent::new(config, 1, Recovered { files, ..Recovered::default() }, Instant::ZERO);
+    let agent = Agent::start(config, 1, Recovered { files, ..Recovered::default() }, Instant::ZERO);
     assert_eq!(agent.view().config().acl.token.as_deref(), Some("stored"));
 }
