@@ -96,7 +96,7 @@ impl Owner {
                 }
                 _ => continue,
             };
-            self.agent.handle_input(self.now, input);
+            self.agent.handle(self.now, input.into());
         }
     }
 }

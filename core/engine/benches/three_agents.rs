@@ -12,14 +12,15 @@ use lictor_core::agent::Agent;
 use lictor_core::api::{Call, kv};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Input, JobOutcome, Output};
+use lictor_core::io::{Incoming, Input, JobOutcome, Outgoing, Output};
+use lictor_core::protocol::Protocol;
 use lictor_core::raft::{Configuration, Server};
 use lictor_core::recovery::Recovered;
 use lictor_core::time::{Duration, Instant};
 
 struct Cluster {
     agents: BTreeMap<SocketAddr, Agent>,
-    inputs: VecDeque<(SocketAddr, Input)>,
+    inputs: VecDeque<(SocketAddr, Incoming)>,
     now: Instant,
     replies: usize,
     calls: u64,
@@ -30,13 +31,14 @@ impl Cluster {
         let members = Configuration::new((1..=servers).map(|n| (PeerId::numbered(n), address(n))));
         let agents = members.servers.iter().map(|(id, Server { address, .. })| {
             let config = Config { bootstrap: Some(members.clone()), ..Config::new(*id, id.to_string(), *address) };
-            (*address, Agent::new(config, u64::from(address.port()), Recovered::default(), Instant::ZERO))
+            (*address, Agent::start(config, u64::from(address.port()), Recovered::default(), Instant::ZERO))
         });
         let mut cluster =
             Self { agents: agents.collect(), inputs: VecDeque::new(), now: Instant::ZERO, replies: 0, calls: 0 };
-        while cluster.leader().is_none() {
+        while !cluster.agents.values().all(|agent| agent.store().protocol() == Protocol::NEWEST) {
+            assert!(cluster.now < Instant::from_millis(60_000), "the cluster does not reach the newest protocol");
             cluster.now = cluster.now + Duration::from_millis(50);
-            cluster.inputs.extend((1..=servers).map(|n| (address(n), Input::Timeout)));
+            cluster.inputs.extend((1..=servers).map(|n| (address(n), Input::Timeout.into())));
             cluster.run();
         }
         cluster
@@ -53,28 +55,35 @@ impl Cluster {
             let agent = self.agents.get_mut(&to).expect("messages go to members");
             for (address, input) in self.inputs.drain(..) {
                 if address == to {
-                    agent.handle_input(self.now, input);
+                    agent.handle(self.now, input);
                 } else {
                     rest.push_back((address, input));
                 }
             }
             self.inputs = rest;
-            while let Some(output) = agent.poll_output() {
-                match output {
-                    Output::Message { to, envelope } => self.inputs.push_back((to, Input::Message(envelope))),
-                    Output::Persist(write) => self.inputs.push_back((to, Input::Persisted(write.seq))),
-                    Output::Job(job) => {
-                        self.inputs.push_back((to, Input::JobDone { id: job.id, outcome: JobOutcome::Done }));
+
+            while let Some(outgoing) = agent.poll() {
+                let output = match outgoing {
+                    Outgoing::Output(output) => output,
+                    Outgoing::Packet(peer, packet) => {
+                        self.inputs.push_back((peer, Incoming::Packet(packet)));
+                        continue;
                     }
-                    Output::Reserve { file, size } => {
-                        self.inputs.push_back((to, Input::Reserved { file, size, granted: true }));
-                    }
+                    _ => continue,
+                };
+                let (receiver, input) = match output {
+                    Output::Message { to: peer, envelope } => (peer, Input::Message(envelope)),
+                    Output::Persist(write) => (to, Input::Persisted(write.seq)),
+                    Output::Job(job) => (to, Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
+                    Output::Reserve { file, size } => (to, Input::Reserved { file, size, granted: true }),
                     Output::Reply { reply, .. } => {
                         reply.expect("a healthy cluster takes writes");
                         self.replies += 1;
+                        continue;
                     }
-                    _ => {}
-                }
+                    _ => continue,
+                };
+                self.inputs.push_back((receiver, input.into()));
             }
         }
     }
@@ -88,7 +97,7 @@ impl Cluster {
             let key = Bytes::from(format!("bench/{}", self.calls % 10_000));
             let value = Bytes::from_static(&[7; 64]);
             let request = kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Set };
-            self.inputs.push_back((leader, Input::Call { id: CallId(self.calls), call: Call::new(request) }));
+            self.inputs.push_back((leader, Input::Call { id: CallId(self.calls), call: Call::new(request) }.into()));
         }
         self.run();
         assert_eq!(self.replies - before, usize::try_from(writes).expect("few"));

@@ -42,3 +42,37 @@ impl Agent {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::tests::driver::config;
+    use crate::api::{Call, Response, kv};
+    use crate::id::CallId;
+    use crate::io::JobOutcome;
+
+    #[test]
+    fn driver_without_packets_gets_a_working_server_at_protocol_10() {
+        let mut agent = Agent::new(config(1), 7, Recovered::default(), Instant::ZERO);
+        let put = kv::Request::Put { key: "a".into(), value: "1".into(), flags: 0, mode: kv::PutMode::Set };
+        agent.handle_input(Instant::ZERO, Input::Call { id: CallId(1), call: Call::new(put) });
+
+        let mut replies = Vec::new();
+        while let Some(output) = agent.poll_output() {
+            let input = match output {
+                Output::Persist(write) => Input::Persisted(write.seq),
+                Output::Reserve { file, size } => Input::Reserved { file, size, granted: true },
+                Output::Job(job) => Input::JobDone { id: job.id, outcome: JobOutcome::Done },
+                Output::Reply { reply, .. } => {
+                    replies.push(reply);
+                    continue;
+                }
+                _ => continue,
+            };
+            agent.handle_input(Instant::ZERO, input);
+        }
+
+        assert_eq!(replies, [Ok(Response::Done(true))]);
+        assert_eq!(agent.store().protocol(), Protocol::V10);
+    }
+}

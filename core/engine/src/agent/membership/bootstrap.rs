@@ -459,38 +459,28 @@ fn others(configuration: &Configuration, us: PeerId) -> Vec<(PeerId, SocketAddr)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::Agent;
-    use crate::config::Config;
-    use crate::id::{Index, Round, Term};
+    use crate::agent::tests::driver::{Driver, config};
+    use crate::id::Round;
     use crate::io::Input;
-    use crate::peers::rpc::Envelope;
-    use crate::peers::wire;
-    use crate::raft::{Message, MessageKind};
+    use crate::raft::MessageKind;
     use crate::recovery::Recovered;
 
     /// Checks that a server clears its bootstrap timer when it joins an existing cluster. A withdrawn proposal can
     /// leave that timer running.
     #[test]
     fn server_that_joins_a_cluster_while_bootstrapping_has_no_timer_left() {
-        let mut config = Config::new(PeerId::numbered(1), "n1", "10.0.0.1:8300".parse().unwrap());
+        let mut config = config(0);
         config.gossip.bootstrap_expect = 3;
-        let mut agent = Agent::new(config, 1, Recovered::default(), Instant::ZERO);
-        agent.membership.bootstrapper.next = Some(Instant::from_millis(500));
-        let kind = MessageKind::Heartbeat { commit: Index(0), round: Round(1) };
-        let heartbeat = Envelope {
-            from: PeerId::numbered(2),
-            to: PeerId::numbered(1),
-            address: "10.0.0.2:8300".parse().unwrap(),
-            cluster: wire::cluster_tag("dc1"),
-            body: Body::Raft(Message { term: Term(3), kind }),
-            knows: crate::protocol::Protocol::default(),
-            reads: crate::protocol::Protocol::default(),
-        };
-        agent.handle_input(Instant::from_millis(100), Input::Message(heartbeat));
-        while agent.poll_output().is_some() {}
-        agent.handle_input(Instant::from_millis(500), Input::Timeout);
-        while agent.poll_output().is_some() {}
-        assert_eq!(agent.membership.bootstrapper.poll_timeout(), None, "it would be woken without end");
+        let mut server = Driver::start(config, Recovered::default());
+        server.agent.membership.bootstrapper.next = Some(Instant::from_millis(500));
+
+        server.now = Instant::from_millis(100);
+        server.hear_raft(2, 3, MessageKind::Heartbeat { commit: Index(0), round: Round(1) });
+        server.settle();
+        server.now = Instant::from_millis(500);
+        server.input(Input::Timeout);
+
+        assert_eq!(server.agent.membership.bootstrapper.poll_timeout(), None, "it would be woken without end");
     }
 
     #[test]

@@ -4,64 +4,25 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::*;
-use crate::agent::Agent;
+use crate::agent::tests::driver::{Driver, config};
+use crate::api::event as asked;
 use crate::api::event::{EventList, index_of};
-use crate::api::{Call, Reply, event as asked};
-use crate::config::{self, Config, Limits};
 use crate::error::Busy;
 use crate::gossip::UserEvent;
-use crate::id::{CallId, JobId, PeerId};
-use crate::io::{Input, JobOutcome, Output};
-use crate::recovery::Recovered;
+use crate::id::CallId;
+use crate::io::Input;
 use crate::time::{Duration, Instant};
 
-struct Lone {
-    agent: Agent,
-    now: Instant,
-    calls: u64,
-    replies: Vec<(CallId, Reply)>,
-    /// If `Some`, file tasks are queued here instead of completing immediately.
-    jobs: Option<Vec<JobId>>,
+/// Starts a server that has no cluster, because events need none.
+fn start(blocked_queries: usize) -> Driver {
+    let mut config = config(0);
+    "foobar".clone_into(&mut config.name);
+    config.limits.blocked_queries = blocked_queries;
+    config.gossip.send_coordinates = false;
+    Driver::new(config)
 }
 
-impl Lone {
-    fn new(blocked_queries: usize) -> Self {
-        let (id, address) = (PeerId::numbered(1), "127.0.0.1:8300".parse().unwrap());
-        let limits = Limits { blocked_queries, max_wait: Duration::from_secs(60), ..Limits::default() };
-        let local = config::Local { sync_interval: Duration::ZERO, ..config::Local::default() };
-        let mut config = Config { limits, local, ..Config::new(id, "foobar", address) };
-        config.gossip.send_coordinates = false;
-        let agent = Agent::new(config, 7, Recovered::default(), Instant::ZERO);
-        Self { agent, now: Instant::ZERO, calls: 0, replies: Vec::new(), jobs: None }
-    }
-
-    fn input(&mut self, input: Input) {
-        let mut inputs = vec![input];
-        while let Some(input) = inputs.pop() {
-            self.agent.handle_input(self.now, input);
-            while let Some(output) = self.agent.poll_output() {
-                match output {
-                    Output::Reply { id, reply } => self.replies.push((id, reply)),
-                    Output::Job(job) if let Some(jobs) = &mut self.jobs => jobs.push(job.id),
-                    Output::Job(job) => inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
-                    _ => {}
-                }
-            }
-        }
-    }
-
-    fn call(&mut self, request: asked::Request) -> CallId {
-        self.calls += 1;
-        let id = CallId(self.calls);
-        self.input(Input::Call { id, call: Call::new(request) });
-        id
-    }
-
-    fn reply(&mut self, id: CallId) -> Option<Reply> {
-        let at = self.replies.iter().position(|(other, _)| *other == id)?;
-        Some(self.replies.remove(at).1)
-    }
-
+impl Driver {
     fn fire(&mut self, event: Event) -> Result<Event, Error> {
         let id = self.call(asked::Request::Fire(event));
         match self.reply(id).expect("firing is answered at once")? {
@@ -92,14 +53,6 @@ impl Lone {
         let id = self.ask(name, 0, None);
         self.listed(id).expect("without an index nothing blocks")
     }
-
-    fn wait_until(&mut self, now: Instant) {
-        while let Some(due) = self.agent.poll_timeout().filter(|due| *due <= now) {
-            self.now = self.now.max(due);
-            self.input(Input::Timeout);
-        }
-        self.now = now;
-    }
 }
 
 fn named(name: &str) -> Event {
@@ -108,7 +61,7 @@ fn named(name: &str) -> Event {
 
 #[test]
 fn fired_event_is_delivered_and_listed() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let forged = Event { id: Uuid::from_u128(1), time: LamportTime(9), payload: "p".into(), ..named("a") };
     let fired = lone.fire(forged.clone()).unwrap();
     assert_eq!(fired.id.get_version_num(), 4, "the agent generates the ID");
@@ -129,23 +82,21 @@ fn fired_event_is_delivered_and_listed() {
 /// event only after saving its Lamport time to disk, which prevents a second delivery after a restart.
 #[test]
 fn firing_is_answered_once_the_event_is_listed() {
-    let mut lone = Lone::new(9);
-    lone.jobs = Some(Vec::new());
+    let mut lone = start(9);
+    lone.holds_job = |_| true;
     let fired = lone.call(asked::Request::Fire(named("a")));
     assert!(
         lone.reply(fired).is_none() && lone.list("a").events.is_empty(),
         "the event must wait until its Lamport time is on disk"
     );
-    while let Some(id) = lone.jobs.as_mut().unwrap().pop() {
-        lone.input(Input::JobDone { id, outcome: JobOutcome::Done });
-    }
+    lone.complete_jobs();
     assert!(matches!(lone.reply(fired), Some(Ok(Response::Fired(_)))));
     assert_eq!(lone.list("a").events.len(), 1);
 }
 
 #[test]
 fn events_for_other_nodes_and_exec_events_are_not_listed() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let with = |node: &str, service: &str, tag: &str| {
         let (node_filter, service_filter, tag_filter) = (node.to_owned(), service.to_owned(), tag.to_owned());
         Event { node_filter, service_filter, tag_filter, ..named("a") }
@@ -166,7 +117,7 @@ fn events_for_other_nodes_and_exec_events_are_not_listed() {
 
 #[test]
 fn invalid_event_is_rejected_and_not_delivered() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let limit = 512;
     for (event, expected) in [
         (Event { node_filter: "(".to_owned(), ..named("a") }, None),
@@ -186,7 +137,7 @@ fn invalid_event_is_rejected_and_not_delivered() {
 
 #[test]
 fn invalid_events_of_other_agents_are_ignored() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let good = event::encode(&named("a"));
     let wrong = event::encode(&Event { node_filter: "(".to_owned(), ..named("a") });
     let foreign = UserEvent { name: "elsewhere:a".to_owned(), ..good.clone() };
@@ -199,7 +150,7 @@ fn invalid_events_of_other_agents_are_ignored() {
 
 #[test]
 fn listing_blocks_until_a_newer_matching_event_arrives() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let first = index_of(lone.fire_named("a"));
     let (waiting, no_events_yet) = (lone.ask("a", first, None), lone.ask("none", 1, None));
     assert_eq!(lone.agent.open_calls(), (2, 0));
@@ -221,7 +172,7 @@ fn listing_blocks_until_a_newer_matching_event_arrives() {
 
 #[test]
 fn listing_wakes_when_its_newest_event_is_evicted() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let index = index_of(lone.fire_named("a"));
     let waiting = lone.ask("a", index, None);
     for _ in 1..event::buffer::KEPT {
@@ -234,7 +185,7 @@ fn listing_wakes_when_its_newest_event_is_evicted() {
 
 #[test]
 fn listing_times_out_after_its_wait_plus_jitter() {
-    let mut lone = Lone::new(9);
+    let mut lone = start(9);
     let waiting = lone.ask("a", 1, Some(Duration::from_secs(16)));
     let longest = lone.ask("a", 1, Some(Duration::from_secs(3600)));
     lone.wait_until(Instant::from_millis(15_999));
@@ -249,7 +200,7 @@ fn listing_times_out_after_its_wait_plus_jitter() {
 
 #[test]
 fn blocked_listings_are_limited_and_freed_on_hangup() {
-    let mut lone = Lone::new(2);
+    let mut lone = start(2);
     let (first, second) = (lone.ask("a", 1, None), lone.ask("a", 1, None));
     let refused = lone.ask("a", 1, None);
     let busy = Error::Busy { what: Busy::BlockedQueries, limit: 2 };

@@ -1,17 +1,12 @@
 //! Tests of an agent that is about to restart.
 
-use super::{Lone, get, value};
+use super::{Driver, get, value};
 use crate::api::{Consistency, Response};
 use crate::id::Index;
-use crate::io::{Incoming, Input};
-
-fn drain(lone: &mut Lone) {
-    lone.agent.handle(lone.now, Incoming::Drain);
-    lone.input(Input::Timeout);
-}
+use crate::io::Incoming;
 
 /// Writes the key `a`, and returns its index.
-fn write(lone: &mut Lone) -> Index {
+fn write(lone: &mut Driver) -> Index {
     assert_eq!(lone.put("a", "1"), Some(Ok(Response::Done(true))));
     let id = lone.call(get("a", Index(0), Consistency::Default));
     value(lone.reply(id)).1
@@ -20,12 +15,12 @@ fn write(lone: &mut Lone) -> Index {
 #[test]
 fn open_and_later_blocking_queries_return_the_current_result() {
     for consistency in [Consistency::Default, Consistency::Consistent, Consistency::Stale] {
-        let mut lone = Lone::new();
+        let mut lone = Driver::lone();
         let index = write(&mut lone);
         let open = lone.call(get("a", index, consistency));
         assert_eq!(lone.reply(open), None);
 
-        drain(&mut lone);
+        lone.input(Incoming::Drain);
         let later = lone.call(get("a", index, consistency));
         for id in [open, later] {
             assert_eq!(value(lone.reply(id)), (Some("1".into()), index));
@@ -36,10 +31,10 @@ fn open_and_later_blocking_queries_return_the_current_result() {
 
 #[test]
 fn queries_of_other_agents_keep_blocking() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let index = write(&mut lone);
     lone.hear_call(2, get("a", index, Consistency::Default));
-    drain(&mut lone);
+    lone.input(Incoming::Drain);
     lone.hear_call(3, get("a", index, Consistency::Default));
     assert_eq!(lone.agent.open_calls().0, 2);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Lone, put};
+use super::{Driver, put};
 use crate::api::changes::{self, Position, Selection};
 use crate::api::txn::{KvOp, Verb};
 use crate::api::{Consistency, ReadOptions, Reply, Request, Response, kv, txn};
@@ -12,8 +12,8 @@ use crate::io::Input;
 const KEYS: usize = 8;
 
 /// Returns an agent with so many keys under `a/` that it offloads reads of that prefix.
-fn agent() -> Lone {
-    let mut lone = Lone::new();
+fn agent() -> Driver {
+    let mut lone = Driver::lone();
     for n in 0..KEYS {
         let key = format!("a/{n}").into();
         lone.call(kv::Request::Put { key, value: "".into(), flags: 0, mode: kv::PutMode::Set });
@@ -23,7 +23,7 @@ fn agent() -> Lone {
 }
 
 /// Runs background tasks until the agent stops starting new ones. Returns how many of the tasks were reads.
-fn run_tasks(lone: &mut Lone) -> usize {
+fn run_tasks(lone: &mut Driver) -> usize {
     let mut reads = 0;
     while let Some(task) = lone.tasks.pop() {
         if let Some(outcome) = task.run() {

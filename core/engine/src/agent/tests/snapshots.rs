@@ -1,85 +1,45 @@
 //! Tests of snapshots with full disks, unresponsive peers and invalid data.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use bytes::Bytes;
 
-use super::{Agent, Lone, heartbeat};
+use super::{Agent, Driver, config, heartbeat};
+use crate::api::{self, Consistency, ReadOptions, Response, kv};
 use crate::config::{Config, Snapshots};
-use crate::id::{Index, PeerId, Term};
-use crate::io::{FileOp, Input, Job, JobOutcome, Output};
-use crate::peers::rpc::{Body, Envelope};
+use crate::disk::state_file;
+use crate::id::{Index, PeerId, Round, Term};
+use crate::io::{FileOp, Input, JobOutcome};
+use crate::peers::rpc::Body;
 use crate::peers::wire;
-use crate::protocol::Protocol;
-use crate::raft::{Configuration, Entry, Message, MessageKind, Payload, Piece, Position, SnapshotMeta};
-use crate::recovery::{self, Recovered};
+use crate::raft::{Configuration, Entry, MessageKind, Payload, Piece, Position, SnapshotMeta};
+use crate::recovery;
 use crate::state::snapshot::{self, Decoder, Encoder};
 use crate::state::store::{self, Command, Store};
-use crate::time::{Duration, Instant};
+use crate::time::Duration;
 
-/// A test server. Its log writes complete immediately, but its file tasks complete only when the test finishes them.
-struct Server {
-    agent: Agent,
-    now: Instant,
-    jobs: VecDeque<Job>,
-    files: BTreeMap<String, Vec<u8>>,
-    sent: Vec<MessageKind>,
+/// Starts the first of `servers` servers. The file tasks of its snapshots complete only when the test finishes them.
+fn start(servers: u64) -> Driver {
+    let snapshots = Snapshots { entries: 10, trailing_entries: 0, piece_bytes: 100, ..Snapshots::default() };
+    let mut server = Driver::new(Config { snapshots, ..config(servers) });
+    server.holds_job = |job| job.ops.iter().any(|op| !op.file().starts_with(state_file::FOLDER));
+    server
 }
 
-impl Server {
-    fn of(servers: u64) -> Self {
-        let members = (1..=servers).map(|n| (PeerId::numbered(n), format!("127.0.0.{n}:8300").parse().unwrap()));
-        let snapshots = Snapshots { entries: 10, trailing_entries: 0, piece_bytes: 100, ..Snapshots::default() };
-        let lone = Config::clone(&Lone::new().agent.cx.config);
-        let config = Config { bootstrap: Some(Configuration::new(members)), snapshots, ..lone };
-        let agent = Agent::new(config, 7, Recovered::default(), Instant::ZERO);
-        let (jobs, files) = (VecDeque::new(), BTreeMap::new());
-        let mut server = Self { agent, now: Instant::ZERO, jobs, files, sent: Vec::new() };
-        server.input(Input::Timeout);
-        server
-    }
-
-    fn input(&mut self, input: Input) {
-        let mut inputs = vec![input];
-        while let Some(input) = inputs.pop() {
-            self.agent.handle_input(self.now, input);
-            while let Some(output) = self.agent.poll_output() {
-                match output {
-                    Output::Persist(write) => {
-                        write.ops.iter().for_each(|op| self.carry_out(op));
-                        inputs.push(Input::Persisted(write.seq));
-                    }
-                    // Complete writes of the log mark immediately, because these tests do not examine it.
-                    Output::Job(job) if job.ops.iter().all(|op| op.file().starts_with("agent/log")) => {
-                        inputs.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done });
-                    }
-                    Output::Job(job) => self.jobs.push_back(job),
-                    Output::Message { envelope: Envelope { body: Body::Raft(message), .. }, .. } => {
-                        self.sent.push(message.kind);
-                    }
-                    _ => {}
-                }
-            }
-        }
-    }
-
+impl Driver {
     fn receive(&mut self, term: u64, kind: MessageKind) {
         self.receive_from(2, term, kind);
     }
 
     fn receive_from(&mut self, from: u64, term: u64, kind: MessageKind) {
-        let body = Body::Raft(Message { term: Term(term), kind });
-        let (from, to) = (PeerId::numbered(from), PeerId::numbered(1));
-        let address = self.agent.raft().address(from).unwrap();
-        self.input(Input::Message(Envelope {
-            from,
-            to,
-            address,
-            cluster: wire::cluster_tag("dc1"),
-            body,
-            knows: Protocol::default(),
-            reads: Protocol::default(),
-        }));
+        self.hear_raft(from, term, kind);
+        self.settle();
+    }
+
+    /// Returns the raft messages that the server has sent.
+    fn sent_raft(&self) -> impl DoubleEndedIterator<Item = &MessageKind> {
+        self.sent.iter().filter_map(|envelope| match &envelope.body {
+            Body::Raft(message) => Some(&message.kind),
+            _ => None,
+        })
     }
 
     fn receive_chunks(&mut self, at: Position, pieces: &[Bytes]) {
@@ -95,27 +55,20 @@ impl Server {
         }
     }
 
-    fn put(&mut self, key: u64) {
+    fn put_number(&mut self, key: u64) {
         self.put_bytes(key, 60);
     }
 
     fn put_bytes(&mut self, key: u64, bytes: usize) {
-        let request = crate::api::kv::Request::Put {
-            key: key.to_string().into(),
-            value: vec![7; bytes].into(),
-            flags: 0,
-            mode: crate::api::kv::PutMode::Set,
-        };
-        self.input(Input::Call { id: crate::id::CallId(key), call: crate::api::Call::new(request) });
+        let key = key.to_string().into();
+        self.call(kv::Request::Put { key, value: vec![7; bytes].into(), flags: 0, mode: kv::PutMode::Set });
     }
 
     /// Completes the next disk job with `outcome`. Then asserts that all snapshot files are valid, apart from temporary
     /// ones.
     fn finish_job(&mut self, outcome: JobOutcome) {
         let job = self.jobs.pop_front().expect("there is a job");
-        if outcome == JobOutcome::Done {
-            job.ops.iter().for_each(|op| self.carry_out(op));
-        }
+        self.complete(&job, outcome);
         for (name, bytes) in &self.files {
             if let Some(position) = snapshot::position_of(name) {
                 let mut decoder = Decoder::new();
@@ -123,7 +76,7 @@ impl Server {
                 assert_eq!(decoder.finish().unwrap().meta.position, position);
             }
         }
-        self.input(Input::JobDone { id: job.id, outcome });
+        self.settle();
     }
 
     fn finish_all_jobs(&mut self) {
@@ -132,28 +85,12 @@ impl Server {
         }
     }
 
-    fn carry_out(&mut self, op: &FileOp) {
-        match op {
-            FileOp::Write { file, offset, bytes } => {
-                let (content, at) = (self.files.entry(file.clone()).or_default(), usize::try_from(*offset).unwrap());
-                content.resize(content.len().max(at + bytes.len()), 0);
-                content[at..at + bytes.len()].copy_from_slice(bytes);
-            }
-            FileOp::Rename { file, to } => {
-                let content = self.files.remove(file).unwrap();
-                self.files.insert(to.clone(), content);
-            }
-            FileOp::Remove { file } => drop(self.files.remove(file)),
-            FileOp::Truncate { .. } => panic!("unexpected truncation: {op:?}"),
-        }
-    }
-
     /// Elects this server if necessary, and then runs it for `seconds`. Only the second server replies during that
     /// time.
     fn lead(&mut self, seconds: u64) {
         if !self.agent.raft().is_leader() {
-            self.now = super::next_timeout_without_gossip(&self.agent).unwrap();
-            self.input(Input::Timeout);
+            self.reach_election_timeout();
+            self.settle();
             self.receive(2, MessageKind::PreVoteReply { granted: true });
             self.receive(2, MessageKind::VoteReply { granted: true });
         }
@@ -179,13 +116,13 @@ impl Server {
         while !self.is_writing(snapshot::UNFINISHED) {
             key += 1;
             assert!(key < 1000, "no snapshot was started");
-            self.put(key);
+            self.put_number(key);
         }
         key
     }
 }
 
-impl recovery::Files for Server {
+impl recovery::Files for Driver {
     type Error = std::convert::Infallible;
 
     fn names(&mut self) -> Result<Vec<String>, Self::Error> {
@@ -218,8 +155,8 @@ fn put(index: u64) -> Command {
     store::kv::Command::Put { key, value, flags: 0, mode: store::kv::Mode::Set }.into()
 }
 
-fn follower() -> Server {
-    let mut server = Server::of(3);
+fn follower() -> Driver {
+    let mut server = start(3);
     server.receive(2, heartbeat());
     server
 }
@@ -236,7 +173,7 @@ fn received_snapshot_is_renamed_only_when_fully_on_disk() {
     // The last chunk is small, so it fits even though the previous chunk did not.
     server.finish_all_jobs();
     assert_eq!((server.snapshots(), server.agent.store().index()), (vec![], Index(0)));
-    assert_eq!(server.files.len(), 0, "unusable files are removed");
+    assert!(!server.files.contains_key(snapshot::RECEIVED), "unusable files are removed");
     // The disk has space again.
     server.now = server.now + Duration::from_secs(6);
     server.receive(2, heartbeat());
@@ -286,14 +223,14 @@ fn lost_installation_reply_is_repeated_when_chunks_are_resent() {
     server.receive_chunks(at, &pieces);
     server.finish_all_jobs();
     let all = u32::try_from(pieces.len()).unwrap();
-    let acknowledged = server.sent.iter().filter_map(|kind| match kind {
+    let acknowledged = server.sent_raft().filter_map(|kind| match kind {
         MessageKind::PieceReply { next, .. } => Some(*next),
         _ => None,
     });
     assert_eq!(acknowledged.max(), Some(all - 1));
     server.sent.clear();
     server.receive_chunks(at, &pieces);
-    assert_eq!(server.sent.last(), Some(&MessageKind::Appended { matched: Index(20) }));
+    assert_eq!(server.sent_raft().next_back(), Some(&MessageKind::Appended { matched: Index(20) }));
     assert!(server.jobs.is_empty());
 }
 
@@ -307,7 +244,7 @@ fn file_of_an_abandoned_transfer_is_removed() {
     }
     assert!(server.jobs[0].ops.iter().any(|op| matches!(op, FileOp::Rename { .. })), "{:?}", server.jobs);
     // A leader in a new term sends the same snapshot while the first copy is being renamed.
-    let body = MessageKind::Heartbeat { commit: Index(0), round: crate::id::Round(1) };
+    let body = MessageKind::Heartbeat { commit: Index(0), round: Round(1) };
     server.receive(3, body);
     server.receive_first_chunks(3, at, &pieces, pieces.len());
     server.finish_all_jobs();
@@ -333,7 +270,7 @@ fn obsolete_transfer_does_not_block_local_snapshots() {
 
 #[test]
 fn local_snapshot_is_renamed_only_when_fully_on_disk_and_is_retried() {
-    let mut server = Server::of(1);
+    let mut server = start(1);
     let key = server.write_until_snapshot(0);
     while !server.jobs.is_empty() {
         // One chunk fails for lack of space, but the small last chunk succeeds.
@@ -345,10 +282,10 @@ fn local_snapshot_is_renamed_only_when_fully_on_disk_and_is_retried() {
         server.finish_job(outcome);
     }
     assert_eq!(server.snapshots(), []);
-    server.put(key + 1);
+    server.put_number(key + 1);
     assert!(server.jobs.is_empty(), "the retry is delayed after the disk was full");
     server.now = server.now + Duration::from_secs(6);
-    server.put(key + 2);
+    server.put_number(key + 2);
     server.finish_all_jobs();
     assert_eq!(server.snapshots().len(), 1);
 }
@@ -359,19 +296,19 @@ fn is_small(op: &FileOp) -> bool {
 
 #[test]
 fn transfer_to_a_silent_follower_is_dropped() {
-    let mut server = Server::of(3);
+    let mut server = start(3);
     server.lead(11);
     for key in 1..40 {
-        server.put(key);
+        server.put_number(key);
         server.lead(1);
     }
     assert!(server.agent.raft().log().base().index > Index(1), "the log is compacted");
-    let rejected = |server: &mut Server| {
+    let rejected = |server: &mut Driver| {
         let prev = server.agent.raft().log().last().index;
         server.receive_from(3, 2, MessageKind::Rejected { prev, hint: Position::START });
     };
-    let answer_heartbeat = |server: &mut Server| {
-        let round = server.sent.iter().rev().find_map(|sent| match sent {
+    let answer_heartbeat = |server: &mut Driver| {
+        let round = server.sent_raft().rev().find_map(|sent| match sent {
             MessageKind::Heartbeat { round, .. } => Some(*round),
             _ => None,
         });
@@ -397,33 +334,16 @@ fn transfer_to_a_silent_follower_is_dropped() {
 /// miss a committed change to the raft configuration.
 #[test]
 fn snapshot_saved_during_a_membership_change_has_the_new_members() {
-    let mut server = Server::of(3);
-    let read = crate::api::ReadOptions { consistency: crate::api::Consistency::Stale, ..Default::default() };
-    let save = crate::api::Call::new(crate::api::snapshot::Request::Save { read });
+    let mut server = start(3);
     server.receive(2, heartbeat());
-    let body = Body::Raft(Message {
-        term: Term(2),
-        kind: MessageKind::Heartbeat { commit: Index(1), round: crate::id::Round(2) },
-    });
-    let (from, to) = (PeerId::numbered(2), PeerId::numbered(1));
-    let address = "127.0.0.2:8300".parse().unwrap();
-    let commit = Input::Message(Envelope {
-        from,
-        to,
-        address,
-        cluster: wire::cluster_tag("dc1"),
-        body,
-        knows: Protocol::default(),
-        reads: Protocol::default(),
-    });
-    server.agent.handle_input(server.now, commit);
-    server.agent.handle_input(server.now, Input::Call { id: crate::id::CallId(1), call: save });
-    let image = std::iter::from_fn(|| server.agent.poll_output()).find_map(|output| match output {
-        Output::Reply { reply: Ok(crate::api::Response::Snapshot(read)), .. } => Some(read.value),
-        _ => None,
-    });
+
+    server.hear_raft(2, 2, MessageKind::Heartbeat { commit: Index(1), round: Round(2) });
+    let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+    let save = server.call(api::snapshot::Request::Save { read });
+    let Some(Ok(Response::Snapshot(image))) = server.reply(save) else { panic!("expected a snapshot") };
+
     let mut decoder = Decoder::new();
-    image.expect("a copy").pieces().for_each(|piece| decoder.feed(&piece).unwrap());
+    image.value.pieces().for_each(|piece| decoder.feed(&piece).unwrap());
     let meta = decoder.finish().unwrap().meta;
     assert_eq!((meta.position.index, meta.configuration.voter_count()), (Index(1), 3));
 }
@@ -431,7 +351,7 @@ fn snapshot_saved_during_a_membership_change_has_the_new_members() {
 #[test]
 fn restart_applies_a_long_log_while_reading_it_and_then_takes_a_snapshot() {
     for has_snapshot in [false, true] {
-        let mut server = Server::of(1);
+        let mut server = start(1);
         if has_snapshot {
             server.write_until_snapshot(0);
             server.finish_all_jobs();
@@ -449,7 +369,7 @@ fn restart_applies_a_long_log_while_reading_it_and_then_takes_a_snapshot() {
         assert_eq!((&bounded.kept, bounded.log.last()), (&whole.kept, whole.log.last()));
         assert_eq!(bounded.configuration(), whole.configuration());
 
-        let restarted = Agent::new(config, 8, bounded, server.now);
+        let restarted = Agent::start(config, 8, bounded, server.now);
         assert!(restarted.store() == server.agent.store());
 
         let on_disk = server.snapshots().len();
@@ -463,12 +383,11 @@ fn restart_applies_a_long_log_while_reading_it_and_then_takes_a_snapshot() {
 
 #[test]
 fn large_deletion_causes_a_snapshot() {
-    let mut server = Server::of(1);
+    let mut server = start(1);
     std::sync::Arc::make_mut(&mut server.agent.cx.config).snapshots = Snapshots::default();
     (0..20).for_each(|key| server.put_bytes(key, 500_000));
     let mut delete = |prefix: &'static str| {
-        let call = crate::api::Call::new(crate::api::kv::Request::DeleteTree { prefix: prefix.into() });
-        server.input(Input::Call { id: crate::id::CallId(100), call });
+        server.call(kv::Request::DeleteTree { prefix: prefix.into() });
         server.finish_all_jobs();
         server.snapshots().len()
     };
@@ -477,7 +396,7 @@ fn large_deletion_causes_a_snapshot() {
 
 #[test]
 fn replaced_values_count_as_retained_until_the_snapshot_is_written() {
-    let mut server = Server::of(1);
+    let mut server = start(1);
     server.put_bytes(0, 50_000);
     server.write_until_snapshot(0);
     assert_eq!(server.agent.storage.snapshots.retained_bytes(), 0);

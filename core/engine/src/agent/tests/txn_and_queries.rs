@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Lone;
+use super::Driver;
 use crate::api::catalog::{Check, Node, Registration, Request as Catalog, Service};
 use crate::api::prepared::{self, Query};
 use crate::api::txn::{KvOp, OpError, Outcome, Verb};
@@ -19,7 +19,7 @@ fn txn(ops: Vec<KvOp>) -> txn::Request {
     txn::Request { ops: ops.into_iter().map(Into::into).collect(), read: ReadOptions::default() }
 }
 
-fn ask(lone: &mut Lone, request: impl Into<crate::api::Request>) -> Reply {
+fn ask(lone: &mut Driver, request: impl Into<crate::api::Request>) -> Reply {
     let id = lone.call(request);
     lone.reply(id).expect("the request is answered immediately")
 }
@@ -32,7 +32,7 @@ fn outcome(reply: Reply) -> Outcome {
 }
 
 /// Registers a node with an instance of `web`, and creates a session on that node.
-fn with_session(lone: &mut Lone, lock_delay: Duration) -> SessionId {
+fn with_session(lone: &mut Driver, lock_delay: Duration) -> SessionId {
     let node = Node { name: "n1".to_owned(), address: "10.0.0.1".to_owned(), ..Node::default() };
     let service = Some(Service { name: "web".to_owned(), ..Service::default() });
     let check = Check { id: "up".to_owned(), status: health::PASSING.to_owned(), ..Check::default() };
@@ -47,7 +47,7 @@ fn with_session(lone: &mut Lone, lock_delay: Duration) -> SessionId {
 
 #[test]
 fn read_only_transaction_never_enters_the_log() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let written = outcome(ask(&mut lone, txn(vec![op(Verb::Set, "a"), op(Verb::Set, "b")])));
     assert_eq!((written.results.len(), written.faults, written.read), (2, vec![], None));
     let before = lone.agent.store().index();
@@ -69,7 +69,7 @@ fn read_only_transaction_never_enters_the_log() {
 
 #[test]
 fn view_leaves_reads_beyond_a_limit_to_the_agent() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let read = ReadOptions::default;
     let page = |limit| kv::Request::Page { page: Box::new(kv::PageRequest::entries("a/".into(), limit)), read: read() };
     assert!(lone.agent.view().answer(lone.now, &Call::new(page(1))).is_some());
@@ -82,7 +82,7 @@ fn view_leaves_reads_beyond_a_limit_to_the_agent() {
 
 #[test]
 fn limits_apply_to_read_and_write_transactions() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let many = |verb: Verb, count| txn(vec![op(verb, "a"); count]);
     for verb in [Verb::Get, Verb::Set] {
         let request = many(verb.clone(), 129);
@@ -107,7 +107,7 @@ fn limits_apply_to_read_and_write_transactions() {
 
 #[test]
 fn lock_delay_fails_a_transaction_until_it_expires() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let lock = |session: SessionId| {
         txn(vec![op(Verb::Set, "a"), KvOp { session: session.to_string(), ..op(Verb::Lock, "k") }])
     };
@@ -146,7 +146,7 @@ fn get(id: &str, index: Index) -> prepared::Request {
 
 #[test]
 fn prepared_query_is_stored_executed_and_deleted_with_its_session() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let session = with_session(&mut lone, Duration::ZERO).to_string();
     let Ok(Response::QueryCreated(id)) = ask(&mut lone, query("q", &session)) else {
         panic!("expected the query to be created")
@@ -194,7 +194,7 @@ fn prepared_query_is_stored_executed_and_deleted_with_its_session() {
 
 #[test]
 fn invalid_query_returns_consuls_error() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let mut says = |request: prepared::Request| ask(&mut lone, request).unwrap_err().to_string();
     let malformed = "failed prepared query lookup: index error: UUID must be 36 characters";
     assert_eq!(says(get("x", Index(0))), malformed);

@@ -1,6 +1,6 @@
 //! Tests of blocking queries: which writes wake them, and how expensive queries are scheduled.
 
-use super::Lone;
+use super::Driver;
 use crate::api::catalog::{Check, Filter, Node, Registration, Request as Catalog, Service};
 use crate::api::coordinate::{self, NodeCoordinate};
 use crate::api::{Call, Error, Read, ReadOptions, Response, health, kv};
@@ -23,21 +23,21 @@ fn health_of(service: &str, index: Index, near: Option<&str>) -> health::Request
     health::Request::Service { name: service.to_owned(), tag: None, passing: false, filter, read }
 }
 
-fn found(lone: &mut Lone, id: CallId) -> Read<Vec<health::Instance>> {
+fn found(lone: &mut Driver, id: CallId) -> Read<Vec<health::Instance>> {
     match lone.reply(id) {
         Some(Ok(Response::HealthOf(read))) => read,
         other => panic!("{other:?}"),
     }
 }
 
-fn done(lone: &mut Lone, request: impl Into<crate::api::Request>) {
+fn done(lone: &mut Driver, request: impl Into<crate::api::Request>) {
     let id = lone.call(request);
     assert_eq!(lone.reply(id), Some(Ok(Response::Done(true))));
 }
 
 #[test]
 fn service_query_blocks_until_its_own_check_changes() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     done(&mut lone, register("a", "web", health::PASSING));
     let first = lone.call(health_of("web", Index(0), None));
     let index = found(&mut lone, first).meta.index;
@@ -57,7 +57,7 @@ fn service_query_blocks_until_its_own_check_changes() {
 
 #[test]
 fn coordinates_are_batched_and_sort_by_distance() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let own = lone.agent.cx.config.name.clone();
     for node in ["a", "b", "c", own.as_str()] {
         done(&mut lone, register(node, "web", health::PASSING));
@@ -86,7 +86,7 @@ fn coordinates_are_batched_and_sort_by_distance() {
 
 #[test]
 fn registration_size_is_limited() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     let id = lone.call(register("a", &"x".repeat(512 << 10), health::PASSING));
     assert_eq!(lone.reply(id), Some(Err(Error::RegistrationTooLarge { limit: 512 << 10 })));
 }
@@ -94,7 +94,7 @@ fn registration_size_is_limited() {
 /// Many blocking queries with large results must not starve the agent's other work.
 #[test]
 fn long_reads_are_evaluated_one_per_batch() {
-    let mut lone = Lone::new();
+    let mut lone = Driver::lone();
     for n in 0..300 {
         done(&mut lone, put(format!("a/{n}")));
     }
@@ -121,8 +121,8 @@ fn put(key: String) -> kv::Request {
 
 #[test]
 fn queries_for_the_same_large_list_share_a_result_until_it_changes() {
-    let mut lone = Lone::new();
-    let put = |lone: &mut Lone, key: String| {
+    let mut lone = Driver::lone();
+    let put = |lone: &mut Driver, key: String| {
         let mode = kv::PutMode::Set;
         done(lone, kv::Request::Put { key: key.into(), value: "".into(), flags: 0, mode });
         lone.agent.store().kv_changed()
