@@ -3,6 +3,7 @@
 
 mod authority;
 mod decisions;
+mod legacy;
 mod local_tokens;
 mod primary;
 mod replica;
@@ -22,6 +23,7 @@ use crate::harness::{CheckOutcome, brief};
 
 tests! {
     decisions: combined_policies * 8;
+    legacy: tokens * 2;
     local_tokens: deletions;
     replica: random_commands, large_tables;
     transfers: import * 32, bootstrap * 8, local_tokens * 4, name_collision, digest;

@@ -4,6 +4,7 @@
 mod contents;
 mod draw;
 mod execution;
+mod follower;
 mod keys;
 mod pending;
 mod random;
@@ -11,6 +12,7 @@ mod reads;
 mod requests;
 mod responses;
 mod restores;
+pub(crate) mod watchers;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -30,6 +32,7 @@ use draw::Draw;
 
 tests! {
 contents: check * 24;
+follower: check * 4;
 keys: check_binary_keys, check_overlapping_changes;
 pending: check * 8, check_sweeping * 8;
 random: commands * 4;
