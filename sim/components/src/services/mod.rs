@@ -8,7 +8,7 @@ mod lifecycle;
 mod registrations;
 
 tests! {
-    anti_entropy: run * 3;
+    anti_entropy: run * 3, converges * 40;
     causes: grouping * 30, summaries * 30;
     dns: lookups;
     events: listings, versions;

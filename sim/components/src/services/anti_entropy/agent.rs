@@ -29,7 +29,7 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    fn execute(&mut self, request: &Request) -> Reply {
+    pub(super) fn execute(&mut self, request: &Request) -> Reply {
         let meta = ReadMeta::default();
         match request {
             Request::Catalog(catalog::Request::Node { .. }) => {

@@ -8,7 +8,9 @@ mod agent;
 mod aliases;
 mod changes;
 mod failures;
+mod histories;
 mod overlaps;
+mod repairs;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,6 +26,7 @@ use lictor_core::time::{Duration, Instant};
 
 use crate::harness::{CheckOutcome, RngExt as _};
 use agent::{Agent, Catalog, FILE_SERVICE, line, own_token};
+pub(super) use histories::converges;
 
 const EPISODES_PER_RUN: usize = 24;
 
@@ -51,7 +54,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     let mut agent = start(rng, config);
     agent.register_initial()?;
     let drawn: Vec<_> = (0..EPISODES_PER_RUN).map(|_| *rng.pick(&EPISODES)).collect();
-    for (name, episode) in drawn.into_iter().chain(overlaps::EPISODES) {
+    for (name, episode) in drawn.into_iter().chain(overlaps::EPISODES).chain(repairs::EPISODES) {
         let pause = Duration::from_millis(*rng.pick(&[0, 400, 3_000]));
         let outcome = agent.idle(pause).and_then(|()| episode(&mut agent)).and_then(|()| agent.settle());
         outcome.map_err(|why| format!("in the episode `{name}` of a lone agent, {why}"))?;

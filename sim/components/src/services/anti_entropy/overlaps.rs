@@ -32,7 +32,7 @@ const MAX_WRITE_BYTES: usize = 256 << 10;
 
 impl Agent {
     /// Registers a service without checks. Returns the description of the write that must follow.
-    fn add_service(&mut self, id: &str) -> Result<String, String> {
+    pub(super) fn add_service(&mut self, id: &str) -> Result<String, String> {
         accepted(self.local.register_service(self.now, &service(id, &[])))?;
         self.flush()?;
         Ok(self.registration(&[&format!("service '{id}'")]))
@@ -45,7 +45,7 @@ impl Agent {
         Ok(self.registration(&[&format!("check '{}'", check.id)]))
     }
 
-    fn remove_services(&mut self, ids: &[&str]) -> CheckOutcome {
+    pub(super) fn remove_services(&mut self, ids: &[&str]) -> CheckOutcome {
         ids.iter().try_for_each(|id| {
             accepted(self.local.deregister_service(id))?;
             self.accept(&format!("deregister service '{id}'"))
