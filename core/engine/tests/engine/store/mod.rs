@@ -1,4 +1,4 @@
-//! Tests that compare the store with simple models.
+//! Tests of the store and its images. The component tests in `sim/components` compare the store with a model.
 
 mod catalog;
 mod catalog_model;
