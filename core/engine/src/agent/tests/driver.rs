@@ -118,6 +118,7 @@ impl Driver {
             }
         }
         assert!(!self.agent.open_batch, "the agent left a batch open");
+        self.agent.assert_invariants();
     }
 
     fn carry_out(&mut self, output: Output) {
