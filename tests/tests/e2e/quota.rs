@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use lictor_tests::cluster::{client, joining, server_of};
 use lictor_tests::{Agent, binary, until};
 use serde_json::json;
 
@@ -20,7 +21,11 @@ fn full_store_refuses_writes_and_shows_what_to_delete() {
     let backup = directory.path().join("full.snap").display().to_string();
     let set_quota = |bytes: u64| fs::write(&settings, json!({"limits": {"storage_quota_bytes": bytes}}).to_string());
     set_quota(1 << 20).unwrap();
-    let agent = Agent::start(&["-dev", &format!("-config-file={}", settings.display())]);
+    let mut options = server_of(1, "server", directory.path());
+    options.push(format!("-config-file={}", settings.display()));
+    let server = Agent::start(&options);
+    // The requests and errors of the quota are new in protocol 12, so they must also pass between agents.
+    let agent = Agent::start(&joining(client("client", directory.path()), &server));
     agent.wait_for_leader();
     agent.put("/v1/kv/prod/db", b"important");
 
@@ -42,7 +47,7 @@ fn full_store_refuses_writes_and_shows_what_to_delete() {
     assert_eq!(write(0).status, 200);
 
     set_quota(1 << 19).unwrap();
-    assert!(lictor(&agent, &["reload"]).0);
+    assert!(lictor(&server, &["reload"]).0);
     let (is_restored, output) = lictor(&agent, &["snapshot", "restore", &backup]);
     assert!(!is_restored && output.contains("-force"), "{output}");
     assert_eq!(agent.get("/v1/kv/app/logs/1").status, 404);

@@ -22,8 +22,6 @@ pub(crate) fn estimate(reply: &Reply) -> usize {
             read.value.iter().map(|entry| entry.key.len() + entry.value.len() + OVERHEAD).sum()
         }
         Ok(Response::KvKeys(read)) => read.value.iter().map(|key| key.len() + OVERHEAD).sum(),
-        // A listing of sizes has few names. It must not travel in chunks, which use the encoding of protocol 11.
-        Ok(Response::KvPage(read)) if matches!(read.value.items, crate::api::kv::PageItems::Sizes(_)) => 0,
         Ok(
             Response::Nodes(_)
             | Response::ServiceNames(_)

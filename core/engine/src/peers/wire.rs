@@ -119,18 +119,27 @@ pub fn encode_frame(envelope: &Envelope) -> Bytes {
     }
 }
 
-/// Encodes a packet as a frame.
+/// Encodes a packet as a frame. Chooses the version like [`encode_frame`], but never one older than protocol 11.
 #[must_use]
 pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
     let Some(header) = header else { return encode_frame(envelope) };
-    let mut bytes = Vec::with_capacity(256);
-    bytes.resize(HEADER_BYTES, 0);
-    encode_into(header, &mut bytes);
-    let mut out = Writer::new(bytes, Protocol::V11);
-    envelope.write(&mut out);
-    let Written { bytes, lacks, .. } = out.finish();
-    assert_eq!(lacks, None, "protocol 11 can represent every message");
-    seal(bytes, PACKET, Protocol::V11, envelope.knows)
+    let write = |version| {
+        let mut bytes = Vec::with_capacity(256);
+        bytes.resize(HEADER_BYTES, 0);
+        encode_into(header, &mut bytes);
+        let mut out = Writer::new(bytes, version);
+        envelope.write(&mut out);
+        out.finish()
+    };
+
+    let Written { bytes, lacks, is_broken } = write(Protocol::V11);
+    let may_omit_fields = envelope.body.is_reply() && !is_broken;
+    match lacks {
+        Some(needed) if needed <= envelope.reads || !may_omit_fields => {
+            seal(write(needed).bytes, PACKET, needed, envelope.knows)
+        }
+        _ => seal(bytes, PACKET, Protocol::V11, envelope.knows),
+    }
 }
 
 /// Encodes a gossip packet as a frame.

@@ -93,7 +93,8 @@ fn no_route_or_parameter_beyond_consul_reaches_a_blocked_object() {
                     (0..all.len()).filter(|bit| (subset >> bit) & 1 == 1).map(|bit| all[bit]).collect();
                 if lists_sizes && !params.contains(&"prefix") {
                     // The request covers all keys.
-                    assert!(is_blocked("/v1/kv/other/", method, &target(route, &params)));
+                    let translation = translate("/v1/kv/other/", method, &target(route, &params));
+                    assert!(matches!(translation, Translation::Respond(_)), "{params:?}");
                     continue;
                 }
                 is_covered |= check(route, method, &params, is_consul_route);

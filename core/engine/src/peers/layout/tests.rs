@@ -108,6 +108,31 @@ fn packets_match_their_samples() {
 }
 
 #[test]
+fn packet_carries_messages_of_the_newest_version() {
+    use crate::peers::packet::{Header, Packet};
+    use crate::peers::wire::{Content, decode_content, encode_packet};
+
+    let (_, header) = each_variant::<Header>().remove(0);
+    let mut count = 0;
+    for (name, sample) in each_variant::<Envelope>() {
+        let Some((bytes, _)) = in_version(&sample, Protocol::NEWEST) else { continue };
+        let Ok(envelope) = read::<Envelope>(&bytes, Protocol::NEWEST) else { continue };
+        if needed(&envelope) <= Protocol::V11 {
+            continue;
+        }
+        count += 1;
+
+        let envelope = Envelope { knows: Protocol::NEWEST, reads: Protocol::NEWEST, ..envelope };
+        let packet = Packet { envelope, header: Some(Box::new(header.clone())) };
+        let frame = encode_packet(&packet);
+        let (prefix, body) = frame.split_first_chunk().expect("a header");
+        let Ok(Content::Packet(decoded)) = decode_content(prefix, body) else { panic!("{name} fails to decode") };
+        assert_eq!(decoded.envelope.body, packet.envelope.body, "{name}");
+    }
+    assert!(count > 0);
+}
+
+#[test]
 fn commands_match_the_samples_of_each_version() {
     for (version, samples) in [
         (Protocol::V7, COMMANDS_2),
