@@ -12,6 +12,7 @@ use super::World;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[expect(unreachable_pub, reason = "the public type of the fault has a field of this type")]
 pub enum Flood {
     /// Keys with large values.
     Keys,
