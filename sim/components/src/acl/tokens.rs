@@ -9,7 +9,7 @@ use lictor_core::rpc::Body;
 use lictor_core::time::{Duration, Instant};
 
 use crate::harness::cluster::{Cluster, Shape, TICK, millis};
-use crate::harness::requests::{instances, reads_closed, stale};
+use crate::harness::requests::{instances, reads_closed, registration, stale};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 /// The host that must look tokens up.
@@ -209,14 +209,22 @@ pub(crate) fn cached_reads(rng: &mut Rng) -> CheckOutcome {
         let actual = error_of(cached::Request::new(request.clone()).into())?;
         same!("cache/unknown-token", actual, expected, "the error of a cached {request:?} on host {host}");
     }
+
+    // The cache keeps only a result with rows up to date.
+    let request = catalog::Request::Register(registration("external", "192.0.2.1", "web")).into();
+    let id = cluster.send(ASKER, Call { request, ..permit("root") });
+    same!("cache/permissions", cluster.wait(id)?.1.is_ok(), true, "whether the registration succeeds");
+
     let is_hit = |cluster: &mut Cluster| {
         let id =
             cluster.send(ASKER, Call { request: cached::Request::new(instances(None, stale())).into(), ..permit("t") });
         let is_hit = |response| matches!(response, Response::Cached(answer) if answer.age.is_some());
         cluster.wait(id).map(|(_, reply)| reply.map(is_hit))
     };
-    for (may_write, expected) in [(true, false), (true, true), (false, false), (false, true)] {
-        cluster.must(0, set("t", may_write))?;
+    for (policy, expected) in [("write", false), ("write", true), ("read", false), ("read", true)] {
+        let rules = format!(r#"service "" {{ policy = "{policy}" }} node "" {{ policy = "read" }}"#);
+        let token = NewToken { id: "t".to_owned(), kind: "client".to_owned(), rules, ..NewToken::default() };
+        cluster.must(0, acl::Request::Set(token))?;
         cluster.run(ttl);
         same!("cache/permissions", is_hit(&mut cluster)?, Ok(expected), "whether a read is a hit");
     }
