@@ -8,7 +8,7 @@ use crate::event_log::text::wrap;
 use crate::kernel::aims::Trigger;
 
 /// The possible values of each enum-typed field, with their meanings. A test checks this table against the types.
-const CHOICES: [(&str, &[(&str, &str)]); 12] = [
+const CHOICES: [(&str, &[(&str, &str)]); 13] = [
     (
         "Target",
         &[
@@ -144,6 +144,15 @@ const CHOICES: [(&str, &[(&str, &str)]); 12] = [
             (r#""spurious_wake""#, "a server evaluates a blocked query although nothing has changed"),
             (r#""small_batch""#, "a change stream gets small batches"),
             (r#""chunk_reply""#, "a small reply travels in chunks"),
+        ],
+    ),
+    (
+        "Flood",
+        &[
+            (r#""keys""#, "keys with large values"),
+            (r#""sessions""#, "sessions without a TTL"),
+            (r#""services""#, "service instances in the catalog"),
+            (r#""denied""#, "keys, without a valid token"),
         ],
     ),
 ];

@@ -14,7 +14,7 @@ fault! {
     Runaway("runaway", "runaway client", Nothing) {
         /// The host whose agent the client uses.
         target: Target = Target::Follower,
-        /// The records that the client creates: `keys`, `sessions`, `services`, or `denied` for keys without a valid token.
+        /// The records that the client creates.
         flood: Flood = Flood::Keys,
         /// The bytes by which the quota exceeds the stored data when the fault starts.
         spare: u64 = 40_000,
