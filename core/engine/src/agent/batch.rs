@@ -297,6 +297,12 @@ impl Agent {
         }
     }
 
+    /// Returns the total size of the applied entries that stay in memory even if no follower needs them.
+    fn max_log_bytes(&self) -> usize {
+        let share = self.quota.settings.memory_limit.and_then(|limit| usize::try_from(limit / 64).ok());
+        share.map_or(LOG_BYTES, |share| share.clamp(LOG_BYTES / 4, LOG_BYTES))
+    }
+
     /// Runs the periodic cleanup if it is due. The cleanup performs some of the store's deferred work, and trims the
     /// in-memory log.
     ///
@@ -307,7 +313,7 @@ impl Agent {
             return;
         }
 
-        let bytes = if self.cx.chooses_rarely(&mut self.rng, Choice::TrimLog) { 0 } else { LOG_BYTES };
+        let bytes = if self.cx.chooses_rarely(&mut self.rng, Choice::TrimLog) { 0 } else { self.max_log_bytes() };
         let has_entries = self.raft.trim(published, bytes, self.cx.config.snapshots.kept_bytes);
         let limits = &self.cx.config.limits;
         let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });

@@ -10,6 +10,9 @@ use crate::error::Busy;
 /// The size up to which a write counts as small.
 const SMALL_WRITE_BYTES: usize = 8 << 10;
 
+/// The memory that a busy leader needs without any data: stacks, queues, and the allocator's partly used pages.
+const BASE_BYTES: u64 = 128 << 20;
+
 /// The leader's memory use at the time of a write, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::agent) struct WriteMemory {
@@ -52,8 +55,11 @@ impl WriteMemory {
     /// Returns the limit of `retained`. The minimum exceeds what the log holds while no snapshot is in progress, so that
     /// a refusal always ends.
     fn max_retained(&self) -> Option<u64> {
-        const MIN_BYTES: u64 = 48 << 20;
-        self.limit.map(|limit| (limit / 2).saturating_sub(self.stored).max(limit / 8).max(MIN_BYTES))
+        const MIN_BYTES: u64 = 32 << 20;
+
+        let limit = self.limit?;
+        let for_data = limit.saturating_sub(BASE_BYTES) / 4 * 3;
+        Some(for_data.saturating_sub(self.stored).max(limit / 8).max(MIN_BYTES))
     }
 }
 
@@ -64,7 +70,7 @@ mod tests {
     const IDLE: WriteMemory = WriteMemory {
         uncommitted: 0,
         max_uncommitted: 16 << 20,
-        stored: 64 << 20,
+        stored: 48 << 20,
         retained: 0,
         limit: Some(256 << 20),
     };
@@ -84,8 +90,8 @@ mod tests {
 
     #[test]
     fn large_writes_pause_while_snapshots_retain_too_much() {
-        assert_eq!(admitted(WriteMemory { retained: 64 << 20, ..IDLE }), [true; 3]);
-        assert_eq!(admitted(WriteMemory { retained: 65 << 20, ..IDLE }), [true, false, true]);
+        assert_eq!(admitted(WriteMemory { retained: 48 << 20, ..IDLE }), [true; 3]);
+        assert_eq!(admitted(WriteMemory { retained: 49 << 20, ..IDLE }), [true, false, true]);
         assert_eq!(admitted(WriteMemory { retained: 1 << 40, limit: None, ..IDLE }), [true; 3]);
     }
 
