@@ -394,10 +394,11 @@ pub enum CommitFailure {
         /// The size of the stored data in bytes, including uncommitted writes.
         stored: u64,
     },
-    /// The snapshot to restore does not fit into the quota for stored data.
+    /// The snapshot to restore does not fit into the quota for stored data, or into memory beside the current data.
     #[error(
-        "storage quota exceeded: the snapshot was not restored, because it does not fit into the quota of {quota} bytes; \
-         give the servers more memory, raise limits.storage_quota_bytes, or restore with -force"
+        "storage quota exceeded: the snapshot was not restored, because it does not fit into the quota of {quota} bytes, \
+         or into memory beside the current data; delete data first, give the servers more memory, raise \
+         limits.storage_quota_bytes, or restore with -force"
     )]
     #[non_exhaustive]
     RestoreOverQuota {

@@ -88,6 +88,14 @@ impl QuotaKeeper {
         Some(Quota { bytes: default_quota(self.memory.smallest?), is_enforced })
     }
 
+    /// Returns the maximum size of the current tables, a restore's chunks and its decoded tables together. The memory has
+    /// room for two full stores.
+    pub(super) fn restore_limit(&self, quota: Quota) -> u64 {
+        let Some(memory_limit) = self.memory.smallest else { return u64::MAX };
+        let largest = Quota { bytes: default_quota(memory_limit).max(quota.bytes), is_enforced: true };
+        largest.hard_limit().saturating_mul(2)
+    }
+
     /// Records that the entry at `index` grows the store by at most `bytes`.
     pub(super) fn note_proposed(&mut self, store: &Store, index: Index, bytes: u64) {
         self.forget_applied(store);
@@ -141,14 +149,22 @@ impl QuotaKeeper {
 }
 
 /// Decides whether a restore, or a command that is not [exempt](Tier::Exempt), may follow the entries that `ahead` has
-/// applied. Returns the command's growth, or `None` for a restore.
-pub(super) fn admit(ahead: &Store, quota: Quota, command: &Command) -> Result<Option<u64>, Error> {
+/// applied. `restore_limit` is the [limit](QuotaKeeper::restore_limit) during a restore. Returns the command's growth, or
+/// `None` for a restore.
+pub(super) fn admit(ahead: &Store, quota: Quota, restore_limit: u64, command: &Command) -> Result<Option<u64>, Error> {
     let refuse = |cause| Err(Error::CannotCommit { cause, is_in_log: false });
     if let Command::Restore { id, step } = command.as_unstamped() {
         // A backup of a full store must be accepted. Chunk 0 discards the earlier chunks.
         let is_checked = !matches!(step, Step::Abort | Step::Piece { number: 0, .. }) && !is_forced(*id);
-        let is_too_large = is_checked && ahead.staged_bytes(*id) > quota.hard_limit();
-        return if is_too_large { refuse(CommitFailure::RestoreOverQuota { quota: quota.bytes }) } else { Ok(None) };
+        let is_too_large = ahead.staged_bytes(*id) > quota.hard_limit();
+        // A small snapshot is accepted beside any data, because it may be the repair of an overfull store.
+        let sizes = ahead.sizes();
+        let lacks_memory = sizes.restore > quota.bytes / 4 && sizes.charged() + sizes.restore > restore_limit;
+        return if is_checked && (is_too_large || lacks_memory) {
+            refuse(CommitFailure::RestoreOverQuota { quota: quota.bytes })
+        } else {
+            Ok(None)
+        };
     }
 
     let growth = ahead.growth_of(command);

@@ -200,14 +200,12 @@ pub(super) fn upgrade(rng: &mut Rng) -> CheckOutcome {
     limit_memory(&mut cluster);
     cluster.must(0, put("large/1", 100 << 10))?;
 
-    let remove = lictor_core::api::operator::Peer::Id(cluster.agents[2].view().config().id.0.to_string());
-    cluster.cut_off = Some(2);
-    cluster.run(millis(20_000));
-    // Autopilot may have removed the server already.
-    let _ = cluster.ask(0, lictor_core::api::operator::Request::RemovePeer(remove))?;
+    cluster.run(millis(2_000));
+    cluster.send(2, Call::new(agent::Request::Leave));
     cluster.wait_until("protocol 12 is active", |it| {
         (0..2).all(|host| it.agents[host].store().protocol() == Protocol::V12)
     })?;
+    cluster.run(millis(2_000));
     cluster.must(0, lictor_core::api::operator::Request::TransferLeader { to: None })?;
     cluster.run(millis(12_000));
     cluster.must(0, put("large/2", 1_000))?;
@@ -227,10 +225,13 @@ pub(super) fn upgrade(rng: &mut Rng) -> CheckOutcome {
     Ok(())
 }
 
-/// Checks that an oversized restore replaces nothing, unless it is forced.
+/// Checks that a restore replaces nothing if it exceeds the quota or the memory, unless it is forced.
 pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
-    for (keys, is_forced) in [(20, false), (30, false), (30, true)] {
+    let little = Some(16 * QUOTA);
+    let cases = [(20, None, false), (30, None, false), (30, little, true), (10, little, false), (20, little, false)];
+    for (keys, memory_limit, is_forced) in cases {
         let mut cluster = start(rng, Shape::LONE)?;
+        configure(&mut cluster, 0, memory_limit, Some(QUOTA));
         cluster.must(0, put("own", 80 << 10))?;
         let mut image = Store::default();
         for number in 1..=keys {
@@ -247,7 +248,8 @@ pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
         for step in (0..).zip(chunks).map(|(number, bytes)| Step::Piece { number, bytes }).chain([finish]) {
             was_refused = was_refused || is_refused(&mut cluster, 0, snapshot::Request::Restore { id, step })?;
         }
-        let expected = if keys > 20 && !is_forced { (true, 1) } else { (false, keys as usize) };
+        let most_keys = if memory_limit.is_some() { 10 } else { 20 };
+        let expected = if keys > most_keys && !is_forced { (true, 1) } else { (false, keys as usize) };
         let found = (was_refused, cluster.agents[0].store().kv_len());
         same!("quota/restore", found, expected, "the refusal and the keys after a restore of {keys} keys");
     }

@@ -64,7 +64,7 @@ impl Agent {
         let _ = self.store.sizes();
         let log = self.raft.log();
         let ahead = self.lookahead.store(self.raft.status().term, &self.store, |index| log.from(index));
-        Ok(quota::admit(ahead, quota, command)?.unwrap_or(bound))
+        Ok(quota::admit(ahead, quota, self.quota.restore_limit(quota), command)?.unwrap_or(bound))
     }
 
     /// Proposes the leader's entries for the quota. The leader's other timers wake it often enough.
