@@ -134,7 +134,10 @@ impl Traffic for RunawayClient {
             }
             Err(_) => {}
         }
-        Ok(None)
+
+        // Denied writes cost little, so they come fast enough to exceed every rate.
+        let is_hurried = world.overload.is_some_and(|it| it.flood == Flood::Denied) && !turn.rng.one_in(3);
+        Ok(if is_hurried { self.next(world, turn) } else { None })
     }
 }
 
