@@ -49,7 +49,7 @@ impl Agent {
 
     /// Handles the [fallback deadline](Self::set_fallback_deadline). Returns `false` for any other deadline.
     pub(super) fn handle_fallback_deadline(&mut self, ticket: Ticket) -> bool {
-        let Some(Request::Cached(cached)) = self.calls.get_mut(ticket).map(|open| &mut open.call.request) else {
+        let Some(Request::Cached(cached)) = self.calls.current_mut(ticket).map(|open| &mut open.call.request) else {
             return false;
         };
         cached.fallback_after.as_mut().is_some_and(|delay| !std::mem::take(delay).is_zero())
@@ -58,7 +58,7 @@ impl Agent {
     /// Tries to serve a read from the agent's cache. Returns `true` if the read must bypass the cache. The caller must
     /// then process it again as an uncached request.
     pub(super) fn serve_cached(&mut self, ticket: Ticket, authority: Result<Authority, Error>) -> bool {
-        let Some(open) = self.calls.get(ticket) else { return false };
+        let Some(open) = self.calls.current(ticket) else { return false };
         let Request::Cached(request) = &open.call.request else { return false };
         let wait = request.request.read_options().and_then(|read| read.wait);
         let token = caller_token(&self.cx.config, &open.call).to_owned();

@@ -28,7 +28,7 @@ impl Agent {
     /// Answers a call from a copy, or lets it wait. Returns `true` if the caller must forward the call instead.
     pub(super) fn serve_from_copy(&mut self, ticket: Ticket) -> bool {
         let until = self.block_until(ticket);
-        let Some(open) = self.calls.get_mut(ticket) else { return false };
+        let Some(open) = self.calls.current_mut(ticket) else { return false };
         let lookup = Lookup { ticket, call: &open.call, refinement: open.refinement.as_deref(), until };
         match self.copies.look_up(&self.cx, lookup) {
             Outcome::Reply(reply, accessor) => {
