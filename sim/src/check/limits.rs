@@ -96,7 +96,7 @@ fn limit_for(request: &Request, quota: u64) -> Option<u64> {
         | Request::Session(session::Request::Destroy { .. } | session::Request::Renew { .. })
         | Request::Catalog(catalog::Request::Deregister(_)) => Some(u64::MAX),
         Request::Kv(Put { value, mode, .. }) => Some(match mode {
-            PutMode::Release(_) if value.len() <= SMALL_VALUE_BYTES => u64::MAX,
+            PutMode::Release(_) if value.len() <= SMALL_VALUE_BYTES => quota + quota / 4,
             PutMode::Acquire(_) if value.len() <= SMALL_VALUE_BYTES => with_reserve(quota),
             _ => quota,
         }),
@@ -143,8 +143,9 @@ impl Limits {
             return Ok(());
         };
 
-        let limit = if matches!(command, Command::Kv(_)) { quota } else { with_reserve(quota) };
-        let stored = leader.store().recount_sizes().charged();
+        let sizes = leader.store().recount_sizes();
+        let limit = if matches!(command, Command::Kv(_)) { quota } else { with_reserve(quota) + sizes.results };
+        let stored = sizes.charged();
         require!(
             stored <= limit + RESULT_BYTES,
             "quota/not-exceeded",

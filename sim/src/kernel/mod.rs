@@ -197,6 +197,8 @@ pub struct World {
     choices: Vec<(Choice, u16)>,
     /// The runaway client and the limits, while that fault lasts.
     pub(crate) overload: Option<overload::Overload>,
+    /// The time until which a server may have had the limits of an overload.
+    pub(crate) overloaded_until: Option<Instant>,
     /// Whether an operator manages the membership instead of the agents.
     pub(crate) is_operated: bool,
     /// Whether the cluster started with agents of an earlier release.
@@ -257,6 +259,7 @@ impl World {
             aims: Vec::new(),
             choices: Vec::new(),
             overload: None,
+            overloaded_until: None,
             is_operated: false,
             had_old_build: false,
             removing: BTreeMap::new(),

@@ -4,9 +4,13 @@ use lictor_core::api::agent::{Reloadable, Request};
 use lictor_core::api::rate_limit::Rate;
 use lictor_core::api::storage;
 use lictor_core::io::Incoming;
+use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::World;
+
+/// The time in which a server that is not paused handles a reload.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// The records that a runaway client creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +44,7 @@ impl World {
     /// Starts or ends an overload, and reloads the limits of the running servers.
     pub(crate) fn set_overload(&mut self, overload: Option<Overload>) {
         self.overload = overload;
+        self.overloaded_until = Some(if overload.is_some() { Instant::NEVER } else { self.now + RELOAD_TIME });
         for host in 0..self.plan.servers() {
             self.reload_limits(host);
         }

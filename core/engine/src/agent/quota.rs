@@ -12,6 +12,7 @@ use crate::api::storage::{Quota, Settings, WARNING_PERCENT, default_quota};
 use crate::error::CommitFailure;
 use crate::id::Index;
 use crate::protocol::Protocol;
+use crate::services::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use crate::state::store::{Command, Store, Tier};
 use crate::time::{Duration, Instant};
 
@@ -156,7 +157,7 @@ pub(super) fn admit(ahead: &Store, quota: Quota, restore_limit: u64, command: &C
     if let Command::Restore { id, step } = command.as_unstamped() {
         // A backup of a full store must be accepted. Chunk 0 discards the earlier chunks.
         let is_checked = !matches!(step, Step::Abort | Step::Piece { number: 0, .. }) && !is_forced(*id);
-        let is_too_large = ahead.staged_bytes(*id) > quota.hard_limit();
+        let is_too_large = ahead.staged_bytes(*id) > quota.ceiling();
         // A small snapshot is accepted beside any data, because it may be the repair of an overfull store.
         let sizes = ahead.sizes();
         let lacks_memory = sizes.restore > quota.bytes / 4 && sizes.charged() + sizes.restore > restore_limit;
@@ -168,12 +169,36 @@ pub(super) fn admit(ahead: &Store, quota: Quota, restore_limit: u64, command: &C
     }
 
     let growth = ahead.growth_of(command);
-    let charged = growth.saturating_sub(ahead.growth_of_check_results(command));
-    let may_use_reserve = ahead.tier_of(command) != Tier::Bulk && charged <= SMALL_WRITE_BYTES;
-    let limit = if may_use_reserve { quota.hard_limit() } else { quota.bytes };
-    let stored = ahead.sizes().charged();
-    if charged > 0 && stored + growth > limit {
-        return refuse(CommitFailure::OverQuota { quota: quota.bytes, stored });
+    let results = ahead.growth_of_check_results(command);
+    if growth <= results.statuses {
+        return Ok(Some(growth));
     }
-    Ok(Some(growth))
+
+    let other_growth = growth.saturating_sub(results.statuses + results.outputs);
+    let tier = match ahead.tier_of(command) {
+        _ if other_growth > SMALL_WRITE_BYTES => Tier::Bulk,
+        _ if other_growth == 0 || begins_maintenance(ahead, command) => Tier::Urgent,
+        tier => tier,
+    };
+
+    // One transaction can record a large result, which must not take the reserve from other clients.
+    let sizes = ahead.sizes();
+    let stored = sizes.charged();
+    let fits = match tier {
+        Tier::Bulk => stored + growth <= quota.bytes,
+        Tier::Reserve => stored - sizes.results + growth <= quota.hard_limit(),
+        Tier::Urgent | Tier::Exempt => stored - sizes.results + growth <= quota.ceiling(),
+    };
+    if fits { Ok(Some(growth)) } else { refuse(CommitFailure::OverQuota { quota: quota.bytes, stored }) }
+}
+
+/// Returns whether a command puts an existing node or service into maintenance.
+fn begins_maintenance(store: &Store, command: &Command) -> bool {
+    let (Command::Register(what) | Command::RegisterKeepingNode(what)) = command.as_unstamped() else { return false };
+    let adds_service = what.service.as_ref().is_some_and(|it| store.service(&what.node.name, &it.id).is_none());
+    let has_maintenance = what.checks.iter().any(|check| {
+        let is_maintenance = check.id == NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE);
+        is_maintenance && store.check(&what.node.name, &check.id).is_none()
+    });
+    has_maintenance && !adds_service
 }

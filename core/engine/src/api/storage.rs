@@ -48,6 +48,11 @@ impl Quota {
         self.bytes.saturating_add(self.bytes / 8)
     }
 
+    /// Returns the size beyond which releases, maintenance mode and check results may not grow the data either.
+    pub(crate) const fn ceiling(self) -> u64 {
+        self.bytes.saturating_add(self.bytes / 4)
+    }
+
     /// Returns `bytes` as a percentage of the quota, rounded down.
     #[must_use]
     pub fn percent(self, bytes: u64) -> u64 {

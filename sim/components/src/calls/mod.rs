@@ -35,7 +35,7 @@ tests! {
     optional_fields: writes;
     peer_replies: sizes, remote, silent_server;
     probes: schedule * 2, idle_links * 2, repairs, silence;
-    quota: tiers, uncommitted, tombstones, default_value, upgrade, restores, anti_entropy;
+    quota: tiers, check_results, recorded_results, uncommitted, tombstones, default_value, upgrade, restores, anti_entropy;
     rate_classes: floods;
     rates: buckets, internal_calls;
     rerouting: outcomes, confirmations;

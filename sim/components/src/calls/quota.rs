@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
 use lictor_core::api::snapshot::{self, Step};
 use lictor_core::api::storage::{Settings, default_quota};
-use lictor_core::api::txn::Verb;
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record, Verb};
 use lictor_core::api::{Call, Error, ReadOptions, Request, Response, catalog, kv, session};
 use lictor_core::id::Index;
 use lictor_core::io::Incoming;
@@ -112,7 +112,7 @@ pub(super) fn tiers(rng: &mut Rng) -> CheckOutcome {
     require!(size.abs_diff(hard_limit) < 1_500, "quota/hard-limit", "sessions were refused at {size} bytes");
     let at_hard_limit = [
         (check_result("warning", 4_000), false),
-        (check_result("warning", 20_000), true),
+        (check_result("warning", 20_000), false),
         (check_result("critical", 20_000), false),
         (service("third"), true),
         (service("other"), false),
@@ -130,6 +130,64 @@ pub(super) fn tiers(rng: &mut Rng) -> CheckOutcome {
         same!("quota/always", is_refused(&mut cluster, host, write)?, expected, "the refusal of request {number}");
     }
     Ok(())
+}
+
+/// Checks that a full store takes every check result and a maintenance mode, but no unbounded output.
+pub(super) fn check_results(rng: &mut Rng) -> CheckOutcome {
+    const CHECKS: usize = 20;
+    let mut cluster = start(rng, Shape::of(1, 1))?;
+    let host = cluster.any_host(rng);
+    let check = |id: &str, status: &str, characters: usize| catalog::Check {
+        node: "outside".to_owned(),
+        id: id.to_owned(),
+        name: id.to_owned(),
+        status: status.to_owned(),
+        output: "€".repeat(characters),
+        ..catalog::Check::default()
+    };
+    let register = |check: catalog::Check| {
+        let mut registration = registration("outside", "10.9.9.9", "web");
+        registration.checks = vec![check];
+        Request::from(catalog::Request::Register(registration))
+    };
+    for number in 0..CHECKS {
+        cluster.must(host, register(check(&number.to_string(), "passing", 0)))?;
+    }
+    fill(&mut cluster, host, |number| put(&format!("app/{number}"), 1_000))?;
+    fill(&mut cluster, host, |_| new_session())?;
+
+    cluster.must(host, register(check("_node_maintenance", "critical", 20)))?;
+    for number in 0..CHECKS {
+        let result = check(&number.to_string(), "critical", 30_000);
+        let request = if rng.below(2) == 0 {
+            register(result)
+        } else {
+            let op = CatalogOp { verb: CatalogVerb::Set, record: Record::Check(result.into()) };
+            txn::Request { ops: vec![txn::Op::Catalog(op)], read: ReadOptions::default() }.into()
+        };
+        cluster.must(host, request)?;
+    }
+
+    let store = cluster.agents[0].store();
+    let stored: Vec<_> = (0..CHECKS).filter_map(|number| store.check("outside", &number.to_string())).collect();
+    let critical = stored.iter().filter(|check| check.status == "critical").count();
+    same!("quota/results", critical, CHECKS, "the number of failed checks");
+    let outputs = [stored[0].output.len(), stored[CHECKS - 1].output.len()];
+    same!("quota/results", outputs, [4_350, 0], "the sizes of the first and the last output");
+    let size = charged(&cluster) - store.sizes().results;
+    require!(size <= QUOTA + QUOTA / 4 + CHECKS as u64, "quota/ceiling", "check results stored {size} bytes");
+    Ok(())
+}
+
+/// Checks that a large recorded result of a transaction leaves the reserve to sessions.
+pub(super) fn recorded_results(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = start(rng, Shape::of(1, 1))?;
+    cluster.must(1, put("big", 40_000))?;
+    cluster.must(1, transaction([op(Verb::Get, "big", 0), op(Verb::Get, "big", 0), op(Verb::Set, "other", 0)]))?;
+
+    let size = charged(&cluster);
+    require!(size > QUOTA + QUOTA / 8, "quota/recorded", "the recorded result has left the store at {size} bytes");
+    cluster.must(0, new_session()).map(drop)
 }
 
 /// Checks that writes count before they are committed.

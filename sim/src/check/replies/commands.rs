@@ -21,6 +21,8 @@ pub(super) struct Expected<'a> {
     node: &'a str,
     /// Whether an old agent may have dropped the fields that protocol 9 added: check types and check lists.
     may_drop_fields: bool,
+    /// Whether a leader at its quota may have shortened the outputs of checks.
+    pub(super) may_cut_outputs: bool,
 }
 
 impl<'a> Expected<'a> {
@@ -38,7 +40,7 @@ impl<'a> Expected<'a> {
                 | Request::Prepared(Create(_) | Update { .. } | Delete { .. })
                 | Request::Snapshot(snapshot::Request::Restore { .. })
         );
-        is_known.then_some(Self { request, node, may_drop_fields: oldest < Protocol::V9 })
+        is_known.then_some(Self { request, node, may_drop_fields: oldest < Protocol::V9, may_cut_outputs: false })
     }
 
     pub(super) fn matches(&self, step: &Step) -> bool {
@@ -97,6 +99,9 @@ impl<'a> Expected<'a> {
         let mut wanted = Check { id: or(&wanted.id, &wanted.name), service_tags: Vec::new(), ..wanted.clone() };
         if self.may_drop_fields && logged.kind.is_empty() {
             wanted.kind.clear();
+        }
+        if self.may_cut_outputs && wanted.output.starts_with(&logged.output) {
+            wanted.output.clone_from(&logged.output);
         }
         wanted == *logged
     }

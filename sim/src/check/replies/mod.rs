@@ -258,7 +258,8 @@ fn is_filtered(reply: &Reply, expected: &Reply) -> bool {
 fn check_write(world: &mut World, call: &OpenCall, reply: &Reply) -> CheckOutcome {
     let request = &call.call.request;
     let node = &world.hosts[call.host].config.name;
-    let Some(expected) = commands::Expected::of(request, node, oldest_protocol(world, call)) else { return Ok(()) };
+    let Some(mut expected) = commands::Expected::of(request, node, oldest_protocol(world, call)) else { return Ok(()) };
+    expected.may_cut_outputs = world.overloaded_until >= Some(call.invoked);
     let model = &world.record.model;
     let steps = model.steps(call.floor, model.applied());
     let steps = &steps[steps.partition_point(|step| world.record.committed_at(step.state.applied) < call.invoked)..];

@@ -67,6 +67,13 @@ impl Agent {
         Ok(quota::admit(ahead, quota, self.quota.restore_limit(quota), command)?.unwrap_or(bound))
     }
 
+    /// Returns a refused command with shorter outputs of its checks, or `None` if none of them would grow.
+    pub(super) fn with_shorter_outputs(&mut self, command: &Command) -> Option<Command> {
+        let log = self.raft.log();
+        let ahead = self.lookahead.store(self.raft.status().term, &self.store, |index| log.from(index));
+        ahead.with_shorter_outputs(command)
+    }
+
     /// Proposes the leader's entries for the quota. The leader's other timers wake it often enough.
     pub(in crate::agent) fn poll_quota(&mut self) {
         self.refresh_quota();

@@ -224,7 +224,11 @@ impl Agent {
         }
         let growth = match self.check_quota(command, bytes.len()) {
             Ok(growth) => growth,
-            Err(error) => return self.calls.reply(ticket, Err(error)),
+            // A check's status matters more than its output.
+            Err(error) => match self.with_shorter_outputs(command) {
+                Some(shorter) => return self.append(ticket, &shorter),
+                None => return self.calls.reply(ticket, Err(error)),
+            },
         };
         if let Err(error) = self.claim_space(Entry::size_of(&bytes)) {
             return self.calls.reply(ticket, Err(error));

@@ -6,16 +6,11 @@ use super::kv::{self, Mode};
 use super::txn::Op;
 use super::{Command, Store, expiry, history, prepared};
 use crate::api::acl::Change;
-use crate::api::catalog::Check;
 use crate::api::snapshot::Step;
-use crate::api::txn::{CatalogOp, CatalogVerb, Record};
+use crate::api::txn::{CatalogOp, CatalogVerb};
 
 /// The maximum size of a value that may use the reserve above the quota.
 const SMALL_VALUE_BYTES: usize = 4 << 10;
-
-/// The maximum size of a check's output that is always accepted: what agents keep by default, with their note about
-/// truncation.
-const USUAL_OUTPUT_BYTES: usize = 4352;
 
 /// The suffix of the keys that coordinate locks and semaphores.
 const LOCK_SUFFIX: &[u8] = b"/.lock";
@@ -25,6 +20,8 @@ const LOCK_SUFFIX: &[u8] = b"/.lock";
 pub(crate) enum Tier {
     /// The command is never refused.
     Exempt,
+    /// The command is refused at the ceiling.
+    Urgent,
     /// The command is refused at the hard limit.
     Reserve,
     /// The command is refused at the quota.
@@ -68,7 +65,8 @@ impl Store {
         let stored_bytes = self.kv.entry(key).map(|row| row.value.len());
         let is_small = value.len() <= SMALL_VALUE_BYTES;
         match mode {
-            Mode::Unlock(_) if is_small || stored_bytes >= Some(value.len()) => Tier::Exempt,
+            Mode::Unlock(_) if stored_bytes >= Some(value.len()) => Tier::Exempt,
+            Mode::Unlock(_) if is_small => Tier::Urgent,
             Mode::Lock { .. } if is_small => Tier::Reserve,
             // A semaphore updates its key with check-and-set, and a heartbeat overwrites a key.
             _ if is_small && (stored_bytes.is_some() || key.ends_with(LOCK_SUFFIX)) => Tier::Reserve,
@@ -122,37 +120,6 @@ impl Store {
         let mut trial = self.clone();
         trial.apply(self.index().next(), command.clone());
         trial.sizes().charged().saturating_sub(before)
-    }
-
-    /// Returns the growth that is due to new results of existing checks.
-    pub(crate) fn growth_of_check_results(&self, command: &Command) -> u64 {
-        match command.as_unstamped() {
-            Command::Register(registration) | Command::RegisterKeepingNode(registration) => {
-                registration.checks.iter().map(|check| self.growth_of_result(&registration.node.name, check)).sum()
-            }
-            Command::Txn(ops) => {
-                let growth = |op: &Op| match op {
-                    Op::Catalog(CatalogOp {
-                        verb: CatalogVerb::Set | CatalogVerb::Cas,
-                        record: Record::Check(check),
-                    }) => self.growth_of_result("", check),
-                    _ => 0,
-                };
-                ops.iter().map(growth).sum()
-            }
-            _ => 0,
-        }
-    }
-
-    fn growth_of_result(&self, default_node: &str, check: &Check) -> u64 {
-        let node = if check.node.is_empty() { default_node } else { &check.node };
-        let Some(stored) = self.check(node, &check.id) else { return 0 };
-        // An unusually long output is a result only together with a new status. Otherwise it could fill the memory.
-        if check.output.len() > USUAL_OUTPUT_BYTES && check.status == stored.status {
-            return 0;
-        }
-        let longest = crate::api::health::CRITICAL.len() + check.output.len();
-        longest.saturating_sub(stored.status.len() + stored.output.len()) as u64
     }
 }
 
