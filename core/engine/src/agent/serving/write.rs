@@ -256,10 +256,12 @@ impl Agent {
                 matches!(open.call.request, Request::Snapshot(_)) || matches!(open.caller, Caller::Internal(_))
             })
         };
+        // Adding up the tables takes time, and only large writes depend on the result.
+        let stored = if WriteMemory::is_large(bytes) { self.store.stored_bytes() } else { 0 };
         let memory = WriteMemory {
             uncommitted: self.raft.uncommitted_bytes(),
             max_uncommitted: self.cx.config.limits.uncommitted_bytes,
-            stored: self.store.stored_bytes(),
+            stored,
             retained: self.raft.log().bytes() as u64 + self.storage.snapshots.retained_bytes(),
             limit: self.quota.settings.memory_limit,
         };

@@ -28,6 +28,11 @@ pub(in crate::agent) struct WriteMemory {
 }
 
 impl WriteMemory {
+    /// Returns whether an entry of `bytes` must leave space for small writes.
+    pub(in crate::agent) const fn is_large(bytes: usize) -> bool {
+        bytes > SMALL_WRITE_BYTES
+    }
+
     /// Checks that there is room for an entry of `bytes`. With `is_urgent`, the entry may use the room that is left
     /// for small writes.
     ///
@@ -38,7 +43,7 @@ impl WriteMemory {
         if self.uncommitted + bytes > self.max_uncommitted {
             return busy(self.max_uncommitted as u64);
         }
-        if bytes <= SMALL_WRITE_BYTES || is_urgent() {
+        if !Self::is_large(bytes) || is_urgent() {
             return Ok(());
         }
 

@@ -282,7 +282,7 @@ impl Snapshots {
         let is_writing = cx.file_tasks.own_snapshot_len() > 0;
         let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
         let is_due = self.growth.is_due(options, last_bytes, store.has_history())
-            || self.growth.has_shrunk(options, store.stored_bytes())
+            || self.growth.may_have_shrunk(options) && self.growth.has_shrunk(options, store.stored_bytes())
             || is_early && self.growth.entries > 0;
         if is_free && is_due && self.pause_until <= cx.now {
             let growth = std::mem::take(&mut self.growth);

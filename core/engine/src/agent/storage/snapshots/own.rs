@@ -98,6 +98,11 @@ impl Growth {
         deleted > (options.bytes / 8).max(stored / 2)
     }
 
+    /// Returns whether the store has been large enough to shrink. This is cheaper than adding up its tables.
+    pub(super) const fn may_have_shrunk(self, options: &crate::config::Snapshots) -> bool {
+        self.peak_stored > options.bytes / 8
+    }
+
     /// Returns whether the next snapshot is due; see [`crate::config::Snapshots`].
     pub(super) fn is_due(self, options: &crate::config::Snapshots, last_bytes: u64, has_history: bool) -> bool {
         let grown = self.entries >= options.entries || self.bytes >= options.bytes;
