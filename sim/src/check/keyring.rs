@@ -7,7 +7,7 @@ use lictor_core::api::{self, Error, Response};
 use lictor_core::error::Busy;
 use lictor_core::gossip::{Gossip, Key};
 use lictor_core::id::{CallId, PeerId};
-use lictor_core::io::{Notice, PoolEvent};
+use lictor_core::io::{Incoming, Input, Notice, PoolEvent};
 use lictor_core::keyring::{format_key, parse_key};
 use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
@@ -110,6 +110,10 @@ pub(crate) struct Ledger {
     /// The keyring list requests that agents have forwarded. Each entry holds the sender's peer ID, the sender's run ID
     /// and the call ID.
     forwarded_lists: BTreeSet<(PeerId, u64, CallId)>,
+    /// The same for the list requests that have reached a server.
+    received_lists: BTreeSet<(PeerId, u64, CallId)>,
+    /// The times at which a list request has arrived again. The server then runs it again, even after its reply.
+    repeated_lists: Vec<Instant>,
     /// The last time at which any keyring changed.
     pub(crate) last_change: Instant,
     /// The last time at which any agent started or stopped.
@@ -242,7 +246,8 @@ impl Ledger {
         };
         let is_running =
             |command: &&Command| command.end >= since || may_linger(command) && command.end + LATE_EFFECT >= since;
-        self.commands.values().filter(is_running).count()
+        let repeated = self.repeated_lists.iter().filter(|arrived| **arrived + LATE_EFFECT >= since).count();
+        self.commands.values().filter(is_running).count() + repeated
     }
 
     /// Checks that a successful command has reached every member of every pool.
@@ -376,6 +381,25 @@ impl Checker for Keyrings {
         rings
             .filter(|_| !call.is_hostile)
             .map_or(Ok(()), |rings| ledger.check_results(id, call.invoked, request, rings))
+    }
+
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
+        for input in inputs {
+            let envelope = match input {
+                Incoming::Packet(packet) => packet.envelope(),
+                Incoming::Input(Input::Message(envelope)) => envelope,
+                _ => continue,
+            };
+            if let Body::Forward(forward) = &envelope.body
+                && matches!(forward.call.request, api::Request::Keyring(Request::List))
+            {
+                let mut ledger = world.record.shared.lock::<Ledger>();
+                if !ledger.received_lists.insert((envelope.from, forward.origin, forward.id)) {
+                    ledger.repeated_lists.push(world.now());
+                }
+            }
+        }
+        Ok(())
     }
 
     fn handle_message(&mut self, world: &mut World, _: usize, envelope: &Envelope) -> CheckOutcome {
