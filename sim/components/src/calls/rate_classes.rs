@@ -120,7 +120,9 @@ pub(super) fn floods(rng: &mut Rng) -> CheckOutcome {
 
             let is_admitted = subject.admits(&mut cluster, "app", subject.access("app/k"))?;
             require!(is_admitted, "rate/valid-clients", "a valid request was rejected during {what}");
-            if flood != Flood::AllowedWithoutToken {
+            // A client agent cannot tell allowed requests without a token from denied ones to the same endpoint.
+            let is_indistinct = flood == Flood::NoToken && subject.host == 1;
+            if flood != Flood::AllowedWithoutToken && !is_indistinct {
                 let is_admitted = subject.admits(&mut cluster, "", subject.access("open/k"))?;
                 require!(is_admitted, "rate/anonymous-clients", "an allowed request was rejected during {what}");
             }
