@@ -73,7 +73,8 @@ fn draw(rng: &mut Rng) -> acl::Command {
         token.kind = Kind::Client;
         token.rules = KEYS.into_iter().filter_map(rule).collect();
     }
-    match rng.below(11) {
+    let case = if id == ANONYMOUS { 4 + rng.below(7) } else { rng.below(11) };
+    match case {
         0..4 => acl::Command::Set(token),
         4..6 => acl::Command::Provide(token),
         6..8 => acl::Command::Clone { source: (*rng.pick(&IDS)).to_owned(), id },
