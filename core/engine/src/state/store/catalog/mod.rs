@@ -16,6 +16,7 @@ pub(crate) mod complete;
 mod diff;
 mod load;
 mod modify_indexes;
+mod names;
 mod query;
 mod register;
 mod tables;
@@ -35,6 +36,7 @@ pub use topic::{CatalogTopic, Name};
 pub(crate) use txn::complete as complete_record;
 
 use modify_indexes::ModifyIndexes;
+use names::ServiceNames;
 use tables::Row;
 
 use crate::api::catalog::{Check, Node, Service};
@@ -50,6 +52,7 @@ type Path = (Name, Name);
 /// - `instances` contains every service, and `checks` contains every check that has a service name. Both are keyed by
 ///   service name.
 /// - `states` contains every check, keyed by status.
+/// - `names` counts the name and the tags of every service.
 /// - No set in `instances`, `checks` or `states` is empty.
 /// - `defined` contains every check that has a definition, and `detailed` contains every service that has details.
 /// - Every coordinate belongs to an existing node.
@@ -60,6 +63,7 @@ pub(in crate::state::store) struct Catalog {
     instances: OrdMap<Name, OrdSet<Path>>,
     checks: OrdMap<Name, OrdSet<Path>>,
     states: OrdMap<Arc<str>, OrdSet<Path>>,
+    names: ServiceNames,
     defined: OrdSet<Path>,
     detailed: OrdSet<Path>,
     coordinates: Coordinates,

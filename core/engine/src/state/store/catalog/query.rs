@@ -128,6 +128,10 @@ impl Catalog {
     }
 
     fn find_names(&self, node_meta: &Meta) -> BTreeMap<String, Vec<String>> {
+        if node_meta.is_empty() {
+            return self.names.list();
+        }
+
         let mut names: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for row in self.nodes.values().filter(|row| has_meta(&row.node, node_meta)) {
             for service in row.services.values() {

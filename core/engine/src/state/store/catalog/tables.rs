@@ -92,6 +92,7 @@ impl Catalog {
             self.detailed.remove(&path);
         }
         let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the service's node is registered"));
+        self.names.replace(row.services.get(&path.1).map(Arc::as_ref), Some(&service));
         let previous = row.services.insert(path.1.clone(), Arc::new(service));
         if let Some(previous) = &previous {
             self.bytes -= size::of_service(previous);
@@ -108,6 +109,7 @@ impl Catalog {
         }
         let service = Arc::make_mut(self.nodes.get_mut(&path.0)?).services.remove(&path.1)?;
         self.bytes -= size::of_service(&service);
+        self.names.replace(Some(&service), None);
         remove_path(&mut self.instances, Name::of(&service.name), path);
         self.detailed.remove(path);
         Some(service)
