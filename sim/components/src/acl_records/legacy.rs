@@ -73,11 +73,12 @@ fn draw(rng: &mut Rng) -> acl::Command {
         token.kind = Kind::Client;
         token.rules = KEYS.into_iter().filter_map(rule).collect();
     }
-    let case = if id == ANONYMOUS { 4 + rng.below(7) } else { rng.below(11) };
-    match case {
+    match rng.below(11) {
         0..4 => acl::Command::Set(token),
         4..6 => acl::Command::Provide(token),
         6..8 => acl::Command::Clone { source: (*rng.pick(&IDS)).to_owned(), id },
+        // The leader refuses to propose the deletion of the anonymous token.
+        _ if id == ANONYMOUS => acl::Command::Set(token),
         _ => acl::Command::Destroy { id },
     }
 }
