@@ -39,7 +39,7 @@ tests! {
     rate_classes: floods;
     rates: buckets, internal_calls;
     rerouting: outcomes, confirmations;
-    settlement: lost_reply * 2, lost_request * 2, own_errors * 2, old_servers;
+    settlement: lost_reply * 2, lost_request * 2, own_errors * 2, full_followers, old_servers;
     sizes: boundaries;
     status: statistics, tags, wall_clock;
     write_checks: before_the_log;

@@ -2,6 +2,7 @@
 
 use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Error, Reply, Request, Response, operator};
+use lictor_core::error::CommitFailure;
 use lictor_core::id::{Index, Term};
 use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
@@ -120,6 +121,28 @@ pub(super) fn own_errors(rng: &mut Rng) -> CheckOutcome {
     route.cluster.feed(route.server, Input::DiskSpace { is_available: recovers });
     let expected = if recovers { (retry, DONE) } else { (forward_wait - elapsed, Err(Error::LeaderUnreachable)) };
     same!(RULE, route.cluster.wait(id)?, expected, "the end of a write whose settlements have failed");
+    Ok(())
+}
+
+/// Checks that a write whose settlements cannot be committed fails with the leader's cause, and an unknown outcome.
+pub(super) fn full_followers(rng: &mut Rng) -> CheckOutcome {
+    const CLIENT: usize = 3;
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |_| {})?;
+    let leader = cluster.leader();
+    let followers: Vec<usize> = (0..3).filter(|host| *host != leader).collect();
+    cluster.must(CLIENT, put("other", 1))?;
+
+    cluster.drops = Some(Body::is_reply);
+    let id = cluster.send(CLIENT, Call::new(create()));
+    cluster.drops = None;
+    cluster.is_holding = true;
+    for host in &followers {
+        cluster.feed(*host, Input::DiskSpace { is_available: false });
+    }
+
+    let cause = CommitFailure::NoSpace(followers.iter().map(|host| format!("n{}", host + 1)).collect());
+    let expected = Err(Error::CannotCommit { cause, is_in_log: true });
+    same!("settlement/commit-failure", cluster.wait(id)?.1, expected, "the end of a write that cannot be settled");
     Ok(())
 }
 

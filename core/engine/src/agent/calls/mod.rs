@@ -497,8 +497,9 @@ impl Calls {
     /// state is also filtered by the caller's permissions. If the reply is too stale for the caller, the call stays
     /// open and is sent to the leader instead. A write also stays open if this agent can still settle or repeat it.
     pub(super) fn reply(&mut self, ticket: Ticket, mut reply: Reply) {
-        let Some(open) = self.get(ticket) else { return };
-        if open.write.as_ref().is_some_and(|write| write.withholds(&reply)) {
+        let Some(open) = self.get_mut(ticket) else { return };
+        if let Some(write) = open.write.as_mut().filter(|write| write.withholds(&reply)) {
+            write.note_withheld(reply);
             return self.enter(ticket, Stage::Unsettled, Some(Instant::ZERO));
         }
         if open.refinement.is_some() && self.refetch_if_too_stale(ticket, &mut reply) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::{Error, Reply};
+use crate::error::CommitFailure;
 use crate::peers::link::{Verdict, WriteId, WriteNote};
 use crate::rng::Rng;
 use crate::time::{Duration, Instant};
@@ -22,11 +23,13 @@ pub(crate) struct Tracked {
     is_own: bool,
     /// The call's datacenter before it began to settle. Settling can visit several datacenters.
     pub(crate) datacenter: Option<String>,
+    /// The leader's last reason for not committing a settlement.
+    pub(crate) commit_failure: Option<Box<CommitFailure>>,
 }
 
 impl Tracked {
     pub(crate) const fn new(id: WriteId, is_own: bool) -> Self {
-        Self { id, is_settling: false, verdict: None, is_own, datacenter: None }
+        Self { id, is_settling: false, verdict: None, is_own, datacenter: None, commit_failure: None }
     }
 
     /// Returns the state of a call that has arrived with this note.
@@ -57,6 +60,13 @@ impl Tracked {
                 (None, Err(Error::CannotCommit { .. }) | Ok(_)) => false,
                 (None, Err(error)) => error.is_outcome_unknown(),
             }
+    }
+
+    /// Remembers the cause in a withheld reply, for the error that the caller gets if no settlement succeeds.
+    pub(crate) fn note_withheld(&mut self, reply: Reply) {
+        if let Err(Error::CannotCommit { cause, .. }) = reply {
+            self.commit_failure = Some(Box::new(cause));
+        }
     }
 }
 

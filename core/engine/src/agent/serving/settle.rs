@@ -48,7 +48,12 @@ impl Agent {
 
         if give_up <= now {
             let call = open.call.clone();
-            return self.calls.conclude(ticket, Verdict::Final, Err(self.lost_contact(&call)));
+            let error = match write.commit_failure.take() {
+                // The original attempt may be in the log, whatever happened to the settlement.
+                Some(cause) => Error::CannotCommit { cause: *cause, is_in_log: true },
+                None => self.lost_contact(&call),
+            };
+            return self.calls.conclude(ticket, Verdict::Final, Err(error));
         }
 
         lictor_base::reached!("an agent asks for the outcome of a forwarded write");
