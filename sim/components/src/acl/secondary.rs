@@ -90,7 +90,8 @@ pub(super) fn outage(rng: &mut Rng) -> CheckOutcome {
     if !uses_replica {
         return Ok(());
     }
-    for (secret, expected) in [("c", Ok(vec!["c".to_owned()])), ("none", Err(Error::UnknownToken))] {
+    let unreachable = Error::DatacenterUnreachable("dc2".to_owned());
+    for (secret, expected) in [("c", Ok(vec!["c".to_owned()])), ("none", Err(unreachable))] {
         let own = acl::Request::Query { query: Query::Own(secret.to_owned()), read: ReadOptions::default() };
         let id = cluster.send(SERVER, Call { token: Some(secret.to_owned()), ..Call::new(own) });
         let secrets = cluster.wait(id)?.1.map(|response| match response {

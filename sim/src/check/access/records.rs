@@ -224,14 +224,10 @@ fn check_read(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> R
     let mut found = acl_states(world, call.low()).filter(|state| shows(&state.acl));
     let found = if is_stale { found.next_back() } else { found.next() };
     // A secondary datacenter that misses its primary reads the caller's own token from its replica, with its own indexes.
-    // The replica lacks the newest tokens.
     let is_from_replica = call.remote.is_some()
         && world.has_wan_trouble_since(call.invoked)
         && matches!(request, Acl::Query { query: Query::Own(_), .. })
-        && match reply {
-            Ok(Response::AclRecords(read)) => !read.meta.known_leader,
-            reply => *reply == Err(Error::UnknownToken),
-        };
+        && matches!(reply, Ok(Response::AclRecords(read)) if !read.meta.known_leader);
     require!(
         found.is_some() || exempts("acl/query-matches-model", is_from_replica),
         "acl/query-matches-model",
