@@ -217,10 +217,8 @@ pub(super) fn blocked_leader(rng: &mut Rng) -> CheckOutcome {
 pub(super) fn versions(rng: &mut Rng) -> CheckOutcome {
     let (mut config, base) = (config(), Protocol::default());
     (config.acl.datacenter, config.acl.by_default) = (Some("dc1".to_owned()), DefaultPolicy::Deny);
-    let (needed, other) = (
-        *rng.pick(&[base, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::NEWEST]),
-        *rng.pick(&[Mode::Healthy, Mode::Silent]),
-    );
+    let needed = *rng.pick(&[base, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::NEWEST]);
+    let other = *rng.pick(&[Mode::Healthy, Mode::Silent]);
     let mut group = Group::elect(config, &[Mode::Healthy, other], needed, rng)?;
     group.announce(FIRST);
     group.run_to(millis(500));

@@ -138,7 +138,8 @@ pub(super) fn watched(rng: &mut Rng) -> CheckOutcome {
     };
     // A read that sorts by distance bypasses the copies, so the cache's own calls reach the server.
     let request = instances(Some("n1".to_owned()), stale());
-    let (first, start) = (register(&mut cluster, "a")?, cluster.now);
+    let first = register(&mut cluster, "a")?;
+    let start = cluster.now;
     let strict = freshness(Some(TICK), Duration::ZERO);
     same!("cache/age", look_up(&mut cluster, 1, &request, strict)?, Ok(None), "the first read");
     cluster.run(millis(rng.between(50, 99)));

@@ -82,7 +82,9 @@ fn draw_snapshots(rng: &mut Rng, case: &mut Case, received: Option<Position>) ->
 fn choose_snapshot(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     let up_to = *rng.pick(&[Index(0), case.history.commit().index, Index(u64::MAX)]);
     case.remove_leading(rng, up_to);
-    let (first, start, base) = (case.frames[0].segment, start_of_log(&case), case.history.base);
+    let first = case.frames[0].segment;
+    let start = start_of_log(&case);
+    let base = case.history.base;
     let stale = (first > 2 && rng.one_in(3)).then(|| format::name(first - 2));
     case.directory.files.extend(stale.clone().map(|name| (name, vec![1])));
     let mut replaced = case.history.clone();
@@ -210,7 +212,8 @@ fn fail_a_read(rng: &mut Rng, mut case: Case) -> CheckOutcome {
 /// must refuse to start.
 fn raise_protocol(rng: &mut Rng, mut case: Case) -> CheckOutcome {
     case.add_snapshot(rng, true);
-    let (needed, last) = (Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16), case.last());
+    let needed = Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16);
+    let last = case.last();
     if needed > Protocol::V7 && rng.one_in(2) {
         let first = case.frames.iter().rfind(|frame| frame.offset == HEADER).map_or(1, |frame| frame.seq);
         case.write(last.segment, 0, format::header(needed.0.into(), last.segment, first));
@@ -219,8 +222,10 @@ fn raise_protocol(rng: &mut Rng, mut case: Case) -> CheckOutcome {
         case.append(false, last.stable, format::body((None, None, None), &[entry]));
     }
     let (recovered, mut config) = (case.recover()?, crate::harness::config(0));
-    (config.protocol, config.server) = (Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16), !rng.one_in(4));
-    let (found, verdict) = (recovered.protocol(), recovered.check_config(&config));
+    config.protocol = Protocol(rng.between(7, Protocol::NEWEST.0.into()) as u16);
+    config.server = !rng.one_in(4);
+    let found = recovered.protocol();
+    let verdict = recovered.check_config(&config);
     require!(
         found == needed && verdict.is_err() == (config.server && config.protocol < needed),
         "recovery/protocol",

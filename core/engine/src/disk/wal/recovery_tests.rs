@@ -35,7 +35,8 @@ fn apply(files: &mut Files, ops: &[FileOp]) {
     for op in ops {
         match op {
             FileOp::Write { file, offset, bytes } => {
-                let (file, at) = (files.entry(file.clone()).or_default(), *offset as usize);
+                let file = files.entry(file.clone()).or_default();
+                let at = *offset as usize;
                 file.resize(file.len().max(at + bytes.len()), 0);
                 file[at..at + bytes.len()].copy_from_slice(bytes);
             }
@@ -57,7 +58,8 @@ fn entry(index: u64, term: u64, bytes: usize) -> Entry {
 /// Builds a log with `stable.len()` frames. Frame `i` records `stable[i]` as the sequence number of the last
 /// durable write. Each frame has one entry of 300 bytes, so three frames fit in a segment.
 fn log(stable: &[u64]) -> (Files, Vec<(FileName, usize)>) {
-    let (mut files, mut places) = (Files::new(), Vec::new());
+    let mut files = Files::new();
+    let mut places = Vec::new();
     let mut writer = Writer::with_options(&Recovered::default(), Options { segment_bytes: 1200, ..Options::default() });
     for (index, stable) in (1..).zip(stable) {
         let write = writer.write(WriteSeq(*stable), hard_state(1, 0), None, &[entry(index, 1, 300)]);
@@ -201,7 +203,8 @@ fn error_message_includes_location_and_advice() {
 #[test]
 fn inconsistent_log_is_rejected() {
     let refused = |writes: &[(Option<HardState>, Vec<Entry>)]| {
-        let (mut files, mut writer) = (Files::new(), Writer::new(&Recovered::default()));
+        let mut files = Files::new();
+        let mut writer = Writer::new(&Recovered::default());
         for (hard_state, entries) in writes {
             let stable = writer.last_seq();
             apply(&mut files, &writer.write(stable, *hard_state, None, entries).ops);
@@ -248,7 +251,8 @@ fn long_segment_needs_the_memory_of_a_few_frames() {
 
 #[test]
 fn commit_is_clamped_to_log() {
-    let (mut files, mut writer) = (Files::new(), Writer::new(&Recovered::default()));
+    let mut files = Files::new();
+    let mut writer = Writer::new(&Recovered::default());
     apply(&mut files, &writer.write(WriteSeq(0), hard_state(1, 9), None, &[entry(1, 1, 3)]).ops);
     assert_eq!(recover(&files).unwrap().hard_state.commit, Index(1));
 }

@@ -150,7 +150,7 @@ pub(super) struct CatalogState {
 /// The next step of anti-entropy.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SyncAction {
-    /// Do nothing for now.
+    /// Send no request.
     Wait,
     /// Read the node's services and checks from the catalog, using these two request numbers.
     Read([u64; 2]),
