@@ -125,8 +125,13 @@ impl GuardedProcess {
     /// Returns the command's exit status if it has exited, without reaping the process.
     fn ended(&self) -> io::Result<Option<WaitIdStatus>> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
-        Ok(waitid(WaitId::Pid(self.number), options)?)
+        Ok(waitid(WaitId::Pid(self.number), options)?.filter(has_ended))
     }
+}
+
+/// Returns whether a status reports the end of a process. On macOS, `waitid` also reports a stop, even with `WEXITED`.
+fn has_ended(status: &WaitIdStatus) -> bool {
+    status.exited() || status.killed() || status.dumped()
 }
 
 /// Encodes an exit status as `wait` does.
@@ -157,4 +162,28 @@ fn receive_input(socket: &StdUnixStream) -> io::Result<OwnedFd> {
         _ => None,
     });
     handed.ok_or_else(|| io::Error::other("the parent process did not pass a file descriptor for standard input"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stopped_child_has_not_ended() {
+        let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
+        let guarded = GuardedProcess::of(&child, false).unwrap();
+        // With `STOPPED`, Linux reports what macOS reports unasked.
+        let wait_for = |event| waitid(WaitId::Pid(guarded.number), event | WaitIdOptions::NOWAIT).unwrap().unwrap();
+
+        guarded.send(Some(Signal::STOP));
+        let stop = wait_for(WaitIdOptions::STOPPED);
+        let while_stopped = guarded.ended().unwrap();
+        guarded.send(Some(Signal::KILL));
+        wait_for(WaitIdOptions::EXITED);
+        let end = guarded.ended().unwrap();
+        child.wait().unwrap();
+
+        assert!(stop.stopped() && !has_ended(&stop) && while_stopped.is_none());
+        assert_eq!(end.as_ref().map(raw), Some(Signal::KILL.as_raw()));
+    }
 }
