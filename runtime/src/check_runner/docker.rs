@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::Full;
 use hyper::Method;
 use hyper::header::{self, HeaderValue};
 use lictor_core::check_run::Command;
@@ -18,7 +17,7 @@ use rustls::ClientConfig;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
-use super::exchange::{Answer, Stream, exchange, with_cause};
+use super::exchange::{Answer, Stream, exchange};
 use super::http::handshake;
 use super::tail::Tail;
 use super::tcp;
@@ -77,17 +76,17 @@ impl Docker {
         Self { tasks, resolver, endpoint: Arc::new(endpoint), tls, version }
     }
 
-    /// Runs a command in a container.
-    pub(super) async fn run(&self, container: &str, command: &Command, shell: &str) -> CheckResult {
+    /// Runs a command in a container. Dropping the future leaves the command's output in `tail`.
+    pub(super) async fn run(&self, container: &str, command: &Command, shell: &str, tail: &mut Tail) -> CheckResult {
         let shell = if shell.is_empty() { SHELL } else { shell };
         let words = match command {
             Command::Shell(line) => vec![shell, "-c", line],
             Command::Program(words) => words.iter().map(String::as_str).collect(),
         };
-        self.try_run(container, &words).await.unwrap_or_else(|reason| CheckResult::Failed { reason })
+        self.try_run(container, &words, tail).await.unwrap_or_else(|reason| CheckResult::Failed { reason })
     }
 
-    async fn try_run(&self, container: &str, words: &[&str]) -> Result<CheckResult, String> {
+    async fn try_run(&self, container: &str, words: &[&str], tail: &mut Tail) -> Result<CheckResult, String> {
         let failed = |doing: &'static str| move |error| format!("Unable to {doing} Exec, error: {error}");
         let command = json!({
             "AttachStdin": false, "AttachStdout": true, "AttachStderr": true, "Tty": false, "Cmd": words,
@@ -102,12 +101,12 @@ impl Docker {
         let how = json!({ "Detach": false, "Tty": false });
         let started = self.ask(Method::POST, &format!("{base}/exec/{id}/start"), Some(&how)).await;
         let mut started = started.map_err(failed("start"))?;
-        let (mut demux, mut tail) = (Demux::default(), Tail::default());
+        let mut demux = Demux::default();
         let read = started.read(|chunk| {
-            demux.feed(chunk, &mut tail);
+            demux.feed(chunk, tail);
             true
         });
-        read.await.map_err(|error| failed("start")(with_cause(&error)))?;
+        read.await.map_err(failed("start"))?;
         drop(started);
 
         loop {
@@ -116,7 +115,7 @@ impl Docker {
             let state = parsed(state).await.map_err(failed("inspect"))?;
             match (&state["Running"], state["ExitCode"].as_i64()) {
                 (Value::Bool(true), _) => tokio::time::sleep(EXIT_POLL_INTERVAL).await,
-                (_, Some(code)) => return Ok(tail.exited(i32::try_from(code).ok())),
+                (_, Some(code)) => return Ok(std::mem::take(tail).exited(i32::try_from(code).ok())),
                 (_, None) => return Err(failed("inspect")("the response has no exit code".to_owned())),
             }
         }
@@ -129,7 +128,7 @@ impl Docker {
             Some(version) => Some(version.clone()),
             None => {
                 let answer = self.ask(Method::GET, "/_ping", None).await?;
-                let version = answer.response.headers().get("api-version");
+                let version = answer.head.headers.get("api-version");
                 version.and_then(|version| version.to_str().ok()).map(str::to_owned)
             }
         };
@@ -138,18 +137,18 @@ impl Docker {
 
     /// Sends a request and waits for the response headers. Fails unless the status is 2xx.
     async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, String> {
-        let mut request = hyper::Request::new(Full::new(Bytes::new()));
+        let mut request = hyper::Request::new(Bytes::new());
         *request.method_mut() = method;
         *request.uri_mut() = path.parse().map_err(|error| format!("{path:?}: {error}"))?;
         if let Some(body) = body {
-            *request.body_mut() = Full::new(body.to_string().into());
+            *request.body_mut() = body.to_string().into();
             request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
         request.headers_mut().insert(header::HOST, HeaderValue::from_static("docker"));
         request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         let stream = self.connect().await?;
-        let mut answer = exchange(&self.tasks, stream, request).await.map_err(|error| with_cause(&error))?;
-        let status = answer.response.status();
+        let mut answer = exchange(&self.tasks, stream, request, &[]).await?;
+        let status = answer.head.status;
         if status.is_success() {
             return Ok(answer);
         }
@@ -208,7 +207,7 @@ fn escaped(part: &str) -> String {
 }
 
 async fn parsed(mut answer: Answer) -> Result<Value, String> {
-    let body = answer.read_up_to(ANSWER_BYTES).await.map_err(|error| with_cause(&error))?;
+    let body = answer.read_up_to(ANSWER_BYTES).await?;
     serde_json::from_slice(&body).map_err(|error| format!("Docker's response is not valid JSON: {error}"))
 }
 

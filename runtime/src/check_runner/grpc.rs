@@ -11,7 +11,7 @@ use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use lictor_core::io::CheckResult;
 
-use super::exchange::{Guard, Stream, with_cause};
+use super::exchange::{Guard, Stream};
 use super::http::{Tls, name_of};
 use super::tcp;
 use crate::resolve::Resolver;
@@ -92,7 +92,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
     let failed = |error: hyper::Error| with_cause(&error);
     let (mut sender, connection) =
         http2::handshake(Executor(tasks.clone()), TokioIo::new(stream)).await.map_err(failed)?;
-    let _connection = Guard(Some(tasks.spawn(async move { drop(connection.await) })));
+    let _connection = Guard(tasks.spawn(async move { drop(connection.await) }));
     let scheme = if question.tls { "https" } else { "http" };
     let request = Request::builder()
         .method(Method::POST)
@@ -170,6 +170,11 @@ fn fail_by_status(headers: &HeaderMap) -> Result<(), String> {
             Err(format!("the server responded with gRPC status {status}: {}", text("grpc-message").unwrap_or_default()))
         }
     }
+}
+
+/// Formats an error with its cause.
+fn with_cause(error: &hyper::Error) -> String {
+    std::error::Error::source(error).map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Runs HTTP and HTTPS checks. HTTPS uses the system's trusted certificates. Redirects and proxies are handled as in
 //! Go's HTTP client, which Consul uses.
 
+mod body;
 mod download;
 mod go_url;
 mod proxy;
@@ -12,14 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http_body_util::Full;
 use hyper::Method;
-use hyper::ext::ReasonPhrase;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use lictor_core::io::CheckResult;
 use tokio::time::{Instant, timeout_at};
 
-use super::exchange::{Answer, Stream, exchange, with_cause};
+use super::exchange::{Answer, Stream, exchange};
 use super::tail::Tail;
 use super::tcp;
 use crate::resolve::{Host, Resolver};
@@ -69,6 +68,8 @@ struct Step {
     /// The value of the `Host` header, if it overrides the URL's host.
     host: Option<HeaderValue>,
     headers: HeaderMap,
+    /// The header names as the check's definition spells them.
+    spellings: Vec<String>,
     body: Bytes,
 }
 
@@ -98,29 +99,24 @@ impl Client {
             Ok(Err(reason)) => return CheckResult::Failed { reason: format!("{what}: {reason}") },
             Err(_) => return CheckResult::TimedOut,
         };
-        let status = answer.response.status();
-        let phrase = answer.response.extensions().get::<ReasonPhrase>();
-        let reason = match phrase {
-            Some(phrase) => String::from_utf8_lossy(phrase.as_bytes()).into_owned(),
-            None => status.canonical_reason().unwrap_or_default().to_owned(),
-        };
-        let mut body = Tail::default();
-        let reading = answer.read(|chunk| {
-            body.push(chunk);
-            true
-        });
-        match timeout_at(deadline, reading).await {
+
+        let mut tail = Tail::default();
+        match timeout_at(deadline, body::read_into(&mut answer, &mut tail)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!("{what}: failed to read the response body: {}", with_cause(&error)),
+            Ok(Err(error)) => tracing::warn!("{what}: failed to read the response body: {error}"),
             Err(_) => tracing::warn!("{what}: timed out reading the response body"),
         }
-        CheckResult::Answered { status: status.as_u16(), reason, body: body.into_last() }
+        CheckResult::Answered {
+            status: answer.head.status.as_u16(),
+            reason: answer.head.reason,
+            body: tail.into_last(),
+        }
     }
 
     async fn follow(&self, mut step: Step, by: &TlsOptions) -> Result<Answer, String> {
         for _ in 0..REQUESTS {
             let answer = self.send(&step, by).await?;
-            let Some(next) = step.redirected(answer.response.status(), answer.response.headers())? else {
+            let Some(next) = step.redirected(answer.head.status, &answer.head.headers)? else {
                 return Ok(answer);
             };
             step = next;
@@ -137,7 +133,7 @@ impl Client {
         if proxy.is_some() {
             target = format!("http://{}{target}", step.url.authority());
         }
-        let mut request = hyper::Request::new(Full::new(step.body.clone()));
+        let mut request = hyper::Request::new(step.body.clone());
         *request.method_mut() = step.method.clone();
         *request.uri_mut() = target.parse().map_err(|error| format!("invalid request target {target:?}: {error}"))?;
         *request.headers_mut() = step.headers.clone();
@@ -156,7 +152,7 @@ impl Client {
         if let Some(value) = proxy.and_then(credentials) {
             request.headers_mut().insert(header::PROXY_AUTHORIZATION, value);
         }
-        exchange(&self.tasks, stream, request).await.map_err(|error| with_cause(&error))
+        exchange(&self.tasks, stream, request, &step.spellings).await
     }
 
     async fn connect(&self, url: &GoUrl, by: &TlsOptions) -> Result<Box<dyn Stream>, String> {
@@ -210,12 +206,18 @@ impl Step {
         {
             headers.entry(name).or_insert(HeaderValue::from_static(usual));
         }
+        // Like Go, ask for compression unless the body is absent or partial.
+        if method != Method::HEAD && !headers.contains_key(header::RANGE) {
+            headers.entry(header::ACCEPT_ENCODING).or_insert(HeaderValue::from_static("gzip"));
+        }
         if let Some(credentials) = credentials(&url)
             && !headers.contains_key(header::AUTHORIZATION)
         {
             headers.insert(header::AUTHORIZATION, credentials);
         }
-        Ok(Self { method, url, host, headers, body: request.body.into() })
+
+        let spellings = request.header.into_keys().collect();
+        Ok(Self { method, url, host, headers, spellings, body: request.body.into() })
     }
 }
 
@@ -234,3 +236,5 @@ fn titled(method: &str) -> String {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod untidy_tests;

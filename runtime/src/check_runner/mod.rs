@@ -8,6 +8,7 @@ mod docker;
 mod exchange;
 mod grpc;
 mod http;
+mod response_head;
 mod script;
 mod tail;
 mod tcp;
@@ -29,6 +30,7 @@ use crate::task_tracker::TaskTracker;
 use docker::Docker;
 pub(crate) use http::Client as HttpClient;
 use http::{Client, Request};
+use tail::Tail;
 
 /// The maximum timeout for a check.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -60,7 +62,7 @@ impl CheckRunner {
     pub(crate) fn start(&mut self, check: CheckRun) {
         let (id, tools) = (check.id, self.tools.clone());
         let handle = self.tools.tasks.spawn(async move {
-            let finding = tools.ask(check).await;
+            let finding = tools.ask(check).await.unwrap_or_else(Tail::timed_out);
             tools.tasks.send(Input::CheckDone { id, finding });
         });
         if let Some(older) = self.running.insert(id, handle) {
@@ -82,13 +84,16 @@ impl CheckRunner {
 }
 
 impl Tools {
-    async fn ask(&self, check: CheckRun) -> CheckResult {
+    /// Runs a check. If a command times out, the error holds the output so far.
+    async fn ask(&self, check: CheckRun) -> Result<CheckResult, Tail> {
         let timeout = check.timeout.min(MAX_TIMEOUT);
         let (mut question, mut by) = (check.question, Connection::default());
         while let CheckKind::Connecting { check, by: own } = question {
             (question, by) = (*check, own);
         }
-        match question {
+
+        let mut tail = Tail::default();
+        Ok(match question {
             CheckKind::Http { url, method, header, body, tls_skip_verify } => {
                 let (server_name, keeps_redirects) = (by.server_name, by.keeps_redirects);
                 let request = Request { url, method, header, body, tls_skip_verify, server_name, keeps_redirects };
@@ -108,12 +113,17 @@ impl Tools {
                     grpc::Question { address: &address, service: "", tls, skip_verify, server_name: &by.server_name };
                 within(timeout, grpc::ping(&self.resolver, self.client.tls(), question)).await
             }
-            CheckKind::Command(command) => within(timeout, script::run(&self.tasks, &command)).await,
+            CheckKind::Command(command) => {
+                let result = tokio::time::timeout(timeout, script::run(&self.tasks, &command, &mut tail)).await;
+                result.or(Err(tail))?
+            }
             CheckKind::Docker { container, command, shell } => {
-                within(timeout, self.docker.run(&container, &command, &shell)).await
+                let result =
+                    tokio::time::timeout(timeout, self.docker.run(&container, &command, &shell, &mut tail)).await;
+                result.or(Err(tail))?
             }
             CheckKind::Connecting { .. } => unreachable!("the loop above unwraps `CheckKind::Connecting`"),
-        }
+        })
     }
 }
 
@@ -128,7 +138,7 @@ fn boxed_check(check: CheckRun) -> Pin<Box<dyn Future<Output = CheckResult> + Se
         // The result is returned directly, so the event channel needs no receiver.
         let (events, _) = std::sync::mpsc::channel();
         let (tasks, _end) = TaskTracker::new(tokio::runtime::Handle::current(), events);
-        CheckRunner::new(tasks).tools.ask(check).await
+        CheckRunner::new(tasks).tools.ask(check).await.unwrap_or(CheckResult::TimedOut)
     })
 }
 
@@ -171,6 +181,9 @@ mod tests {
         assert!(!checks.ended(CheckRunId(1)), "a cancelled check is reported");
         checks.start(check(3, "sleep 1000", Duration::from_millis(50)));
         assert_eq!(finding(&inbox), (CheckRunId(3), CheckResult::TimedOut));
+        checks.start(check(4, "echo waiting; sleep 1000", Duration::from_secs(3)));
+        let killed = CheckResult::Exited { code: None, output: "waiting\n".into(), total: 8 };
+        assert_eq!(finding(&inbox), (CheckRunId(4), killed));
         drop(checks);
         end.end().await;
         assert!(inbox.try_recv().is_err());

@@ -16,12 +16,12 @@ use crate::task_tracker::TaskTracker;
 /// Size of the read buffer.
 const READ_BYTES: usize = 16 << 10;
 
-/// Runs a command and waits for it to exit. Dropping the future kills the command.
-pub(super) async fn run(tasks: &TaskTracker, command: &Command) -> CheckResult {
+/// Runs a command and waits for it to exit. Dropping the future kills the command, and leaves its output in `tail`.
+pub(super) async fn run(tasks: &TaskTracker, command: &Command, tail: &mut Tail) -> CheckResult {
     let shell = shell();
     let outcome = match words_of(command, &shell) {
         Some(program) => match Group::start(tasks, &program).await {
-            Ok((group, output)) => follow(group, output).await,
+            Ok((group, output)) => follow(group, output, tail).await,
             Err(error) => Err(io::Error::new(error.kind(), format!("{}: {}", program[0], describe(&error)))),
         },
         None => Err(io::Error::new(io::ErrorKind::InvalidInput, "there is no command to run")),
@@ -38,8 +38,7 @@ fn words_of<'a>(command: &'a Command, shell: &'a str) -> Option<Vec<&'a str>> {
     }
 }
 
-async fn follow(mut group: Group, mut output: pipe::Receiver) -> io::Result<CheckResult> {
-    let mut tail = Tail::default();
+async fn follow(mut group: Group, mut output: pipe::Receiver, tail: &mut Tail) -> io::Result<CheckResult> {
     let mut buffer = vec![0; READ_BYTES];
     loop {
         match output.read(&mut buffer).await? {
@@ -48,7 +47,7 @@ async fn follow(mut group: Group, mut output: pipe::Receiver) -> io::Result<Chec
         }
     }
     let status = group.wait().await?;
-    Ok(tail.exited(status.code()))
+    Ok(std::mem::take(tail).exited(status.code()))
 }
 
 #[cfg(test)]
@@ -57,6 +56,10 @@ mod tests {
 
     use super::*;
     use crate::process::testing::{TIMEOUT, gone, hanging, numbers, tasks};
+
+    async fn run(tasks: &TaskTracker, command: &Command) -> CheckResult {
+        super::run(tasks, command, &mut Tail::default()).await
+    }
 
     async fn run_line(line: &str) -> CheckResult {
         let (tasks, _end, _inbox) = tasks();

@@ -30,6 +30,11 @@ impl Tail {
     pub(super) fn exited(self, code: Option<i32>) -> CheckResult {
         CheckResult::Exited { code, output: Bytes::from(self.last), total: self.total }
     }
+
+    /// Builds the result of a command that has timed out. Only [`CheckResult::Exited`] can carry the output.
+    pub(super) fn timed_out(self) -> CheckResult {
+        if self.total == 0 { CheckResult::TimedOut } else { self.exited(None) }
+    }
 }
 
 #[cfg(test)]

@@ -141,7 +141,8 @@ pub enum CheckResult {
     /// The check succeeded without output. For example, a [`CheckKind::Tcp`] connection was accepted, or a
     /// [`CheckKind::Grpc`] service is serving.
     Connected,
-    /// The command exited.
+    /// The command exited. A driver may also report a command that it killed at the timeout in this way, to keep the
+    /// output. The agent recognizes the timeout by the missing code and the run's duration.
     Exited {
         /// The exit code, or `None` if a signal killed the command.
         code: Option<i32>,

@@ -35,7 +35,7 @@ impl Engine {
                 loop {
                     let text = String::from_utf8_lossy(&request).into_owned();
                     if let Some((head, body)) = text.split_once("\r\n\r\n") {
-                        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+                        let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
                         if body.len() == length.map_or(0, |length| length.parse().unwrap()) {
                             log.lock().unwrap().push(text);
                             break;
@@ -87,7 +87,7 @@ async fn run_by(version: Option<&str>, socket: &Path, command: &Command, shell: 
     let endpoint = Arc::new(Ok(Endpoint::Unix(socket.to_owned())));
     let version = version.map(str::to_owned);
     let docker = Docker { tasks, resolver: Resolver::new(), endpoint, tls: None, version };
-    tokio::time::timeout(TIMEOUT, docker.run("web 1", command, shell)).await.unwrap()
+    tokio::time::timeout(TIMEOUT, docker.run("web 1", command, shell, &mut Tail::default())).await.unwrap()
 }
 
 #[tokio::test]

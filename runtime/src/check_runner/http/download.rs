@@ -1,7 +1,6 @@
 //! Downloads small documents with the HTTP client that health checks use.
 
-use std::error::Error as _;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
@@ -11,7 +10,7 @@ use lictor_core::io::Fetch;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::{Answer, Client, GoUrl, Method, Step, Tls, TlsOptions, credentials, with_cause};
+use super::{Answer, Client, GoUrl, Method, Step, Tls, TlsOptions, credentials};
 
 /// The maximum number of redirects that a download follows.
 const REDIRECTS: usize = 3;
@@ -32,8 +31,8 @@ impl Client {
         let mut step = first_request(url)?;
         for _ in 0..=REDIRECTS {
             let mut answer = client.send(&step, &tls_options).await?;
-            let status = answer.response.status();
-            match step.redirected(status, answer.response.headers())? {
+            let status = answer.head.status;
+            match step.redirected(status, &answer.head.headers)? {
                 Some(next) if step.url.scheme() == "https" && next.url.scheme() != "https" => {
                     return Err("refusing to follow a redirect from HTTPS to an unencrypted URL".to_owned());
                 }
@@ -48,23 +47,9 @@ impl Client {
 
 /// Reads a body, and decompresses it if it has the gzip encoding. Object stores send that encoding unasked.
 async fn read_body(answer: &mut Answer, limit: usize) -> Result<Bytes, String> {
-    let headers = answer.response.headers();
-    let encoding = headers.get(header::CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase());
-    let ends_at_close =
-        !headers.contains_key(header::CONTENT_LENGTH) && !headers.contains_key(header::TRANSFER_ENCODING);
-    let mut body = Vec::new();
-    let reading = answer.read(|chunk| {
-        body.extend_from_slice(chunk);
-        body.len() <= limit
-    });
-    if let Err(error) = reading.await {
-        // Many servers close without a TLS `close_notify`. That is safe here, because truncated JSON does not parse.
-        let kind = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
-        if !ends_at_close || kind != Some(io::ErrorKind::UnexpectedEof) {
-            return Err(with_cause(&error));
-        }
-    }
-    if body.len() <= limit && matches!(encoding.as_deref(), Some(b"gzip" | b"x-gzip")) {
+    // A body that ends with the connection may be truncated. That is safe here, because truncated JSON does not parse.
+    let mut body = answer.read_up_to(limit.saturating_add(1)).await?;
+    if body.len() <= limit && answer.is_gzip() {
         let compressed = std::mem::take(&mut body);
         let mut decoder = MultiGzDecoder::new(&compressed[..]).take((limit as u64).saturating_add(1));
         decoder.read_to_end(&mut body).map_err(|error| format!("the response is not valid gzip: {error}"))?;
@@ -84,5 +69,5 @@ fn first_request(url: &str) -> Result<Step, String> {
     if let Some(credentials) = credentials(&url) {
         headers.insert(header::AUTHORIZATION, credentials);
     }
-    Ok(Step { method: Method::GET, url, host: None, headers, body: Bytes::new() })
+    Ok(Step { method: Method::GET, url, host: None, headers, spellings: Vec::new(), body: Bytes::new() })
 }

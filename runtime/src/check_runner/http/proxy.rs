@@ -4,11 +4,12 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncWriteExt as _, BufReader};
 
 use super::go_url::GoUrl;
 use super::{Tls, socks};
 use crate::check_runner::exchange::Stream;
+use crate::check_runner::response_head::Head;
 use crate::check_runner::tcp;
 use crate::resolve::{Host, Resolver};
 
@@ -152,19 +153,14 @@ async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) 
     let authorization = proxy.credentials().map(|value| format!("Proxy-Authorization: {value}\r\n"));
     let request = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{}\r\n", authorization.unwrap_or_default());
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        // Read one byte at a time, because any data after the headers comes from the server.
-        answer.push(stream.read_u8().await.map_err(failed)?);
-        if answer.len() > ANSWER_BYTES {
-            return Err("the proxy's response to CONNECT exceeds the limit of 8 KiB".to_owned());
-        }
-    }
-    let head = String::from_utf8_lossy(&answer);
-    let line = head.lines().next().unwrap_or_default();
-    match line.split(' ').nth(1) {
-        Some("200") => Ok(()),
-        _ => Err(format!("the proxy did not connect to {server}: the proxy responded with {line}")),
+    stream.flush().await.map_err(failed)?;
+
+    // Read one byte at a time, because any data after the headers comes from the server.
+    let head = Head::read(&mut BufReader::with_capacity(1, stream), ANSWER_BYTES).await;
+    let Head { status, reason, .. } = head.map_err(|why| format!("proxy {}: {why}", proxy.host()))?;
+    match status.as_u16() {
+        200 => Ok(()),
+        status => Err(format!("the proxy did not connect to {server}: the proxy responded with {status} {reason}")),
     }
 }
 

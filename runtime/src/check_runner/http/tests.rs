@@ -73,7 +73,7 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, log: &Mutex<Vec<
     let request = loop {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+            let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
             if body.len() >= length.map_or(0, |length| length.parse().unwrap()) {
                 break text;
             }
@@ -152,6 +152,7 @@ async fn request_has_given_and_default_headers() {
         format!("host: {}", server.address),
         "user-agent: consul health check".to_owned(),
         "accept: text/plain, text/*, */*".to_owned(),
+        "accept-encoding: gzip".to_owned(),
         "connection: close".to_owned(),
     ] {
         assert_eq!(request.lines().filter(|line| *line == usual).count(), 1, "{usual}: {request}");
@@ -161,7 +162,7 @@ async fn request_has_given_and_default_headers() {
     let header = BTreeMap::from([
         ("Host".to_owned(), values(&["web.example"])),
         ("User-Agent".to_owned(), values(&["mine"])),
-        ("X-Many".to_owned(), values(&["one", "two"])),
+        ("X-MANY".to_owned(), values(&["one", "two"])),
         ("Content-Length".to_owned(), values(&["99"])),
     ]);
     let url = server.url("/submit").replace("http://", "http://us%65r:p%40ss@");
@@ -170,10 +171,19 @@ async fn request_has_given_and_default_headers() {
     let request = server.seen().remove(0);
     let (head, body) = request.split_once("\r\n\r\n").unwrap();
     assert_eq!((head.lines().next().unwrap(), body), ("POST /submit HTTP/1.1", "{\"a\":1}"));
-    for line in ["host: web.example", "user-agent: mine", "x-many: one", "x-many: two", "content-length: 7"] {
+    for line in ["Host: web.example", "User-Agent: mine", "X-MANY: one", "X-MANY: two", "Content-Length: 7"] {
         assert_eq!(head.lines().filter(|found| *found == line).count(), 1, "{line}: {head}");
     }
-    assert!(head.contains("authorization: Basic dXNlcjpwQHNz"), "{head}");
+    assert!(head.contains("Authorization: Basic dXNlcjpwQHNz"), "{head}");
+}
+
+#[tokio::test]
+async fn empty_request_has_a_length_if_its_method_expects_a_body() {
+    let server = Server::start(|_| "HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
+    for (method, has_length) in [("POST", true), ("PUT", true), ("PATCH", true), ("GET", false), ("DELETE", false)] {
+        ask(Request { method: method.to_owned(), ..get(server.url("/")) }).await;
+        assert_eq!(server.seen()[0].contains("\r\nContent-Length: 0\r\n"), has_length, "{method}");
+    }
 }
 
 #[tokio::test]
@@ -217,7 +227,7 @@ async fn host_may_be_empty_or_have_a_zone() {
     for (host, told) in [("", ""), ("[::ffff:127.0.0.1%25lo]", "[::ffff:127.0.0.1]")] {
         assert_eq!(ask(get(format!("http://{host}:{port}/"))).await, answered(204, "No Content", ""), "{host}");
         let request = server.seen().remove(0);
-        assert!(request.contains(&format!("host: {told}:{port}\r\n")), "{request}");
+        assert!(request.contains(&format!("Host: {told}:{port}\r\n")), "{request}");
     }
 }
 
@@ -405,7 +415,7 @@ async fn proxy_receives_the_absolute_url() {
     let ambiguous = client.ask(get("http://010.0.0.1/"), Instant::now() + TIMEOUT).await;
     assert!(failure(ambiguous).contains("host 010.0.0.1: an IPv4 address must consist of"));
     let request = proxy.seen().remove(0);
-    assert!(request.contains("proxy-authorization: Basic dTpw") && request.contains("host: web.example"), "{request}");
+    assert!(request.contains("Proxy-Authorization: Basic dTpw") && request.contains("Host: web.example"), "{request}");
 }
 
 /// Acts as a SOCKS proxy for one connection and answers the tunneled HTTP request. Returns the bytes that the client

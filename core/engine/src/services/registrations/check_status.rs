@@ -51,9 +51,15 @@ pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: Chec
                 (state, text.into_owned())
             }
         }
-        CheckResult::TimedOut => (CRITICAL, format!("Timed out ({}) running check", duration(timeout))),
+        CheckResult::TimedOut => (CRITICAL, timed_out(timeout, "")),
         CheckResult::Failed { reason } => (CRITICAL, truncate(redact(&reason, &[]).into_owned(), limit)),
     }
+}
+
+/// Returns the output of a run that has timed out, after it has printed `printed`.
+pub(super) fn timed_out(timeout: Duration, printed: &str) -> String {
+    let separator = if printed.is_empty() { "" } else { "\n\n" };
+    format!("Timed out ({}) running check{separator}{printed}", duration(timeout))
 }
 
 /// Truncates output that exceeds `limit` and appends a note about the truncation.

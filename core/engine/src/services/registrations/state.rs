@@ -54,14 +54,16 @@ impl Registrations {
         let Some(id) = self.schedule.finish(run) else { return };
         let Some(check) = self.registry.check_mut(&id) else { return };
         let StatusSource::Run(plan) = &check.source else { return };
+        let elapsed = check.evidence.run_started.map_or(Duration::MAX, |started| now.since(started));
+        let was_killed = matches!(result, CheckResult::Exited { code: None, .. }) && elapsed >= plan.timeout;
         // A run that has timed out is never quick, however short its timeout.
-        let took = match check.evidence.run_started {
-            Some(started) if result != CheckResult::TimedOut => now.since(started),
-            _ => Duration::MAX,
-        };
-        self.schedule.note_duration(&id, took);
+        let has_timed_out = was_killed || result == CheckResult::TimedOut;
+        self.schedule.note_duration(&id, if has_timed_out { Duration::MAX } else { elapsed });
 
-        let (status, output) = check_status::of(&plan.kind, plan.timeout, check.output_bytes, result);
+        let (status, mut output) = check_status::of(&plan.kind, plan.timeout, check.output_bytes, result);
+        if was_killed {
+            output = check_status::timed_out(plan.timeout, &output);
+        }
         check.evidence.record(status, check.evidence.run_started);
         let (counts, interval) = (check.repeats.count(status), plan.interval);
         self.schedule.set(Due::Run(id.clone()), now + interval);

@@ -169,6 +169,22 @@ fn unanswered_check_run_times_out() {
 }
 
 #[test]
+fn command_that_is_killed_at_its_timeout_keeps_its_output() {
+    for (took, output) in [(1, "waiting"), (2, "Timed out (2s) running check\n\nwaiting")] {
+        let mut bench = Bench::new();
+        bench.register_check(&CheckDefinition { timeout: seconds(2), ..tcp("c", 10) }).unwrap();
+        while bench.check_runs.is_empty() {
+            bench.wait(Duration::from_millis(1));
+        }
+        let run = bench.check_runs.remove(0);
+
+        bench.wait(seconds(took));
+        bench.finish_run(run.id, CheckResult::Exited { code: None, output: "waiting".into(), total: 7 });
+        assert_eq!(bench.status("c"), is("critical", output));
+    }
+}
+
+#[test]
 fn deregistered_check_is_cancelled() {
     let mut bench = Bench::new();
     bench.register_check(&tcp("c", 10)).unwrap();
