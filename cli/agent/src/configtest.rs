@@ -15,7 +15,7 @@ use crate::settings::files::{self, Format};
 ///
 /// Returns a message for the user if a file is unreadable or the configuration is invalid.
 pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
-    load(paths, format).map(|(_, warnings)| warnings)
+    load(paths, format).map(|loaded| loaded.warnings)
 }
 
 /// Returns the engine's configuration, without the node ID and the ports that an agent determines at startup.
@@ -24,10 +24,26 @@ pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> 
 ///
 /// Fails like [`validate`].
 pub fn engine_config(paths: &[PathBuf], format: &str) -> Result<Config, String> {
-    load(paths, format).map(|(config, _)| config)
+    load(paths, format).map(|loaded| loaded.config)
 }
 
-fn load(paths: &[PathBuf], format: &str) -> Result<(Config, Vec<String>), String> {
+/// Returns those warnings of [`validate`] that predict failed TLS connections.
+///
+/// # Errors
+///
+/// Fails like [`validate`].
+pub fn certificate_faults(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
+    load(paths, format).map(|loaded| loaded.certificate_faults)
+}
+
+/// A valid configuration.
+struct Loaded {
+    config: Config,
+    warnings: Vec<String>,
+    certificate_faults: Vec<String>,
+}
+
+fn load(paths: &[PathBuf], format: &str) -> Result<Loaded, String> {
     let files = files::read(paths, Format::parse(format)?)?;
     let mut config = files.config;
     // The data directory may be given on the command line instead.
@@ -42,11 +58,12 @@ fn load(paths: &[PathBuf], format: &str) -> Result<(Config, Vec<String>), String
     if let Some(why) = plan.start_error {
         return Err(why);
     }
-    let mut certificate_warnings = Vec::new();
-    let inspection = Certificates::load_reporting(&plan, &mut |warning| certificate_warnings.push(warning))?.inspect();
-    let expiring = inspection.conditions();
-    certificate_warnings.extend(expiring.iter().map(|it| it.describe("this agent", inspection.time_of_day)));
-    Ok((plan.core, [files.warnings, plan.warnings, certificate_warnings].concat()))
+
+    let mut certificate_faults = Vec::new();
+    let inspection = Certificates::load_reporting(&plan, &mut |warning| certificate_faults.push(warning))?.inspect();
+    let mut warnings = [files.warnings, plan.warnings, certificate_faults.clone()].concat();
+    warnings.extend(inspection.conditions().iter().map(|it| it.describe("this agent", inspection.time_of_day)));
+    Ok(Loaded { config: plan.core, warnings, certificate_faults })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::io::{BufReader, Seek as _};
 use hyper::StatusCode;
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
 use lictor_http::archive::consul;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -31,6 +32,20 @@ const OPTIONAL_LISTS: [(&str, &str, &str); 4] = [
     ("peering", "peerings", "Lictor has no cluster peering"),
 ];
 
+/// The fields of a catalog check's `Definition` that Lictor does not store. External monitors read them.
+const UNSTORED_FIELDS: [&str; 5] = ["DisableRedirects", "H2PING", "OSService", "TCPUseTLS", "UDP"];
+
+/// A check in the catalog.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct CatalogCheck {
+    node: String,
+    #[serde(rename = "CheckID")]
+    id: String,
+    r#type: String,
+    definition: Value,
+}
+
 /// Examines the datacenter and the agent. Fails if the agent cannot be queried, and reports later errors as findings.
 pub(super) fn examine(client: &Client) -> Result<Report, Error> {
     let agent: Value = get(client, "agent/self")?;
@@ -41,6 +56,7 @@ pub(super) fn examine(client: &Client) -> Result<Report, Error> {
     report.datacenter = client.datacenter().unwrap_or(text(&config["Datacenter"])).into();
     settings::examine(&agent["DebugConfig"], &mut report);
     let mut results = vec![("service", services(client, &mut report))];
+    results.push(("check", catalog_checks(client, &mut report)));
     results.extend(OPTIONAL_LISTS.map(|list| (list.0, optional_list(client, list, &mut report))));
     results.push(("snapshot", snapshot(client, &mut report)));
     results.push(("datacenter", datacenters(client, &mut report)));
@@ -66,11 +82,28 @@ fn services(client: &Client, report: &mut Report) -> Result<(), Error> {
         for (field, why) in [
             ("ServiceConnect", "a Connect-native service needs the service mesh"),
             ("ServiceSocketPath", "Lictor does not store socket paths"),
-            ("ServicePorts", "Lictor stores only one port per instance"),
+            ("ServicePorts", "Lictor keeps only the default port of an instance"),
         ] {
             if instances.iter().any(|instance| is_set(&instance[field])) {
                 report.problem("service", name, why);
             }
+        }
+    }
+    Ok(())
+}
+
+fn catalog_checks(client: &Client, report: &mut Report) -> Result<(), Error> {
+    let checks: Vec<CatalogCheck> = match get(client, "health/state/any") {
+        Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => Vec::new(),
+        other => other?,
+    };
+    for CatalogCheck { node, id, r#type, definition } in checks {
+        if r#type == "session" {
+            let why = format!("under Lictor, this check of the node {node} would no longer follow its session");
+            report.problem("check", &id, why);
+        }
+        for field in UNSTORED_FIELDS.into_iter().filter(|field| is_set(&definition[*field])) {
+            report.problem("check", &id, format!("the catalog would lose Definition.{field} of the node {node}"));
         }
     }
     Ok(())
@@ -116,9 +149,17 @@ fn snapshot(client: &Client, report: &mut Report) -> Result<(), Error> {
     let verified = consul::verify(BufReader::new(&file), u64::MAX, &std::env::temp_dir());
     let (_, left_out) = verified.map_err(|error| Error::Unsupported(error.to_string()))?;
     for (what, count) in left_out.counts() {
-        match HOUSEKEEPING.contains(&what) {
-            true => report.note("snapshot", what, format!("{count} skipped; only Consul itself needs them")),
-            false => report.problem("snapshot", what, format!("{count} skipped")),
+        if HOUSEKEEPING.contains(&what) {
+            report.note("snapshot", what, format!("{count} skipped; only Consul itself needs them"));
+            continue;
+        }
+
+        let objects: Vec<_> = left_out.objects(what).collect();
+        if objects.is_empty() {
+            report.problem("snapshot", what, format!("{count} skipped"));
+        }
+        for object in objects {
+            report.problem("snapshot", what, object);
         }
     }
     Ok(())
@@ -133,7 +174,7 @@ fn datacenters(client: &Client, report: &mut Report) -> Result<(), Error> {
     Ok(())
 }
 
-fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Error> {
+pub(super) fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Error> {
     serde_json::from_slice(&client.get(path, &[])?.ok()?)
         .map_err(|error| Error::Unsupported(format!("the response of /v1/{path} is invalid: {error}")))
 }

@@ -1,6 +1,7 @@
 //! `lictor migrate`: prepares the migration of a Consul cluster.
 
 mod cluster;
+mod rehearsal;
 mod report;
 mod settings;
 
@@ -10,6 +11,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use hyper::StatusCode;
 use lictor_agent::daemon;
+use lictor_core::config::Config;
+use lictor_core::migration::{self, Takeover};
 
 use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
@@ -37,7 +40,7 @@ enum Commands {
                   Lictor. The command changes nothing. It downloads a snapshot, which needs a management token.\n\
                   The exit status is 0 without problems, 2 with problems, and 1 if the check is incomplete.\n\n    \
                   $ lictor migrate check\n    \
-                  $ lictor migrate check -config-dir=/etc/consul.d -data-dir=/opt/consul"
+                  $ lictor migrate check -rehearse -config-dir=/etc/consul.d -data-dir=/opt/consul"
 )]
 struct Check {
     #[command(flatten)]
@@ -53,6 +56,10 @@ struct Check {
     /// Also check the local state in this data directory. Needs the agent's configuration files.
     #[arg(long, value_name = "path")]
     data_dir: Option<PathBuf>,
+    /// Run each network check of the agent once, and list those whose result differs from Consul's. Runs no script or
+    /// Docker check. Needs the agent's configuration files.
+    #[arg(long)]
+    rehearse: bool,
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -68,56 +75,91 @@ pub(crate) fn run(args: Args) -> ExitCode {
 
 impl Check {
     fn report(&self) -> Result<Report, CommandError> {
-        if self.data_dir.is_some() && self.config_file.is_empty() {
-            return Err(CommandError::error("-data-dir needs the agent's settings: add -config-dir or -config-file"));
-        }
-        let examined = Client::new(self.client.clone()).and_then(|client| cluster::examine(&client));
-        let mut report = examined.map_err(|error| {
-            let is_denied = matches!(error, Error::Status { status: StatusCode::FORBIDDEN, .. });
-            let remedy = if is_denied { ". Use a management token" } else { "" };
-            CommandError(format!("Error querying the Consul agent: {error}{remedy}"))
-        })?;
-        if !self.config_file.is_empty() {
-            match daemon::validate(&self.config_file, &self.config_format) {
-                Ok(warnings) => warnings.iter().for_each(|warning| report.note("configuration", "", warning)),
-                Err(why) => report.problem("configuration", "", why),
-            }
-            if let Ok(config) = daemon::engine_config(&self.config_file, &self.config_format)
-                && config.server
-                && config.gossip.bootstrap_expect == 0
-                && !config.settings.bootstrap
-            {
-                report.problem(
-                    "configuration",
-                    "",
-                    "this server would not start a new cluster: set bootstrap_expect to the number of servers",
-                );
+        for (option, is_given) in [("-data-dir", self.data_dir.is_some()), ("-rehearse", self.rehearse)] {
+            if is_given && self.config_file.is_empty() {
+                let why = format!("{option} needs the agent's settings: add -config-dir or -config-file");
+                return Err(CommandError::error(why));
             }
         }
-        if let Some(directory) = &self.data_dir {
-            self.local_state(directory, &mut report);
+
+        let client = Client::new(self.client.clone()).map_err(|error| query_failure(&error))?;
+        let mut report = cluster::examine(&client).map_err(|error| query_failure(&error))?;
+        let config = self.configuration(&mut report);
+        let takeover = self.data_dir.as_ref().and_then(|path| local_state(path, config.clone(), &mut report));
+
+        match config {
+            _ if !self.rehearse => report.note(rehearsal::KIND, "", "no health check was run: add -rehearse"),
+            None => report.unchecked(rehearsal::KIND, INVALID_CONFIGURATION),
+            Some(config) => {
+                let checks = migration::rehearsal::checks(&config, &takeover.unwrap_or_default());
+                if let Err(error) = rehearsal::rehearse(&client, &checks, &mut report) {
+                    report.unchecked(rehearsal::KIND, error);
+                }
+            }
         }
         Ok(report)
     }
 
-    fn local_state(&self, directory: &Path, report: &mut Report) {
-        const KIND: &str = "local-state";
-        if !directory.is_dir() {
-            return report.unchecked(KIND, format!("{} is not a directory", directory.display()));
+    /// Examines the configuration files. Returns the engine's configuration, if there are files and they are valid.
+    fn configuration(&self, report: &mut Report) -> Option<Config> {
+        const KIND: &str = "configuration";
+        if self.config_file.is_empty() {
+            return None;
         }
-        let Ok(mut config) = daemon::engine_config(&self.config_file, &self.config_format) else {
-            return report.unchecked(KIND, "the configuration is invalid");
-        };
-        // The snapshot that a bootstrap needs is installed later.
-        config.bootstrap = None;
-        config.gossip.bootstrap_expect = 0;
-        match lictor_runtime::plan_takeover(directory, &config) {
-            Ok(plan) if plan.imported.is_empty() => {
-                let path = directory.display();
-                report.unchecked(KIND, format!("{path} has no files of Consul, or already holds Lictor's state"));
+
+        let faults = daemon::certificate_faults(&self.config_file, &self.config_format).unwrap_or_default();
+        match daemon::validate(&self.config_file, &self.config_format) {
+            Ok(warnings) => {
+                for warning in warnings {
+                    match faults.contains(&warning) {
+                        true => report.problem(KIND, "", warning),
+                        false => report.note(KIND, "", warning),
+                    }
+                }
             }
-            Ok(plan) => plan.skipped.iter().for_each(|item| report.problem(KIND, "", item)),
             Err(why) => report.problem(KIND, "", why),
         }
+
+        let config = daemon::engine_config(&self.config_file, &self.config_format).ok()?;
+        if config.server && config.gossip.bootstrap_expect == 0 && !config.settings.bootstrap {
+            let why = "this server would not start a new cluster: set bootstrap_expect to the number of servers";
+            report.problem(KIND, "", why);
+        }
+        Some(config)
     }
+}
+
+const INVALID_CONFIGURATION: &str = "the configuration is invalid";
+
+fn query_failure(error: &Error) -> CommandError {
+    let is_denied = matches!(error, Error::Status { status: StatusCode::FORBIDDEN, .. });
+    let remedy = if is_denied { ". Use a management token" } else { "" };
+    CommandError(format!("Error querying the Consul agent: {error}{remedy}"))
+}
+
+/// Examines a data directory. Returns the plan of its import, if there is one.
+fn local_state(directory: &Path, config: Option<Config>, report: &mut Report) -> Option<Takeover> {
+    const KIND: &str = "local-state";
+    let path = directory.display();
+    if !directory.is_dir() {
+        report.unchecked(KIND, format!("{path} is not a directory"));
+        return None;
+    }
+    let Some(mut config) = config else {
+        report.unchecked(KIND, INVALID_CONFIGURATION);
+        return None;
+    };
+
+    // The snapshot that a bootstrap needs is installed later.
+    config.bootstrap = None;
+    config.gossip.bootstrap_expect = 0;
+    let plan = lictor_runtime::plan_takeover(directory, &config);
+    match &plan {
+        Ok(plan) if plan.imported.is_empty() => {
+            report.unchecked(KIND, format!("{path} has no files of Consul, or already holds Lictor's state"));
+        }
+        Ok(plan) => plan.skipped.iter().for_each(|item| report.problem(KIND, "", item)),
+        Err(why) => report.problem(KIND, "", why),
+    }
+    plan.ok()
 }

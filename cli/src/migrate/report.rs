@@ -40,7 +40,11 @@ impl Report {
     }
 
     pub(super) fn unchecked(&mut self, kind: &'static str, why: impl Display) {
-        self.unchecked.push(Finding { kind, name: String::new(), detail: why.to_string() });
+        self.unchecked_item(kind, "", why);
+    }
+
+    pub(super) fn unchecked_item(&mut self, kind: &'static str, name: &str, why: impl Display) {
+        self.unchecked.push(Finding { kind, name: name.to_owned(), detail: why.to_string() });
     }
 
     pub(super) const fn status(&self) -> u8 {

@@ -1,13 +1,15 @@
 //! Finds the settings of a running Consul agent whose loss would change the agent's behavior.
 
 use lictor_agent::daemon::reason_ignored;
+use lictor_core::config::Limits;
 use lictor_core::registrations::validation::is_set;
 use serde_json::Value;
 
 use super::report::Report;
 
 /// The ignored settings that are off by default: the JSON pointer into `DebugConfig`, and the configuration key.
-const IGNORED: [(&str, &str); 18] = [
+const IGNORED: [(&str, &str); 22] = [
+    ("/AdvertiseReconnectTimeout", "advertise_reconnect_timeout"),
     ("/AutopilotMinQuorum", "autopilot.min_quorum"),
     ("/AutopilotRedundancyZoneTag", "autopilot.redundancy_zone_tag"),
     ("/ConfigEntryBootstrap", "config_entries"),
@@ -16,6 +18,7 @@ const IGNORED: [(&str, &str); 18] = [
     ("/DiscardCheckOutput", "discard_check_output"),
     ("/DiscoveryMaxStale", "discovery_max_stale"),
     ("/EnableAgentTLSForChecks", "enable_agent_tls_for_checks"),
+    ("/HTTPMaxHeaderBytes", "http_config.max_header_bytes"),
     ("/NonVotingServer", "non_voting_server"),
     ("/PrimaryGateways", "primary_gateways"),
     ("/ReadReplica", "read_replica"),
@@ -24,8 +27,33 @@ const IGNORED: [(&str, &str); 18] = [
     ("/Telemetry/CirconusSubmissionURL", "telemetry.circonus_submission_url"),
     ("/Telemetry/DogstatsdAddr", "telemetry.dogstatsd_addr"),
     ("/Telemetry/StatsiteAddr", "telemetry.statsite_address"),
+    ("/TLS/EnableAgentTLSForChecks", "enable_agent_tls_for_checks"),
     ("/UIConfig/Dir", "ui_config.dir"),
+    ("/UIConfig/MetricsProvider", "ui_config.metrics_provider"),
     ("/UIDir", "ui_dir"),
+];
+
+/// An ignored setting whose default in Consul is not empty.
+struct WithDefault {
+    /// The JSON pointer into `DebugConfig`.
+    pointer: &'static str,
+    key: &'static str,
+    default: &'static str,
+}
+
+const fn with_default(pointer: &'static str, key: &'static str, default: &'static str) -> WithDefault {
+    WithDefault { pointer, key, default }
+}
+
+const IGNORED_WITH_DEFAULT: [WithDefault; 8] = [
+    with_default("/CheckOutputMaxSize", "check_output_max_size", "4096"),
+    with_default("/DNSNodeMetaTXT", "dns_config.enable_additional_node_meta_txt", "true"),
+    with_default("/DNSRecursorStrategy", "dns_config.recursor_strategy", "sequential"),
+    with_default("/DefaultQueryTime", "default_query_time", "5m0s"),
+    with_default("/HTTPUseCache", "http_config.use_cache", "true"),
+    with_default("/MaxQueryTime", "max_query_time", "10m0s"),
+    with_default("/UIConfig/ContentPath", "ui_config.content_path", "/ui/"),
+    with_default("/UIContentPath", "ui_content_path", "/ui/"),
 ];
 
 /// Examines the `DebugConfig` of `/v1/agent/self`.
@@ -37,6 +65,22 @@ pub(super) fn examine(config: &Value, report: &mut Report) {
     for (_, key) in IGNORED.into_iter().filter(|(pointer, _)| is_on(*pointer)) {
         report.problem("setting", key, reason_ignored(key).unwrap_or_default());
     }
+    for WithDefault { pointer, key, default } in IGNORED_WITH_DEFAULT {
+        let Some(value) = config.pointer(pointer) else { continue };
+        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        if !value.is_empty() && value != default {
+            report.problem("setting", key, format!("{value} is ignored: {}", reason_ignored(key).unwrap_or_default()));
+        }
+    }
+    for (field, key, limit) in [
+        ("KVMaxValueSize", "limits.kv_max_value_size", Limits::MAX_VALUE_BYTES),
+        ("TxnMaxReqLen", "limits.txn_max_req_len", Limits::MAX_TXN_BYTES),
+    ] {
+        if config[field].as_u64().is_some_and(|bytes| bytes > limit as u64) {
+            report.problem("setting", key, format!("Lictor accepts at most {limit} bytes"));
+        }
+    }
+
     if is_on("/AutoConfig/Enabled") || is_on("/AutoConfig/Authorizer/Enabled") {
         report.problem("setting", "auto_config", "give each agent its own settings and certificate");
     }
@@ -63,7 +107,7 @@ mod tests {
 
     #[test]
     fn listed_settings_are_ignored_by_the_agent() {
-        for (_, key) in IGNORED {
+        for key in IGNORED.map(|(_, key)| key).into_iter().chain(IGNORED_WITH_DEFAULT.map(|setting| setting.key)) {
             assert!(reason_ignored(key).is_some(), "{key}");
         }
     }

@@ -106,11 +106,11 @@ impl Material {
     pub fn warning(&self) -> Option<String> {
         let (certificate, intermediates) = self.identity.as_ref()?.cert.split_first()?;
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
-        // The validity period is checked before the issuer, so an empty root store is enough. This agent need not trust
-        // its own issuer.
+        // This agent need not trust its own issuer, so an unknown issuer causes no warning.
+        let no_roots = RootCertStore::empty();
         let verified = verify_server_cert_signed_by_trust_anchor(
             &parsed,
-            &RootCertStore::empty(),
+            self.roots.as_deref().unwrap_or(&no_roots),
             intermediates,
             UnixTime::now(),
             ring::default_provider().signature_verification_algorithms.all,
@@ -122,6 +122,14 @@ impl Material {
                 | CertificateError::NotValidYet
                 | CertificateError::NotValidYetContext { .. }),
             )) => super::explain(&rustls::Error::InvalidCertificate(why)),
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+            )) if !trust::is_self_signed(certificate) => Some(
+                "its CA uses an unsupported algorithm, such as SHA-1 or P-521. Issue a certificate with SHA-256 from a \
+                 CA with an RSA, P-256 or P-384 key"
+                    .to_owned(),
+            ),
             // Do not warn about a self-signed certificate, because peers may trust it directly.
             Err(error) if !trust::is_self_signed(certificate) => trust::unusable(&error, certificate),
             _ => None,

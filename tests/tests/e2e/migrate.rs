@@ -201,11 +201,63 @@ fn check_and_save_read_a_consul_cluster() {
     assert_eq!(check(plain), (0, json!([])));
     assert_eq!(check(consul(vec![("snapshot", 403, Vec::new())])).0, 1);
     assert_eq!(check(agent.address()).0, 1);
+    let settings = json!({
+        "RetryJoinLAN": ["provider=aws"], "ReadReplica": true, "MaxQueryTime": "1h0m0s", "CheckOutputMaxSize": 4096,
+    });
     let unsupported = consul(vec![
-        ok("agent/self", json!({"DebugConfig": {"RetryJoinLAN": ["provider=aws"], "ReadReplica": true}})),
+        ok("agent/self", json!({"DebugConfig": settings})),
+        ok("health/state/any", json!([{"CheckID": "serfHealth"}, {"CheckID": "leader", "Type": "session"}])),
         ok("catalog/service/web", json!([{"ServiceKind": "mesh-gateway"}])),
         ok("acl/auth-methods", json!([{"Name": "ci", "Type": "jwt"}, {"Name": "k8s", "Type": "kubernetes"}])),
         ok("namespaces", json!([{"Name": "default"}, {"Name": "team"}])),
     ]);
-    assert_eq!(check(unsupported), (2, json!(["read_replica", "retry_join", "web", "k8s", "team"])));
+    assert_eq!(
+        check(unsupported),
+        (2, json!(["read_replica", "max_query_time", "retry_join", "web", "leader", "k8s", "team"]))
+    );
+}
+
+#[test]
+fn rehearsal_names_differing_checks_and_runs_no_script() {
+    let routes = vec![("/up", 200, Vec::new()), ("/down", 500, b"hunter2".to_vec())];
+    let target = serve(TcpListener::bind("127.0.0.1:0").unwrap(), routes);
+    let http = |path: &str| format!("http://{target}/{path}?key=hunter2");
+    let files = tempfile::tempdir().unwrap();
+    let marker = files.path().join("script-ran");
+    let directory = consul_directory(&[
+        ("same", json!({"HTTP": http("up"), "Interval": HOUR})),
+        ("worse", json!({"HTTP": http("down"), "Interval": HOUR})),
+        ("invalid", json!({"HTTP": "ftp://127.0.0.1/?key=hunter2", "Interval": HOUR})),
+        ("script", json!({"ScriptArgs": ["touch", marker], "Interval": HOUR})),
+    ]);
+    let config = json!({
+        "bind_addr": "127.0.0.1",
+        "enable_script_checks": true,
+        "service": {"name": "api", "check": {"http": http("up"), "interval": "1h"}},
+        "check": {"id": "file-script", "args": ["touch", marker], "interval": "1h"},
+    });
+    write(files.path(), "agent.json", config);
+
+    let passing = json!({"Status": "passing"});
+    let checks = json!({
+        "same": passing, "worse": passing, "invalid": passing, "script": passing, "file-script": passing,
+        "service:api": {"Status": "critical", "Output": "refused"}, "_node_maintenance": {"Status": "critical"},
+    });
+    let routes = vec![("agent/self", 200, b"{}".to_vec()), ("agent/checks", 200, checks.to_string().into_bytes())];
+    let consul = serve(TcpListener::bind("127.0.0.1:0").unwrap(), routes);
+    let config_dir = format!("-config-dir={}", files.path().display());
+    let data_dir = format!("-data-dir={}", directory.path().display());
+    let named_checks = |options: &[&str], list: &str| {
+        let output = run(consul, &[&["migrate", "check", "-format=json", &config_dir], options].concat());
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(!report.to_string().contains("hunter2"), "{report}");
+        let findings = report[list].as_array().unwrap().iter().filter(|finding| finding["Kind"] == "check");
+        findings.map(|finding| finding["Name"].clone()).collect::<Value>()
+    };
+
+    assert_eq!(named_checks(&[&data_dir], "Problems"), json!([]));
+    assert_eq!(named_checks(&["-rehearse", &data_dir], "Problems"), json!(["invalid", "service:api", "worse"]));
+    assert_eq!(named_checks(&["-rehearse", &data_dir], "Unchecked"), json!([]));
+    assert_eq!(named_checks(&["-rehearse"], "Unchecked"), json!(["invalid", "same", "script", "worse"]));
+    assert!(!marker.exists() && !directory.path().join("agent").exists());
 }

@@ -45,7 +45,10 @@ use crate::support::ready_file::ReadyFile;
 use crate::support::signals::{ENDING, Signals, go_name};
 use crate::version::{VERSION, consul_version, is_named_consul};
 #[doc(hidden)]
-pub use crate::{configtest::engine_config, settings::reason_ignored};
+pub use crate::{
+    configtest::{certificate_faults, engine_config},
+    settings::reason_ignored,
+};
 
 /// The overall timeout for leaving the cluster. It covers removing a server from raft, gossiping the intent to leave,
 /// and gossiping that the agent has left. Each of these steps also has its own timeout.

@@ -63,6 +63,7 @@ impl<F: Files<Error: Display>> Importer<'_, F> {
         for file in self.listing.records(CHECKS) {
             let CheckFile { token, check, probe } = self.parse(file)?;
             let what = format!("the check {:?}", check.id);
+            self.takeover.network_runs.insert(check.id.clone(), None);
             match probe {
                 _ if !is_default_scope(&check.namespace, &check.partition) => self.skip(&what, OTHER_SCOPE),
                 _ if proxies.contains(&check.service_id) => self.skip(&what, "its service is part of the service mesh"),
@@ -76,7 +77,11 @@ impl<F: Files<Error: Display>> Importer<'_, F> {
                 None => return Err(Refusal::file(file, "the file does not define a check")),
                 Some(probe) if !probe.os_service.is_empty() => self.skip(&what, "Lictor has no OSService checks"),
                 Some(probe) => {
-                    let converted = imported::check(probe.into_definition(check, token), &self.config.local);
+                    let definition = probe.into_definition(check, token);
+                    let run = imported::network_run(&definition, &self.config.local);
+                    self.takeover.network_runs.insert(definition.id.clone(), run);
+
+                    let converted = imported::check(definition, &self.config.local);
                     match converted.map_err(|error| Refusal::file(file, error))? {
                         (change, true) => self.add(what, change),
                         (change, false) => {

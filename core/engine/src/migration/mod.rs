@@ -14,6 +14,7 @@
 
 mod import;
 mod records;
+pub mod rehearsal;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ use crate::disk::state_file::{self, FOLDER, IMPORTED, UNFINISHED};
 use crate::disk::wal;
 use crate::peers::keyring;
 use crate::recovery::{Files, PEERS, Recovered, bootstrap};
+use crate::services::check_run::CheckRun;
 use crate::services::registrations::ScriptDefault;
 use crate::state::snapshot;
 
@@ -176,6 +178,8 @@ pub struct Takeover {
     pub imported: Vec<String>,
     /// The skipped items with the reasons, one line each.
     pub skipped: Vec<String>,
+    /// Consul's stored checks by ID, with a run for each imported network check.
+    network_runs: BTreeMap<String, Option<CheckRun>>,
     /// Consul's raft file, if this server would bootstrap an empty cluster unless it has a log of its own.
     abandoned: Option<&'static str>,
 }

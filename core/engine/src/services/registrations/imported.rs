@@ -1,6 +1,8 @@
-//! Builds the state files for registrations from a Consul agent.
+//! Builds the state files for registrations from a Consul agent, and the runs that rehearse its checks.
 
-use super::definition::{is_state, mark_unprivileged, runs_program, validate_check, validate_service};
+use super::definition::{
+    StatusSource, is_state, mark_unprivileged, runs_program, status_source, validate_check, validate_service,
+};
 use super::persisted::{
     PersistedCheck, PersistedState, StateFileChange, persist_check, persist_service, persist_state,
 };
@@ -9,7 +11,8 @@ use super::{check_status, maintenance_id};
 use crate::api::Error;
 use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::config::{ApiScripts, Local};
-use crate::services::check_run::OUTPUT_BYTES;
+use crate::id::CheckRunId;
+use crate::services::check_run::{CheckResult, CheckRun, OUTPUT_BYTES};
 use crate::time::Duration;
 
 /// Returns the state file of a service. Fails if the definition is invalid.
@@ -40,4 +43,31 @@ pub(crate) fn maintenance(service: String, reason: String, token: String) -> Sta
 pub(crate) fn state(id: String, status: String, output: String, until: Duration) -> Option<StateFileChange> {
     let output = check_status::truncate(output, OUTPUT_BYTES);
     is_state(&status).then(|| persist_state(&PersistedState { id, status, output, until: Some(until) }))
+}
+
+/// Returns the run that an agent would start for a network check. Returns `None` for all other checks.
+pub(crate) fn network_run(check: &CheckDefinition, options: &Local) -> Option<CheckRun> {
+    match status_source(check, options)? {
+        StatusSource::Run(plan) if !runs_program(check, options) => {
+            Some(CheckRun { id: CheckRunId(0), question: plan.kind, timeout: plan.timeout })
+        }
+        _ => None,
+    }
+}
+
+/// Returns the ID and the [`network_run`] of each valid check in the configuration files.
+pub(crate) fn network_runs_of_files(options: &Local) -> impl Iterator<Item = (String, Option<CheckRun>)> {
+    let services = options.definitions.services.iter();
+    let services = services.filter_map(|service| validate_service(service, options, Origin::File).ok());
+    let checks = options.definitions.checks.iter();
+    let checks = checks.filter_map(|check| validate_check(check, options, Origin::File).ok());
+    services.flat_map(|service| service.checks).chain(checks).map(|check| {
+        let run = network_run(&check, options);
+        (check.id, run)
+    })
+}
+
+/// Returns the status and the output that an agent derives from the result of a run.
+pub(crate) fn status_of(run: &CheckRun, result: CheckResult) -> (&'static str, String) {
+    check_status::of(&run.question, run.timeout, OUTPUT_BYTES, result)
 }
