@@ -11,7 +11,7 @@ use lictor_core::api::Extensions;
 use lictor_core::api::{Error, Reply};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
-use lictor_core::id::{CallId, WriteSeq};
+use lictor_core::id::{CallId, JobId, WriteSeq};
 use lictor_core::io::{BackgroundTask, Incoming, Input, Outgoing, Output};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
@@ -52,6 +52,8 @@ pub(crate) struct Driver {
     callers: HashMap<CallId, ReplySender, BuildHasherDefault<CounterHasher>>,
     /// The extensions of the reply that the agent emits next.
     extensions: Extensions,
+    /// The latest file task that needs no sync.
+    unsynced_task: Option<JobId>,
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
     /// agent's thread.
     replies: Vec<(ReplySender, (Reply, Extensions))>,
@@ -111,6 +113,7 @@ impl Driver {
             io,
             callers: HashMap::default(),
             extensions: Extensions::default(),
+            unsynced_task: None,
             replies: Vec::new(),
             old_views: Vec::new(),
             written: WriteSeq::default(),
@@ -273,6 +276,7 @@ impl Driver {
                          many keys to record. Only a snapshot can restore the earlier versions",
                         String::from_utf8_lossy(&prefix)
                     ),
+                    Outgoing::Unsynced(id) => self.unsynced_task = Some(id),
                     Outgoing::Identity(event) => tracing::warn!("cluster: {event}"),
                     _ => {}
                 }
@@ -330,6 +334,7 @@ impl Driver {
                 self.written = write.seq;
                 self.disk.submit(Task::Write(write));
             }
+            Output::Job(job) if self.unsynced_task == Some(job.id) => self.disk.submit_unsynced_file_task(job),
             Output::Job(job) => self.disk.submit_file_task(job),
             Output::Discard(store) => drop_in_background(store),
             Output::Reserve { file, size } => self.disk.submit(Task::Reserve { file, size }),

@@ -96,6 +96,9 @@ pub enum Outgoing {
     Identity(crate::identity::Event),
     /// Reports the extensions of a reply, if it has any. This output comes directly before the reply and its attribution.
     Extensions(CallId, Extensions),
+    /// Allows the driver to omit all syncs of a file task, including those of its renames. The next output is that
+    /// [`Output::Job`]. The task is then done once its changes would survive the death of the process.
+    Unsynced(JobId),
 }
 
 /// An event for an agent to handle.

@@ -21,6 +21,9 @@ use super::system::{self, FilesError, Open, allocate_past_end};
 /// The number of written bytes that triggers a sync.
 const DIRTY_BYTES: usize = 1 << 20;
 
+/// The size up to which a file is not preallocated. Most such files are written once, and never grow.
+const SMALL_FILE_BYTES: u64 = 64 << 10;
+
 /// The minimum and maximum number of bytes to preallocate ahead of the write position. Within these bounds, the amount
 /// equals the file's current size.
 const MIN_AHEAD: u64 = 1 << 20;
@@ -63,6 +66,26 @@ impl BackgroundFiles {
         self.sync()
     }
 
+    /// Applies `ops` in order, and leaves it to the operating system when the changes reach the disk.
+    pub(super) fn apply_unsynced(&mut self, ops: &[FileOp]) -> Result<(), FilesError> {
+        for op in ops {
+            self.close(op.file());
+            match op {
+                FileOp::Write { file, offset, bytes } => {
+                    Open::open_or_create(&self.directory, file)?.write_at(&self.quota, *offset, bytes)?;
+                }
+                FileOp::Truncate { file, size } => Open::open_or_create(&self.directory, file)?.set_len(*size)?,
+                FileOp::Remove { file } => drop(system::unlink(&self.directory.join(file))?),
+                FileOp::Rename { file, to } => {
+                    self.close(to);
+                    let from = self.directory.join(file);
+                    std::fs::rename(&from, self.directory.join(to)).map_err(system::failed("rename", &from))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn write(&mut self, name: &FileName, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
         if self.current.as_ref().is_none_or(|current| current.name != *name) && self.overwrite(name, offset, bytes)? {
             return Ok(());
@@ -70,7 +93,7 @@ impl BackgroundFiles {
         let quota = self.quota.clone();
         let current = self.switch_to(name)?;
         let end = offset + bytes.len() as u64;
-        if end > current.ahead {
+        if end > current.ahead.max(SMALL_FILE_BYTES) {
             let ahead = end + end.clamp(MIN_AHEAD, MAX_AHEAD);
             current.ahead = if allocate_past_end(&current.open, ahead)? { ahead } else { u64::MAX };
         }

@@ -1,5 +1,5 @@
 //! The thread that runs the agent's file tasks, which change files other than the raft log. Tasks run one at a time,
-//! and each task is durable before it is acknowledged.
+//! and each task is durable before it is acknowledged, unless the agent has waived its syncs.
 
 use std::io;
 use std::sync::Arc;
@@ -13,12 +13,19 @@ use super::background_files::BackgroundFiles;
 use crate::event::Event;
 use crate::panic_abort;
 
+/// A task in the thread's queue.
+pub(crate) struct FileTask {
+    pub(super) job: Job,
+    /// Whether the changes must survive a power loss.
+    pub(super) is_synced: bool,
+}
+
 /// Starts the thread, which exits once the returned sender is dropped and the queue is empty.
 pub(super) fn start(
     files: BackgroundFiles,
     events: Sender<Event>,
     abort: Arc<AtomicBool>,
-) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
+) -> io::Result<(Sender<FileTask>, JoinHandle<()>)> {
     let (link, file_tasks) = channel();
     let thread = Builder::new().name("lictor-jobs".to_owned()).spawn(move || {
         let _guard = panic_abort::AbortOnPanic("the background file thread");
@@ -27,12 +34,14 @@ pub(super) fn start(
     Ok((link, thread))
 }
 
-fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<Event>, abort: &AtomicBool) {
-    while let Ok(Job { id, ops }) = file_tasks.recv() {
+fn run(mut files: BackgroundFiles, file_tasks: &Receiver<FileTask>, events: &Sender<Event>, abort: &AtomicBool) {
+    while let Ok(FileTask { job: Job { id, ops }, is_synced }) = file_tasks.recv() {
         if abort.load(Ordering::Acquire) {
             return;
         }
-        let outcome = match files.apply(&ops) {
+
+        let result = if is_synced { files.apply(&ops) } else { files.apply_unsynced(&ops) };
+        let outcome = match result {
             Ok(()) => JobOutcome::Done,
             // Nothing depends on these changes yet, so no data is lost even if a sync ran out of space. The agent
             // resubmits any changes that it still needs.

@@ -183,10 +183,15 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), FilesError> {
 
 /// Removes a file if it exists, and makes the removal durable.
 pub(super) fn remove(path: &Path) -> Result<(), FilesError> {
+    if unlink(path)? { sync_directory(parent(path)) } else { Ok(()) }
+}
+
+/// Removes a file without a sync. Returns whether the file existed.
+pub(super) fn unlink(path: &Path) -> Result<bool, FilesError> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(failed("remove", path)(error)),
-        Ok(()) => sync_directory(parent(path)),
+        Ok(()) => Ok(true),
     }
 }
 

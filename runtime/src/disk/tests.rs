@@ -253,6 +253,34 @@ fn small_overwrite_does_not_close_the_current_file() {
     assert_eq!(std::fs::read(directory.path().join("agent/log")).unwrap(), b"later");
 }
 
+#[test]
+fn small_file_is_not_preallocated() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut background = files(directory.path(), Quota::default()).background();
+    background.apply(&[write("agent/small", 0, "state")]).unwrap();
+    let blocks = std::os::unix::fs::MetadataExt::blocks(&directory.path().join("agent/small").metadata().unwrap());
+    assert!(blocks * 512 <= 128 << 10, "{blocks} blocks");
+}
+
+#[test]
+fn unsynced_task_changes_files_without_syncing_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut background = files(directory.path(), Quota::default()).background();
+    background.apply(&[write("agent/state", 0, "the first version")]).unwrap();
+
+    system::SYNCS_WITHOUT_SPACE.set(1);
+    let ops = [
+        FileOp::Remove { file: "agent/draft".to_owned() },
+        write("agent/draft", 0, "second"),
+        FileOp::Rename { file: "agent/draft".to_owned(), to: "agent/state".to_owned() },
+        write("agent/state", 0, "latest"),
+    ];
+    background.apply_unsynced(&ops).unwrap();
+    assert_eq!(system::SYNCS_WITHOUT_SPACE.replace(0), 1, "no file was synced");
+    assert_eq!(std::fs::read(directory.path().join("agent/state")).unwrap(), b"latest");
+    assert!(!background.is_writing("agent/state"), "the replaced file is closed");
+}
+
 fn job_done(inbox: &Receiver<Event>) -> (JobId, JobOutcome) {
     match inbox.recv_timeout(Duration::from_secs(30)).expect("every job is answered") {
         Event::Input(Input::JobDone { id, outcome }) => (id, outcome),

@@ -172,6 +172,7 @@ impl World {
             match next {
                 Outgoing::Output(output) => self.carry_out(host, output)?,
                 Outgoing::Attribution(id, attribution) => self.calls.attribute(id, attribution),
+                Outgoing::Unsynced(id) => self.hosts[host].disk.waive_syncs(id),
                 Outgoing::Packet(to, packet) | Outgoing::RemotePacket(to, _, packet) => {
                     if self.directed.is_some() {
                         self.intercept(host, Output::Message { to, envelope: packet.envelope().clone() })?;

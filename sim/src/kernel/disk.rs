@@ -16,7 +16,8 @@
 //! A disk may also *lie*, which means that it acknowledges syncs without performing them. A power loss then preserves
 //! only the data that the disk happened to write anyway. A renamed file may have its new name but lack its content.
 //!
-//! File tasks have a separate queue. They run one at a time, concurrently with the log writes.
+//! File tasks have a separate queue. They run one at a time, concurrently with the log writes. If the agent waives
+//! a task's syncs, a power loss may leave each of its files missing, torn, or with any version since its last sync.
 
 mod damage;
 mod file;
@@ -24,10 +25,10 @@ mod jobs;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lictor_core::id::WriteSeq;
+use lictor_core::id::{JobId, WriteSeq};
 use lictor_core::io::{FileName, FileOp, Job, Write};
 use lictor_core::rng::Rng;
 
@@ -49,6 +50,10 @@ pub(crate) struct Disk {
     /// The queued file tasks. The first is in progress if `is_at_job` is set.
     jobs: VecDeque<Job>,
     is_at_job: bool,
+    /// The queued file tasks that are not synced.
+    unsynced_jobs: BTreeSet<JobId>,
+    /// The file of each unsynced operation since the operating system last wrote back its cache.
+    dirty: Vec<FileName>,
     /// Renames that a power loss may undo, in order.
     renames: Vec<Renamed>,
     /// Capacity in bytes, if it is limited.
@@ -69,7 +74,8 @@ pub(crate) struct Disk {
 /// Rename that is not durable yet.
 #[derive(Clone, Debug)]
 struct Renamed {
-    from: FileName,
+    /// The old name, or `None` for the draft of an unsynced task, which is lost with its rename.
+    from: Option<FileName>,
     to: FileName,
     /// The file that the rename replaced.
     displaced: Option<File>,
@@ -229,6 +235,16 @@ impl Disk {
         left
     }
 
+    /// Returns a disk with only the files in `folder`, including their unsynced changes.
+    pub(crate) fn copy_folder(&self, folder: &str) -> Self {
+        let files = self.files.iter().filter(|(name, _)| name.starts_with(folder));
+        Self {
+            files: files.map(|(name, file)| (name.clone(), file.clone())).collect(),
+            renames: self.renames.iter().filter(|renamed| renamed.to.starts_with(folder)).cloned().collect(),
+            ..Self::default()
+        }
+    }
+
     /// Makes the creation, renaming and removal of every file durable. The contents of the files are not synced.
     pub(crate) fn sync_directories(&mut self) {
         if !self.lies {
@@ -307,7 +323,18 @@ impl Disk {
             moved.sync();
         }
         let displaced = self.files.insert(to.clone(), moved);
-        self.renames.push(Renamed { from: from.clone(), to: to.clone(), displaced });
+        self.renames.push(Renamed { from: Some(from.clone()), to: to.clone(), displaced });
+    }
+
+    /// Renames a file without syncing its content, so that the new name may survive a power loss without the content.
+    fn rename_unsynced(&mut self, from: &FileName, to: &FileName) {
+        let mut moved = self.files.remove(from).unwrap_or_else(|| panic!("cannot rename {from}: it does not exist"));
+        // A rename replaces a directory entry atomically, so a durable name does not disappear.
+        if self.files.get(to).is_some_and(File::has_durable_entry) {
+            moved.sync_entry();
+        }
+        let displaced = self.files.insert(to.clone(), moved);
+        self.renames.push(Renamed { from: None, to: to.clone(), displaced });
     }
 
     /// Decides which unsynced renames a power loss undoes, and reverts them.
@@ -320,10 +347,10 @@ impl Disk {
             };
             // If the old name has been reused or the file has been renamed again, this rename must have taken effect.
             if undone
-                && !self.files.contains_key(&from)
+                && from.as_ref().is_none_or(|from| !self.files.contains_key(from))
                 && let Some(moved) = self.files.remove(&to)
             {
-                self.files.insert(from, moved);
+                self.files.extend(from.map(|from| (from, moved)));
                 if let Some(displaced) = displaced {
                     self.files.insert(to, displaced);
                 }
@@ -338,11 +365,17 @@ impl Disk {
         }
         let name = match op {
             FileOp::Rename { file, to } => {
-                self.renames.retain(|renamed| renamed.from != *file || renamed.to != *to);
+                self.renames.retain(|renamed| renamed.from.as_ref() != Some(file) || renamed.to != *to);
                 to
             }
             op => op.file(),
         };
+        self.sync_file(name);
+    }
+
+    /// Makes the current version of a file durable, or its removal.
+    fn sync_file(&mut self, name: &FileName) {
+        self.renames.retain(|renamed| renamed.from.is_some() || renamed.to != *name);
         if let Some(file) = self.files.get_mut(name)
             && !file.sync()
         {

@@ -37,6 +37,7 @@ impl Agent {
                 Outgoing::Identity(_)
                 | Outgoing::Attribution(..)
                 | Outgoing::HistoryDiscarded(..)
+                | Outgoing::Unsynced(_)
                 | Outgoing::Extensions(..) => {}
             }
         }

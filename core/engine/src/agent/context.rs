@@ -1,7 +1,7 @@
 //! The context that the agent passes to each of its state machines: the time, the configuration, and the queues for
 //! actions and outputs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -35,6 +35,9 @@ use crate::time::{Duration, Instant};
 /// The divisor for the jitter of blocking queries. As in Consul, a query blocks up to a sixteenth longer than
 /// requested. Without jitter, queries that started together would all return at once.
 const JITTER_FRACTION: u32 = 16;
+
+/// The size of the largest write that neither a disk nor a killed process can leave incomplete.
+const SECTOR_BYTES: usize = 512;
 
 /// The origin of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -332,6 +335,31 @@ impl Context {
         let any = !ops.is_empty();
         self.change_files(Purpose::State(then), ops);
         any
+    }
+
+    /// Writes state files in a single file task that needs no sync. The death of the process leaves each file whole, but
+    /// a power loss may not. `same_size` names the files that exist with the size of their new content.
+    pub(super) fn write_unsynced(
+        &mut self,
+        changes: Vec<StateFileChange>,
+        same_size: &BTreeSet<String>,
+        then: WhenDurable,
+    ) {
+        let mut ops = Vec::new();
+        for StateFileChange { name, content } in changes {
+            let file = format!("{FOLDER}{name}");
+            let bytes = Bytes::from(content.expect("a deletion is always synced"));
+            // An overwrite allocates nothing, so it adds no work to the next sync of another file.
+            if same_size.contains(&name) && bytes.len() <= SECTOR_BYTES {
+                ops.push(FileOp::Write { file, offset: 0, bytes });
+            } else {
+                ops.extend(replace(&file, bytes));
+            }
+        }
+
+        let id = self.file_tasks.begin(Purpose::State(then));
+        self.outputs.push_back(Outgoing::Unsynced(id));
+        self.output(Output::Job(Job { id, ops }));
     }
 }
 

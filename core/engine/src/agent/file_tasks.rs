@@ -46,7 +46,7 @@ pub(crate) enum WhenDurable {
     Left,
     /// Send the bootstrap promise with this number to the proposing server (see `membership/bootstrap.rs`).
     Promise(u64),
-    /// Allow the agent to write the next batch of health check states to disk.
+    /// Answer the updates that wait for this batch of check states, and allow the next batch. The batch may be unsynced.
     CheckStates,
     /// The log mark has been written, so its next write may start. The log mark is the file that records where the raft
     /// log ends.

@@ -224,12 +224,11 @@ impl Agent {
             }
             Some(Purpose::State(then)) => then,
         };
+
+        let reply = || if outcome == JobOutcome::Done { Ok(Response::Done(true)) } else { Err(Error::DiskFull) };
         match then {
             WhenDurable::Nothing => {}
-            WhenDurable::Answer(ticket) => {
-                let reply = if outcome == JobOutcome::Done { Ok(Response::Done(true)) } else { Err(Error::DiskFull) };
-                self.calls.reply(ticket, reply);
-            }
+            WhenDurable::Answer(ticket) => self.calls.reply(ticket, reply()),
             WhenDurable::DeliverEvents => self.membership.handle_clocks_persisted(&mut self.cx, outcome),
             WhenDurable::Members => self.membership.handle_members_written(self.cx.now, outcome),
             WhenDurable::WanServers => self.membership.handle_wan_servers_written(outcome),
@@ -241,7 +240,11 @@ impl Agent {
             WhenDurable::ReplicaLag => self.calls.replica_lag.was_stale.handle_written(self.cx.now, outcome),
             WhenDurable::Cluster => self.membership.handle_cluster_written(self.cx.now, outcome),
             WhenDurable::DatacenterNames => self.membership.handle_datacenter_names_written(outcome),
-            WhenDurable::CheckStates => self.services.registrations.handle_states_persisted(),
+            WhenDurable::CheckStates => {
+                for ticket in self.services.registrations.handle_states_written(outcome) {
+                    self.calls.reply(ticket, reply());
+                }
+            }
             WhenDurable::LogMark => self.storage.handle_log_marked(&self.cx, outcome),
             WhenDurable::Keyring { wan, revision } => {
                 self.membership.handle_keyring_written(self.cx.now, (wan, revision), outcome);

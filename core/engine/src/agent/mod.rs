@@ -491,10 +491,12 @@ impl Agent {
     }
 
     /// Returns whether the agent has work that should finish before it stops. This includes writes whose callers are
-    /// waiting for a reply, and remote execution jobs that have not reported their result.
+    /// waiting for a reply, unsaved states of TTL checks, and remote execution jobs that have not reported their result.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
-        self.calls.awaits_writes() || !self.services.runner.is_empty()
+        self.calls.awaits_writes()
+            || self.services.registrations.has_unsaved_states()
+            || !self.services.runner.is_empty()
     }
 
     /// Returns whether the log mark covers `write`. The log mark is a separate file that records the end of the log, so

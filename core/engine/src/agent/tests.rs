@@ -1,5 +1,6 @@
 //! Unit tests that drive a single agent directly, without the simulator.
 
+mod check_states;
 mod draining;
 pub(super) mod driver;
 mod machines;

@@ -21,7 +21,8 @@ pub struct Write {
 ///
 /// Tasks can be large and must not delay the log. For example, a snapshot is written as one task per chunk while log
 /// writes continue. The driver runs tasks sequentially in the order of their IDs. It reports a task as done only when
-/// the task's changes would survive a power loss.
+/// the task's changes would survive a power loss, unless the agent has marked the task as
+/// [unsynced](crate::io::Outgoing::Unsynced).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
     /// The ID of the task, which increases by one with each task.

@@ -12,6 +12,7 @@
 mod alias;
 mod model;
 pub(crate) mod spec;
+pub(crate) mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 

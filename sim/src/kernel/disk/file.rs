@@ -108,6 +108,11 @@ impl File {
         self.removed
     }
 
+    /// Returns whether the file's name is sure to exist after a power loss.
+    pub(super) fn has_durable_entry(&self) -> bool {
+        self.linked && !self.removed
+    }
+
     pub(super) fn length(&self) -> u64 {
         self.length
     }

@@ -9,7 +9,20 @@ use lictor_core::rng::Rng;
 use super::Disk;
 use super::file::{Change, File, SECTOR};
 
+/// The number of unsynced operations after which the operating system writes back its cache.
+const WRITEBACK_OPS: usize = 256;
+
 impl Disk {
+    /// Makes the file task `id`, which is submitted next, run without syncs.
+    pub(crate) fn waive_syncs(&mut self, id: JobId) {
+        self.unsynced_jobs.insert(id);
+    }
+
+    /// Returns whether a file task is queued or running.
+    pub(crate) fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty()
+    }
+
     /// Queues a file task. Returns true if no other task is queued or running, in which case the caller must call
     /// [`Self::begin_job`].
     pub(crate) fn submit_job(&mut self, job: Job) -> bool {
@@ -25,17 +38,28 @@ impl Disk {
         Some(job.ops.iter().map(|op| if let FileOp::Write { bytes, .. } = op { bytes.len() } else { 0 }).sum())
     }
 
-    /// Completes the current file task. Its changes are durable unless the disk was full.
+    /// Completes the current file task. Its changes are durable unless the disk was full or its syncs were waived.
     pub(crate) fn complete_job(&mut self) -> Option<(JobId, JobOutcome)> {
         let job = self.jobs.pop_front()?;
         self.is_at_job = false;
+        let is_synced = !self.unsynced_jobs.remove(&job.id);
         for op in &job.ops {
-            if !self.apply_if_space(op) {
+            if !self.apply_if_space(op, is_synced) {
                 return Some((job.id, JobOutcome::NoRoom));
             }
         }
+
         for op in &job.ops {
-            self.sync(op);
+            match op {
+                _ if is_synced => self.sync(op),
+                FileOp::Rename { to, .. } => self.dirty.push(to.clone()),
+                _ => self.dirty.push(op.file().clone()),
+            }
+        }
+        if self.dirty.len() >= WRITEBACK_OPS && !self.lies {
+            for file in std::mem::take(&mut self.dirty) {
+                self.sync_file(&file);
+            }
         }
         Some((job.id, JobOutcome::Done))
     }
@@ -44,6 +68,7 @@ impl Disk {
     /// disk that is briefly full.
     pub(crate) fn refuse_job_if(&mut self, predicate: impl FnOnce(&Job) -> bool) -> Option<(JobId, JobOutcome)> {
         let job = self.jobs.pop_front_if(|job| predicate(job))?;
+        self.unsynced_jobs.remove(&job.id);
         self.is_at_job = false;
         Some((job.id, JobOutcome::NoRoom))
     }
@@ -54,10 +79,12 @@ impl Disk {
         let job = self.jobs.pop_front().filter(|_| self.is_at_job);
         self.is_at_job = false;
         self.jobs.clear();
+        let unsynced = std::mem::take(&mut self.unsynced_jobs);
         let Some(job) = job else { return };
+        let is_synced = !unsynced.contains(&job.id);
         let made = rng.below(job.ops.len() as u64 + 1) as usize;
         for op in &job.ops[..made] {
-            if !self.apply_if_space(op) {
+            if !self.apply_if_space(op, is_synced) {
                 return;
             }
         }
@@ -70,12 +97,12 @@ impl Disk {
                 part
             };
             let part = bytes.slice(..part as usize);
-            self.apply_if_space(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part });
+            self.apply_if_space(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part }, is_synced);
         }
     }
 
     /// Applies as much of an operation as fits on the disk. Returns false if the disk is full.
-    fn apply_if_space(&mut self, op: &FileOp) -> bool {
+    fn apply_if_space(&mut self, op: &FileOp, is_synced: bool) -> bool {
         if let (FileOp::Write { file, offset, bytes }, Some(capacity)) = (op, self.capacity) {
             let length = self.files.get(file).filter(|file| !file.is_removed()).map_or(0, File::length);
             let end = length.max(offset + bytes.len() as u64);
@@ -89,7 +116,10 @@ impl Disk {
                 return false;
             }
         }
-        self.apply(op);
+        match op {
+            FileOp::Rename { file, to } if !is_synced => self.rename_unsynced(file, to),
+            _ => self.apply(op),
+        }
         true
     }
 }

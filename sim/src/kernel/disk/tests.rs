@@ -185,6 +185,41 @@ fn power_loss_keeps_renamed_file_whole() {
 }
 
 #[test]
+fn power_loss_may_lose_tear_or_revert_unsynced_files() {
+    let mut outcomes = BTreeSet::new();
+    let mut is_ever_missing = false;
+    for seed in 0..400 {
+        let mut rng = Rng::seeded(seed);
+        let mut disk = Disk::default();
+        do_job(&mut disk, job(1, vec![put("old", b"1")]));
+        let tasks = [
+            vec![put("old", b"2"), put("fresh", b"x")],
+            vec![put("tmp", b"33"), rename("tmp", "old")],
+            vec![put("tmp", b"444"), rename("tmp", "old")],
+        ];
+        for (id, ops) in (2..).zip(tasks) {
+            disk.waive_syncs(JobId(id));
+            do_job(&mut disk, job(id, ops));
+        }
+        disk.crash_process(&mut rng);
+        assert_eq!(disk.contents("old").unwrap().as_ref(), b"444");
+
+        let mut synced = disk.clone();
+        do_job(&mut synced, job(5, vec![put("tmp", b"5"), rename("tmp", "old")]));
+        synced.lose_power(&mut rng);
+        assert_eq!(synced.contents("old").unwrap().as_ref(), b"5", "a sync erases the earlier versions");
+
+        disk.lose_power(&mut rng);
+        outcomes.insert(disk.contents("old").expect("the name was durable").to_vec());
+        is_ever_missing |= disk.contents("fresh").is_none();
+    }
+    for version in ["", "1", "2", "33", "444"] {
+        assert!(outcomes.contains(version.as_bytes()), "{version:?} is not among {outcomes:?}");
+    }
+    assert!(is_ever_missing);
+}
+
+#[test]
 fn completed_file_task_survives_power_loss() {
     for seed in 0..200 {
         let mut rng = Rng::seeded(seed);

@@ -25,6 +25,7 @@ use super::client::{Client, Clients, Step, Traffic, Turn};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::health_checks::HealthChecks;
 use crate::check::health_checks::spec::Spec;
+use crate::check::health_checks::stored::StoredStates;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
@@ -269,7 +270,7 @@ impl Workload for Checks {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(HealthChecks::default())]
+        vec![Box::new(HealthChecks::default()), Box::new(StoredStates::default())]
     }
 
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {

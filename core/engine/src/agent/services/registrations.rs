@@ -18,7 +18,8 @@ use crate::services::registrations::{
 use crate::time::Instant;
 
 impl Services {
-    /// Serves a request about this agent's services and checks. A change is answered once it is durable.
+    /// Serves a request about this agent's services and checks. A change is answered once it is durable, except for an
+    /// update that does not make a check's status worse.
     pub(crate) fn serve_registrations(
         &mut self,
         cx: &mut Context,
@@ -42,7 +43,11 @@ impl Services {
                 self.health(authority, self.local_services(cx, |service| service.name == name), name)
             }
             agent::Request::UpdateCheck { id, status, output } => {
-                self.registrations.update_check(cx.now, &id, &status, output).map(|()| Response::Done(true))
+                let updated = self.registrations.update_check(cx.now, &id, &status, output);
+                if updated.is_ok() && self.registrations.await_state(&id, ticket) {
+                    return Served::Later(None);
+                }
+                updated.map(|()| Response::Done(true))
             }
             agent::Request::DeregisterService { id } if cx.config.server && is_same_id(&id, SERVER_SERVICE) => {
                 Err(Error::ProtectedService)
@@ -189,11 +194,10 @@ impl Services {
                     let call = Call { datacenter: None, token, request: *request };
                     cx.act(Action::Call(InternalCall::Registrations(number), call));
                 }
-                RegistrationsOutput::PersistStates(changes) => {
-                    if !cx.change_states(changes, WhenDurable::CheckStates) {
-                        self.registrations.handle_states_persisted();
-                    }
-                }
+                RegistrationsOutput::PersistStates(changes) => match self.registrations.unsynced_batch() {
+                    Some(same_size) => cx.write_unsynced(changes, same_size, WhenDurable::CheckStates),
+                    None => drop(cx.change_states(changes, WhenDurable::CheckStates)),
+                },
                 RegistrationsOutput::Persist(changes) => drop(cx.change_states(changes, WhenDurable::Nothing)),
                 RegistrationsOutput::Tell(event) => cx.notify(Notice::Local(event)),
             }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use crate::agent::Agent;
 use crate::api::{Call, Reply, Request};
 use crate::config::{self, Config, Limits};
-use crate::id::{CallId, PeerId, Term};
+use crate::id::{CallId, JobId, PeerId, Term};
 use crate::io::{BackgroundTask, FileOp, Incoming, Input, Job, JobOutcome, Outgoing, Output};
 use crate::peers::packet::Packet;
 use crate::peers::rpc::{Body, Envelope, Forward};
@@ -46,6 +46,8 @@ pub(in crate::agent) struct Driver {
     /// Selects the file tasks that wait in `jobs`. All other file tasks complete at once.
     pub(in crate::agent) holds_job: fn(&Job) -> bool,
     pub(in crate::agent) jobs: VecDeque<Job>,
+    /// The file tasks that need no sync.
+    pub(in crate::agent) unsynced: Vec<JobId>,
     /// The files that log writes and completed file tasks have written.
     pub(in crate::agent) files: BTreeMap<String, Vec<u8>>,
     /// The background tasks that the test has not run yet.
@@ -67,6 +69,7 @@ impl Driver {
             has_space: true,
             holds_job: |_| false,
             jobs: VecDeque::new(),
+            unsynced: Vec::new(),
             files: BTreeMap::new(),
             tasks: Vec::new(),
             sent: Vec::new(),
@@ -114,6 +117,7 @@ impl Driver {
             match outgoing {
                 Outgoing::Output(output) => self.carry_out(output),
                 Outgoing::Packet(_, packet) => self.send(packet.envelope),
+                Outgoing::Unsynced(id) => self.unsynced.push(id),
                 _ => {}
             }
         }

@@ -25,6 +25,7 @@
 //! | `evidence.rs` | the times at which passing results were observed |
 //! | `reload.rs` | reloading the definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
+//! | `state_files.rs` | writing the states of TTL checks, with or without a sync |
 //! | `startup.rs` | the status of checks between a restart and their first results |
 //! | `imported.rs` | registrations from a Consul agent |
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
@@ -53,6 +54,7 @@ mod restore;
 mod schedule;
 mod startup;
 mod state;
+mod state_files;
 mod sync;
 mod tokens;
 pub mod validation;
@@ -85,6 +87,7 @@ use registry::Registry;
 use schedule::{Due, Schedule};
 pub(crate) use startup::SYNCING_TAG;
 use startup::Startup;
+use state_files::StateFiles;
 use sync::Sync;
 pub(crate) use sync::is_same_id;
 use tokens::Tokens;
@@ -132,8 +135,7 @@ pub struct Registrations {
     started: Option<(Instant, Duration)>,
     /// The IDs of the checks whose state files are out of date.
     unsaved_states: BTreeSet<String>,
-    /// Whether state files are being written.
-    is_persisting: bool,
+    state_files: StateFiles,
     /// Whether the alias checks must be recomputed because their inputs may have changed.
     are_aliases_stale: bool,
     other_nodes: OtherNodes,
@@ -161,7 +163,7 @@ impl Registrations {
             sync: Sync::new(now),
             rng,
             unsaved_states: BTreeSet::new(),
-            is_persisting: false,
+            state_files: StateFiles::default(),
             are_aliases_stale: true,
             other_nodes: OtherNodes::default(),
             is_sync_paused: config.local.sync_interval.is_zero(),

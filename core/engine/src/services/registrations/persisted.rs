@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::api::agent::{CheckDefinition, LaterKinds, ServiceDefinition};
+use crate::api::health::CRITICAL;
 use crate::disk::state_file::seal;
 use crate::time::Duration;
 
@@ -53,6 +54,15 @@ impl PersistedCheck {
             false => Self::OfLaterKind(Box::new(check), later),
         }
     }
+
+    /// Returns the ID of a check whose stored definition starts as critical. Such a TTL check is critical for as long as
+    /// it has no state file. Definitions from Consul or from release 0.4 may have no status.
+    pub(super) fn id_if_critical(&self) -> Option<&String> {
+        match self {
+            Self::Defined(check) | Self::OfLaterKind(check, _) if check.status == CRITICAL => Some(&check.id),
+            _ => None,
+        }
+    }
 }
 
 /// The latest update of a TTL check, as stored in a state file.
@@ -78,6 +88,20 @@ pub(super) fn persist_service(service: &ServiceDefinition) -> StateFileChange {
 
 pub(super) fn persist_check(id: &str, check: &PersistedCheck) -> StateFileChange {
     StateFileChange { name: file_name(CHECKS, id), content: Some(seal(check)) }
+}
+
+/// Returns the file of a check that a client registers. The initial status of a TTL check is always stored.
+pub(super) fn persist_registered(check: &CheckDefinition) -> StateFileChange {
+    let mut stored = check.clone();
+    if !stored.ttl.is_zero() && stored.status.is_empty() {
+        CRITICAL.clone_into(&mut stored.status);
+    }
+    persist_check(&check.id, &PersistedCheck::defined(stored))
+}
+
+/// Returns an empty state file, which restores as critical.
+pub(super) fn erase_state(id: &str) -> StateFileChange {
+    StateFileChange { name: file_name(STATES, id), content: Some(Vec::new()) }
 }
 
 pub(super) fn persist_state(state: &PersistedState) -> StateFileChange {

@@ -4,9 +4,7 @@ use super::definition::{
     self, ScriptAuthor, StatusSource, ValidService, status_source, validate_check, validate_service,
 };
 use super::evidence::Evidence;
-use super::persisted::{
-    CHECKS, PersistedCheck, SERVICES, STATES, StateFileChange, delete, persist_check, persist_service,
-};
+use super::persisted::{CHECKS, SERVICES, STATES, StateFileChange, delete, persist_registered, persist_service};
 use super::registry::{Check, Origin, Service};
 use super::repeats::Thresholds;
 use super::schedule::Due;
@@ -45,12 +43,14 @@ impl Registrations {
     ) -> Result<Vec<StateFileChange>, Error> {
         let valid = validate_service(definition, &self.options, Origin::Client)?;
         self.check_capacity(&valid)?;
-        let mut changes = vec![persist_service(&valid.service)];
-        for check in &valid.checks {
-            changes.push(persist_check(&check.id, &PersistedCheck::defined(check.clone())));
-        }
+
+        let mut definitions = vec![persist_service(&valid.service)];
+        definitions.extend(valid.checks.iter().map(persist_registered));
+        let ids: Vec<String> = valid.checks.iter().map(|check| check.id.clone()).collect();
         self.put_service(now, valid, Origin::Client);
-        Ok(changes)
+
+        // The states come first, so that a crash cannot leave a new definition beside an old status.
+        Ok(ids.iter().filter_map(|id| self.state_for_registration(id)).chain(definitions).collect())
     }
 
     /// Returns the checks that a client's service definition would register, with their IDs filled in. Returns an empty
@@ -108,9 +108,11 @@ impl Registrations {
         if self.registry.check(&check.id).is_none() {
             self.check_capacity_for_checks(1)?;
         }
-        let changes = vec![persist_check(&check.id, &PersistedCheck::defined(check.clone()))];
+
+        let file = persist_registered(&check);
+        let id = check.id.clone();
         self.put_check(now, check, Origin::Client, InitialStatus::KeepResult);
-        Ok(changes)
+        Ok(self.state_for_registration(&id).into_iter().chain([file]).collect())
     }
 
     /// Deregisters a check, both locally and in the catalog. An unknown check is not an error, because the catalog may
@@ -293,6 +295,7 @@ impl Registrations {
                 changes.push(delete(CHECKS, id));
             }
             if check.is_persisted {
+                self.state_files.forget(id);
                 changes.push(delete(STATES, id));
             }
             deregistered = self.deregistration(&item, &check.token, check.origin);

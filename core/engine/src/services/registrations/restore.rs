@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::definition::{StatusSource, ValidService, status_source, validate_check, validate_service};
-use super::persisted::{CHECKS, EXPIRED, PersistedCheck, PersistedState, SERVICES, STATES, StateFileChange, delete};
+use super::persisted::{
+    CHECKS, EXPIRED, PersistedCheck, PersistedState, SERVICES, STATES, StateFileChange, delete, file_name,
+};
 use super::register::InitialStatus;
 use super::registry::Origin;
 use super::schedule::Due;
@@ -16,14 +18,14 @@ use crate::api::Error;
 use crate::api::agent::{CheckDefinition, Definitions, LaterKinds, ServiceDefinition};
 use crate::api::health::CRITICAL;
 use crate::disk::file::FileName;
-use crate::disk::state_file;
+use crate::disk::state_file::{self, Unreadable};
 use crate::time::{Duration, Instant};
 
 /// A state file that release 0.4 wrote during an import from Consul. It no longer has a meaning.
 const IMPORT_MARKER: &str = "inherit";
 
 impl Registrations {
-    /// Restores all registrations. Returns the IDs of the TTL checks that have a stored status.
+    /// Restores all registrations. Returns the IDs of the TTL checks whose status the files determine.
     pub(super) fn restore(
         &mut self,
         now: Instant,
@@ -56,30 +58,75 @@ impl Registrations {
                 Err(error) => self.skip(format!("check '{}' from the configuration files", definition.name), error),
             }
         }
-        for check in self.read::<PersistedCheck>(files, CHECKS) {
-            obsolete.extend(self.restore_check(now, check));
-        }
+
         let mut stored = BTreeSet::new();
-        for state in self.read::<PersistedState>(files, STATES) {
-            let id = state.id.clone();
-            if self.restore_state(now, state) {
-                stored.insert(id);
-            } else {
-                obsolete.push(delete(STATES, &id));
-            }
+        for check in self.read::<PersistedCheck>(files, CHECKS) {
+            let critical = check.id_if_critical().cloned();
+            let deletion = self.restore_check(now, check);
+            stored.extend(critical.filter(|id| deletion.is_none() && self.has_ttl(id)));
+            obsolete.extend(deletion);
         }
+        obsolete.extend(self.restore_states(now, files, &mut stored));
+
         if !obsolete.is_empty() {
             self.outputs.push_back(RegistrationsOutput::Persist(obsolete));
         }
         stored
     }
 
+    fn has_ttl(&self, id: &str) -> bool {
+        self.registry.check(id).is_some_and(|check| matches!(check.source, StatusSource::Ttl(_)))
+    }
+
+    /// Restores the states of the TTL checks, and adds their IDs to `stored`. Returns the deletions of obsolete files.
+    fn restore_states(
+        &mut self,
+        now: Instant,
+        files: &BTreeMap<FileName, Bytes>,
+        stored: &mut BTreeSet<String>,
+    ) -> Vec<StateFileChange> {
+        let mut obsolete = Vec::new();
+        let mut unreadable = BTreeMap::new();
+        for (file, bytes) in files_in(files, STATES) {
+            match state_file::open::<PersistedState>(bytes) {
+                Ok(state) if self.has_ttl(&state.id) => {
+                    stored.insert(state.id.clone());
+                    self.state_files.note_read(&state, bytes.len());
+                    self.restore_state(now, state);
+                }
+                Ok(state) => obsolete.push(delete(STATES, &state.id)),
+                Err(reason) => {
+                    unreadable.insert(file[state_file::FOLDER.len()..].to_owned(), reason);
+                    self.notify(RegistrationEvent::Unreadable { file: file.clone(), reason });
+                }
+            }
+        }
+        if unreadable.is_empty() {
+            return obsolete;
+        }
+
+        // A power loss can tear a file that was not synced. Its last status is unknown, and the catalog's may be older.
+        let ids: Vec<String> = self.registry.checks().keys().filter(|id| self.has_ttl(id)).cloned().collect();
+        for id in ids {
+            if unreadable.remove(&file_name(STATES, &id)).is_some() {
+                let status = CRITICAL.to_owned();
+                let state = PersistedState { id: id.clone(), status, output: String::new(), until: Some(EXPIRED) };
+                self.restore_state(now, state);
+                self.unsaved_states.insert(id.clone());
+                stored.insert(id);
+            }
+        }
+
+        let torn = unreadable.into_iter().filter(|(_, reason)| !matches!(reason, Unreadable::Version(_)));
+        obsolete.extend(torn.map(|(name, _)| StateFileChange { name, content: None }));
+        obsolete
+    }
+
     /// Returns the contents of all state files in a folder. Unreadable files are skipped but not deleted, so that an
     /// operator can examine them.
     fn read<T: DeserializeOwned>(&mut self, files: &BTreeMap<FileName, Bytes>, folder: &str) -> Vec<T> {
-        let folder = format!("{}{folder}", state_file::FOLDER);
         let mut read = Vec::new();
-        for (file, bytes) in files.range(folder.clone()..).take_while(|(file, _)| file.starts_with(&folder)) {
+        for (file, bytes) in files_in(files, folder) {
             match state_file::open(bytes) {
                 Ok(value) => read.push(value),
                 Err(reason) => self.notify(RegistrationEvent::Unreadable { file: file.clone(), reason }),
@@ -137,11 +184,11 @@ impl Registrations {
         None
     }
 
-    /// Restores the status and the deadline of a TTL check. Returns `false` if the check is gone.
-    fn restore_state(&mut self, now: Instant, state: PersistedState) -> bool {
+    /// Restores the status and the deadline of a TTL check.
+    fn restore_state(&mut self, now: Instant, state: PersistedState) {
         let time = self.time_of_day(now);
-        let Some(check) = self.registry.check_mut(&state.id) else { return false };
-        let StatusSource::Ttl(ttl) = check.source else { return false };
+        let Some(check) = self.registry.check_mut(&state.id) else { return };
+        let StatusSource::Ttl(ttl) = check.source else { return };
         let remaining = match (time, state.until) {
             // The clock may have been set back, or the TTL shortened.
             (Some(time), Some(until)) => until.saturating_sub(time).min(ttl),
@@ -169,6 +216,14 @@ impl Registrations {
         } else {
             self.schedule.clear(&Due::Expiry(state.id));
         }
-        true
     }
+}
+
+/// Returns the state files in a folder.
+fn files_in<'a>(
+    files: &'a BTreeMap<FileName, Bytes>,
+    folder: &str,
+) -> impl Iterator<Item = (&'a FileName, &'a Bytes)> + use<'a> {
+    let folder = format!("{}{folder}", state_file::FOLDER);
+    files.range(folder.clone()..).take_while(move |(file, _)| file.starts_with(&folder))
 }

@@ -10,8 +10,8 @@
 //! | may hide the row from the agent's token | stays held until it succeeds or becomes critical |
 //! | has a critical `serfHealth` for the node | inherits nothing, because the row is older than the node's failure |
 //!
-//! A TTL check is held only if it has no state file. An alias check is held while its status depends on a held check,
-//! or on a node that has not been read yet.
+//! A TTL check is held only if it has no state file, and was not registered as critical. An alias check is held while its
+//! status depends on a held check, or on a node that has not been read yet.
 //!
 //! The agent advertises [`SYNCING_TAG`] until it has written its checks. The leader does not revive a failed node
 //! while the tag is present, so the node's old results never return to discovery.

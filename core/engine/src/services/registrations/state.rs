@@ -2,7 +2,6 @@
 //! that stay critical.
 
 use super::definition::{StatusSource, is_state};
-use super::persisted::{EXPIRED, PersistedState, persist_state};
 use super::schedule::Due;
 use super::startup::RunResult;
 use super::sync::Item;
@@ -12,9 +11,6 @@ use crate::api::health::CRITICAL;
 use crate::id::CheckRunId;
 use crate::services::check_run::{CheckResult, CheckRun};
 use crate::time::{Duration, Instant};
-
-/// The maximum number of state files in one batch.
-const PERSIST_BATCH: usize = 64;
 
 impl Registrations {
     /// Handles a client's update of a TTL check.
@@ -39,8 +35,9 @@ impl Registrations {
         let is_recent = check.persisted_at.is_some_and(|at| !known_time || now.since(at) < ttl / 4);
         check.has_result = true;
         check.evidence.record(status, Some(now));
-        if !(is_unchanged && is_recent) {
-            (check.persisted_at, check.is_persisted) = (Some(now), true);
+        if !(is_unchanged && is_recent && self.state_files.is_known(id)) {
+            check.persisted_at = Some(now);
+            check.is_persisted = true;
             self.unsaved_states.insert(id.to_owned());
         }
         self.schedule.set(Due::Expiry(id.to_owned()), now + ttl);
@@ -189,38 +186,6 @@ impl Registrations {
                 self.outputs.push_back(RegistrationsOutput::Persist(changes));
             }
             self.notify(RegistrationEvent::Reaped { service, check });
-        }
-    }
-
-    /// Records that the latest batch of health check states is on disk, so that the next batch can be written.
-    pub fn handle_states_persisted(&mut self) {
-        self.is_persisting = false;
-    }
-
-    /// Persists the check states that have changed. No client waits for these writes, so only one batch is in flight at
-    /// a time.
-    pub(super) fn persist_states(&mut self) {
-        if self.is_persisting || self.unsaved_states.is_empty() {
-            return;
-        }
-        let mut changes = Vec::new();
-        while changes.len() < PERSIST_BATCH
-            && let Some(id) = self.unsaved_states.pop_first()
-        {
-            let Some(check) = self.registry.check(&id) else { continue };
-            let StatusSource::Ttl(ttl) = check.source else { continue };
-            let until = if check.has_result || check.entry.status != CRITICAL {
-                self.time_of_day(check.persisted_at.unwrap_or_default()).map(|time| time + ttl)
-            } else {
-                Some(EXPIRED)
-            };
-            let status = check.entry.status.clone();
-            let output = check.entry.output.clone();
-            changes.push(persist_state(&PersistedState { id, status, output, until }));
-        }
-        if !changes.is_empty() {
-            self.is_persisting = true;
-            self.outputs.push_back(RegistrationsOutput::PersistStates(changes));
         }
     }
 }

@@ -263,12 +263,61 @@ fn ttl_check_keeps_its_deadline() {
 fn ttl_check_without_a_state_file_inherits_its_status() {
     let mut bench = Bench::new();
     bench.persists_statuses = false;
-    bench.register_check(&ttl("a", 10)).unwrap();
-    bench.update_check("a", "passing", "fine").unwrap();
+    bench.register_check(&CheckDefinition { status: "passing".into(), ..ttl("a", 10) }).unwrap();
     bench.restart();
     assert_eq!(bench.status("a").0, "passing");
     bench.wait(seconds(10));
     assert_eq!(in_catalog(&bench, "a"), "critical");
+}
+
+#[test]
+fn ttl_check_with_a_missing_or_torn_state_is_critical() {
+    for (initial, length) in [("", None), ("", Some(0)), ("passing", Some(0)), ("passing", Some(14))] {
+        let mut bench = Bench::new();
+        bench.register_check(&CheckDefinition { status: initial.into(), ..ttl("a", 10) }).unwrap();
+        bench.update_check("a", "passing", "fine").unwrap();
+        let (file, bytes) = bench.files.pop_last().unwrap();
+        assert!(file.starts_with("agent/states/"), "{file}");
+        bench.files.extend(length.map(|length| (file, bytes.slice(..length))));
+
+        bench.restart();
+        assert_eq!(bench.status("a").0, "critical");
+        assert_eq!(in_catalog(&bench, "a"), "critical");
+
+        bench.update_check("a", "passing", "fine").unwrap();
+        bench.restart();
+        assert_eq!(bench.status("a").0, "passing");
+    }
+}
+
+#[test]
+fn torn_state_without_a_check_is_deleted() {
+    let mut bench = Bench::new();
+    bench.files.insert("agent/states/0123".into(), "".into());
+    bench.restart();
+    assert_eq!(bench.files.len(), 0);
+}
+
+#[test]
+fn ttl_check_that_is_registered_as_critical_does_not_return_to_passing() {
+    for is_removed_first in [false, true] {
+        let mut bench = Bench::new();
+        bench.register_check(&CheckDefinition { status: "passing".into(), ..ttl("a", 10) }).unwrap();
+
+        // Neither the catalog nor a batch of states learns of the new registration.
+        bench.auto_reply = false;
+        bench.persists_statuses = false;
+        if is_removed_first {
+            bench.call(|local, _| local.deregister_check("a")).unwrap();
+        }
+        bench.register_check(&ttl("a", 10)).unwrap();
+        assert_eq!(in_catalog(&bench, "a"), "passing");
+
+        bench.auto_reply = true;
+        bench.restart();
+        assert_eq!(bench.status("a").0, "critical");
+        assert_eq!(in_catalog(&bench, "a"), "critical");
+    }
 }
 
 #[test]

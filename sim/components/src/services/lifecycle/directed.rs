@@ -16,8 +16,8 @@ use crate::harness::{CheckOutcome, RngExt as _};
 
 const START: Instant = Instant::ZERO;
 const SECOND: Duration = Duration::from_secs(1);
-/// The maximum number of state files in one batch.
-const BATCH: usize = 64;
+/// The maximum number of state files in a batch that is not synced.
+const BATCH: usize = 16;
 
 pub(crate) fn edge_cases(rng: &mut Rng) -> CheckOutcome {
     let mut config = crate::harness::config(0);
