@@ -5,7 +5,7 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::changes::{self, Purpose};
+use super::changes::Purpose;
 use super::{Call, Kind, Reply, Request, Response, acl, catalog, health, kv, prepared, session};
 use crate::id::PeerId;
 use crate::time::Duration;
@@ -103,7 +103,7 @@ impl Sample {
 /// Returns [`Cost::rows`] of a reply.
 pub(crate) fn rows_of(reply: &Reply) -> u64 {
     let rows = match reply {
-        Ok(Response::Changes(read)) => read.value.events.iter().map(changes::Event::rows).sum(),
+        Ok(Response::Changes(read)) => read.value.rows(),
         Ok(response) => response.rows().unwrap_or_default(),
         Err(_) => 0,
     };
@@ -119,6 +119,7 @@ pub(crate) fn endpoint_of(request: &Request) -> &'static str {
         Request::Kv(_) => either("kv (read)", "kv (write)"),
         Request::Txn(_) => either("txn (read)", "txn (write)"),
         Request::Changes(read) if read.purpose == Purpose::Stream => "changes",
+        Request::Changes(read) if read.selection.state.is_some() => "health/state",
         Request::Changes(read) if read.selection.services.is_empty() => "kv (list)",
         Request::Changes(_) | Request::Health(health::Request::Service { .. }) => "health/service",
         Request::Health(health::Request::Node { .. }) => "health/node",

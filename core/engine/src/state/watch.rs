@@ -62,6 +62,7 @@ impl Interest {
         match subject {
             Subject::Service(name) => Self::Topic(Topic::Catalog(CatalogTopic::Health(Name::of(&name)))),
             Subject::Prefix(prefix) => Self::Prefix(prefix),
+            Subject::State(state) => Self::Topic(Topic::Catalog(CatalogTopic::from_state(&state))),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Checks the reads of services that a client agent can answer from its copies. The other checkers treat these like any
-//! read, but judge only some tokens, and see only the wake-ups on servers.
+//! Checks the reads of services and checks that a client agent can answer from its copies, and its lists of services.
+//! The other checkers treat these like any read, but judge only some tokens, and see only the wake-ups on servers.
 //!
 //! | rule | guarantee |
 //! |---|---|
@@ -10,6 +10,7 @@ use lictor_core::acl::Access;
 use lictor_core::api::{Request, catalog, health};
 use lictor_core::config::DefaultPolicy;
 use lictor_core::id::{CallId, Index};
+use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 
@@ -28,7 +29,7 @@ const WAKE_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct Copies;
 
 /// Returns the rows that a call's token may read in `state`, or `None` if the token does not exist.
-fn readable(world: &World, call: &OpenCall, service: &str, state: &State) -> Option<Vec<Row>> {
+fn readable(world: &World, call: &OpenCall, state: &State) -> Option<Vec<Row>> {
     let mut rows = normalized(result(state, &call.call.request)?);
     let config = &world.hosts[call.host].config;
     if !sees_everything(world, call) {
@@ -36,20 +37,31 @@ fn readable(world: &World, call: &OpenCall, service: &str, state: &State) -> Opt
         let rights =
             state.acl.rights(call.call.token.as_ref()?, &config.datacenter, default)?.enforcing(config.acl.enforced);
         rows.retain(|row| {
-            rights.allows("service", service, Access::Read) && rights.allows("node", row.node_name(), Access::Read)
+            let may_read_node = row.node_name().is_empty() || rights.allows("node", row.node_name(), Access::Read);
+            may_read_node && rights.allows("service", row.service_name(), Access::Read)
         });
     }
     Some(rows)
 }
 
+/// Returns whether the rules apply to a request. A filtered list of services depends on nodes that its rows do not name.
+fn is_judged(request: &Request) -> bool {
+    match request.unwrapped() {
+        Request::Health(health::Request::Service { .. } | health::Request::State { .. })
+        | Request::Catalog(catalog::Request::Service { .. }) => true,
+        Request::Catalog(catalog::Request::Services { node_meta, .. }) => {
+            node_meta.is_empty() && matches!(request, Request::Catalog(_))
+        }
+        _ => false,
+    }
+}
+
 impl Checker for Copies {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let request = &call.call.request;
-        let (Request::Health(health::Request::Service { name, .. })
-        | Request::Catalog(catalog::Request::Service { name, .. })) = request.unwrapped()
-        else {
+        if !is_judged(request) {
             return Ok(());
-        };
+        }
         let (Answer::Reply(Ok(response)), Some(read)) = (answer, request.read_options()) else { return Ok(()) };
         let (host, window) = (&world.hosts[call.host], Window::of(world, call));
         // Only the primary datacenter has the tokens and the catalog in one log.
@@ -64,8 +76,14 @@ impl Checker for Copies {
         if states.iter().any(|state| state.is_incomplete) || result(&states[0], request).is_none() {
             return Ok(());
         }
-        let shown = rows_of(unwrapped(response)).map(|(rows, _)| normalized(rows));
-        let expected = |state: &State| readable(world, call, name, state);
+        let state_filter = match request.unwrapped() {
+            Request::Health(health::Request::State { filter, .. }) => Some(filter),
+            _ => None,
+        };
+        let is_sorted_by_node = state_filter.is_some_and(|filter| filter.near.is_none());
+        let shown =
+            rows_of(unwrapped(response)).map(|(rows, _)| if is_sorted_by_node { rows } else { normalized(rows) });
+        let expected = |state: &State| readable(world, call, state);
         let is_hidden = || shown.as_ref().is_some_and(Vec::is_empty) && window.may_hide();
         require!(
             states.iter().any(|state| expected(state) == shown)
@@ -77,12 +95,19 @@ impl Checker for Copies {
         );
 
         let due = Instant::ZERO + world.now().since(Instant::ZERO).saturating_sub(WAKE_WITHIN);
-        if read.index > Index(0) && call.invoked < due && sees_everything(world, call) && window.is_local() {
-            let known = expected(&window.state_at(read.index));
+        // The hostile client's tokens are deleted and created again, which no index shows.
+        if read.index > Index(0) && call.invoked < due && !call.is_hostile && window.is_local() {
+            let at_index = window.state_at(read.index);
+            let known = expected(&at_index);
+            // Before protocol 9, a service's tags are not part of its checks, so a change of the tags wakes no query.
+            let may_miss_tags = state_filter.is_some() && at_index.protocol < Protocol::V9;
             let is_unchanged = |state: &State| state.visible_index() <= read.index || expected(state) == known;
             require!(
                 Window::local(world, due).states().iter().any(|state| is_unchanged(state))
-                    || exempts("copies/wakes-in-time", !world.is_calm_since(call.invoked) || window.may_hide()),
+                    || exempts(
+                        "copies/wakes-in-time",
+                        !world.is_calm_since(call.invoked) || window.may_hide() || may_miss_tags
+                    ),
                 "copies/wakes-in-time",
                 [],
                 "missed wake-up: the query returned more than {WAKE_WITHIN:?} after its result had changed on all servers"

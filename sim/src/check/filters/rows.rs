@@ -80,6 +80,12 @@ impl Row {
         self.node.as_ref().map(|node| node.name.as_str()).or(of_check).unwrap_or_default()
     }
 
+    /// Returns the name of the row's service, which is empty for a node check.
+    pub(super) fn service_name(&self) -> &str {
+        let of_check = self.checks.first().map(|check| check.service_name.as_str());
+        self.service.as_ref().map(|service| service.name.as_str()).or(of_check).unwrap_or_default()
+    }
+
     fn tags(&self) -> &[String] {
         let of_check = self.checks.first().map(|check| &check.service_tags[..]);
         self.service.as_ref().map_or(of_check, |service| service.tags.as_deref()).unwrap_or_default()

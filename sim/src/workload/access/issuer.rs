@@ -10,7 +10,9 @@ use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
 use super::Board;
-use super::tokens::{self, FILES, Holder, NARROW, OUTSIDER, PROFILES, ROLE, accessor, change, secret, service_token};
+use super::tokens::{
+    self, FILES, Holder, NARROW, OUTSIDER, PROFILES, ROLE, ROUTER, accessor, change, secret, service_token,
+};
 use super::{AccessPlan, DownPolicy, TENANT};
 use crate::check::access::{self, AccessControl};
 use crate::check::{CheckOutcome, Checker};
@@ -183,7 +185,7 @@ impl Workload for Issuer {
             return Ok(());
         }
         let services = SERVICE_NAMES.into_iter().chain([TENANT]).map(|name| (name.to_owned(), Holder::Service(name)));
-        let policies = [&FILES, &OUTSIDER].map(|profile| (profile.name.to_owned(), Holder::Policy(profile)));
+        let policies = [&FILES, &OUTSIDER, &ROUTER].map(|profile| (profile.name.to_owned(), Holder::Policy(profile)));
         let narrow = NARROW.into_iter().enumerate().map(|(number, holder)| (tokens::narrow_name(number), holder));
         let replication = (REPLICATION.to_owned(), Holder::Replication);
         world.record.shared.lock::<Board>().wanted.extend(services.chain(policies).chain(narrow).chain([replication]));

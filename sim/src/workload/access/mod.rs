@@ -1,19 +1,21 @@
 //! Adds access control to any scenario, with a default policy of deny and a narrowly scoped token for each agent and
 //! each service.
 //!
-//! The plan's other workloads use the management token. Access control adds four more workloads:
+//! The plan's other workloads use the management token. Access control adds five more workloads:
 //!
 //! | workload | what it does |
 //! |---|---|
 //! | `issuer` | creates the tokens of agents and services, and creates, changes and revokes those of the hostile client |
 //! | `tenant` | owns the objects that the hostile client targets |
 //! | `hostile` | sends every kind of request with narrowly scoped, missing, revoked and expired tokens |
+//! | `routers` | watches all checks and the list of services through a client agent, with a token that hides some |
 //! | `drill` | after the faults, revokes tokens, partitions the primary datacenter, and tests every authorization path |
 
 mod drill;
 mod hostile;
 mod issuer;
 mod replication;
+mod routers;
 mod tenant;
 mod tokens;
 
@@ -81,13 +83,14 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
 
 /// Builds the access control workloads. `Drill`, a scripted test of token revocation, must come last because it starts
 /// only after all other workloads have converged.
-pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 4] {
+pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 5] {
     let slowed =
         |factor: u64| (plan.pause_ms.0.saturating_mul(factor).max(1), plan.pause_ms.1.saturating_mul(factor).max(1));
     [
         Clients::boxed(issuer::Issuer::new(plan.clone()), 1, slowed(20)),
         Clients::boxed(tenant::Tenant, 3, (60, 300)),
         Clients::boxed(hostile::Hostile::new(plan.clone()), hostile::CLIENTS, slowed(hostile::CLIENTS as u64 / 2 + 2)),
+        Clients::boxed(routers::Routers::default(), routers::CLIENTS, (20, 400)),
         Box::new(drill::Drill::new(plan.clone())),
     ]
 }

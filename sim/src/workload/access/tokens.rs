@@ -81,9 +81,22 @@ const MONITOR: Profile = Profile {
     ],
 };
 
+/// The policy of the routers. It hides a part of the catalog that each of the other workloads writes.
+pub(super) const ROUTER: Profile = Profile {
+    name: "router",
+    rules: &[
+        ("node_prefix", Some(""), "read"),
+        ("node", Some("f-3"), "deny"),
+        ("service_prefix", Some(""), "read"),
+        ("service", Some("payroll"), "deny"),
+        ("service", Some("f-db"), "deny"),
+        ("service", Some("u-db"), "deny"),
+    ],
+};
+
 /// All policies.
-pub(super) const PROFILES: [&Profile; 9] =
-    [&EXEC, &FILES, &REPLICATION, &OUTSIDER, &DRILL, &ONE_SERVICE, &TEAM, &AUDITOR, &MONITOR];
+pub(super) const PROFILES: [&Profile; 10] =
+    [&EXEC, &FILES, &REPLICATION, &OUTSIDER, &DRILL, &ONE_SERVICE, &TEAM, &AUDITOR, &MONITOR, &ROUTER];
 
 /// The name of the only role, which has the policy [`MONITOR`].
 pub(super) const ROLE: &str = "monitors";

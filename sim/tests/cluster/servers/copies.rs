@@ -3,7 +3,7 @@
 use lictor_core::api::catalog::{self, Deregistration};
 use lictor_core::api::changes::{self, Batch, Selection};
 use lictor_core::api::rate_limit::Rate;
-use lictor_core::api::{Consistency, Error, ReadOptions, Reply, Request, Response, kv};
+use lictor_core::api::{Consistency, Error, ReadOptions, Reply, Request, Response, health, kv};
 use lictor_core::config::DownPolicy;
 use lictor_core::id::{CallId, Index};
 use lictor_core::rpc::{Body, ForwardOutcome};
@@ -113,6 +113,73 @@ fn read_in_flight_does_not_answer_a_later_call() {
     let later = cluster.call_as(CLIENT, "t", health_of("db", ReadOptions::default()));
     cluster.limit_bandwidth(CLIENT, None);
     assert_eq!(nodes_in(&cluster.wait_for_reply(later)).0.len(), 31);
+}
+
+fn checks_in(state: &str, read: ReadOptions) -> health::Request {
+    health::Request::State { state: state.to_owned(), filter: catalog::Filter::default(), read }
+}
+
+/// Returns the registration of an instance of `db` whose check has this status, and which has one tag.
+fn tagged(node: &str, status: &str, tag: &str) -> catalog::Request {
+    let catalog::Request::Register(mut registration) = instance(node, "db", "db") else { panic!("no registration") };
+    registration.service.as_mut().unwrap().tags = Some(vec![tag.to_owned()]);
+    status.clone_into(&mut registration.checks[0].status);
+    catalog::Request::Register(registration)
+}
+
+/// Returns the text of the messages that the client agent has received since the last call.
+fn text_received(cluster: &mut Cluster) -> String {
+    let received = cluster.take_messages().into_iter().filter(|(_, envelope)| envelope.to == peer_id(CLIENT));
+    cluster.record_messages();
+    format!("{:?}", received.map(|(_, envelope)| envelope.body).collect::<Vec<_>>())
+}
+
+#[test]
+fn copies_of_states_receive_only_readable_changes() {
+    let (mut cluster, _) = with_copy(7);
+    let compare = |cluster: &mut Cluster| {
+        for state in ["any", "passing", "critical"] {
+            let request = checks_in(state, ReadOptions::default());
+            let copied = cluster.ask_as(CLIENT, "t", request.clone());
+            assert_eq!(copied, cluster.ask_as(cluster.leader().unwrap(), "t", request), "{state}");
+        }
+        text_received(cluster)
+    };
+    assert!(compare(&mut cluster).contains("x29"));
+
+    let removal = |node: &str| Deregistration { node: node.to_owned(), ..Deregistration::default() };
+    for change in [
+        tagged("x1", "critical", "a"),
+        tagged("x1", "critical", "b"),
+        tagged("hidden", "critical", "a"),
+        catalog::Request::Deregister(removal("hidden")),
+        tagged("x1", "passing", "b"),
+        catalog::Request::Deregister(removal("x2")),
+    ] {
+        cluster.ask_as(1, ROOT, change).unwrap();
+        let text = compare(&mut cluster);
+        assert!(!text.contains("x29") && !text.contains("hidden"), "{text}");
+    }
+
+    // The new leader has no journal.
+    cluster.kill(cluster.leader().unwrap());
+    cluster.ask_as(CLIENT, ROOT, tagged("x1", "passing", "c")).unwrap();
+    assert!(!compare(&mut cluster).contains("x29"));
+}
+
+#[test]
+fn list_of_services_wakes_for_a_new_tag_but_not_for_a_new_instance() {
+    let (mut cluster, _) = with_copy(8);
+    let services = |read| catalog::Request::Services { node_meta: catalog::Meta::new(), read };
+    let index = cluster.committed_index();
+    let watcher = cluster.call_as(CLIENT, "t", services(blocking(index)));
+    cluster.run(SECOND);
+    register(&mut cluster, "y", "db");
+    assert!(!cluster.has_reply(watcher));
+
+    cluster.ask_as(1, ROOT, tagged("y", "passing", "a")).unwrap();
+    let Ok(Response::ServiceNames(read)) = cluster.wait_for_reply(watcher) else { panic!("no list of services") };
+    assert_eq!(read.value["db"], ["a"]);
 }
 
 /// Starts a server with a limit on reads per second, and a client agent.

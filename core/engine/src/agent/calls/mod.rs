@@ -70,6 +70,7 @@ use crate::peers::link::{Probe, Verdict, WriteId};
 use crate::rng::Rng;
 use crate::state::authorize;
 use crate::state::store::StoreChange;
+use crate::state::view::read::Seen;
 use crate::state::watch::{Interest, StreamWatch, Watches};
 use crate::time::{Deadlines, Instant};
 
@@ -77,8 +78,8 @@ use crate::time::{Deadlines, Instant};
 /// term instead.
 pub(super) const ANY_SERVER: Term = Term(0);
 
-/// A queued read that has been handed to a background task. The call stays in the queue, and the queue is paused until
-/// the task finishes.
+/// A queued read that has been handed to a background task. The call stays in the queue. Other reads that need a task
+/// wait until this one finishes, and shorter reads overtake them.
 #[derive(Clone, Copy, Debug)]
 struct Offloaded {
     ticket: Ticket,
@@ -138,6 +139,8 @@ pub(super) struct Calls {
     /// The last sequence number assigned to a queued read.
     last_queue_number: u64,
     offloaded: Option<Offloaded>,
+    /// The sequence number up to which all queued reads are known to need a background task.
+    last_long_turn: u64,
     deadlines: Deadlines<Ticket>,
     watches: Watches,
     /// The blocked calls whose result may have changed since their last evaluation.
@@ -319,7 +322,7 @@ impl Calls {
     }
 
     /// Blocks a call until its result may have changed or `until` is reached.
-    pub(super) fn block(&mut self, ticket: Ticket, interest: Option<Interest>, until: Instant, seen: Option<u64>) {
+    pub(super) fn block(&mut self, ticket: Ticket, interest: Option<Interest>, until: Instant, seen: Option<Seen>) {
         if let Some(open) = self.open.get_mut(&ticket) {
             (open.seen, open.is_outdated) = (seen, false);
             open.block_until = Some(until);
@@ -421,9 +424,31 @@ impl Calls {
         !self.queued.is_empty()
     }
 
-    /// Returns the next queued read, or `None` while a background task is evaluating one.
+    /// Returns the next queued read. While a background task runs, skips the reads that need one too.
     pub(super) fn next_queued(&self) -> Option<Ticket> {
-        self.queued.first_key_value().filter(|_| self.offloaded.is_none()).map(|((_, ticket), ())| *ticket)
+        let next = match self.offloaded {
+            Some(_) => self.queued.range((self.last_long_turn + 1, Ticket(0))..).next(),
+            None => self.queued.first_key_value(),
+        };
+        next.map(|((_, ticket), ())| *ticket)
+    }
+
+    /// Returns whether a background task is evaluating a read.
+    pub(super) const fn has_task(&self) -> bool {
+        self.offloaded.is_some()
+    }
+
+    /// Records that the read whose turn it is needs a background task. The read keeps its place in the queue.
+    pub(super) fn mark_long(&mut self, ticket: Ticket) {
+        if let Some(&Stage::Queued(turn)) = self.get(ticket).map(|open| &open.stage) {
+            self.last_long_turn = self.last_long_turn.max(turn);
+        }
+    }
+
+    /// Returns whether a queued read waits for the running background task, which may be its own.
+    pub(super) fn awaits_task(&self, ticket: Ticket) -> bool {
+        let is_long = |open: &OpenCall| matches!(open.stage, Stage::Queued(turn) if turn <= self.last_long_turn);
+        self.has_task() && self.get(ticket).is_some_and(is_long)
     }
 
     /// Records that a background task is evaluating the first queued read. The task reads the store as of `index`.
@@ -432,11 +457,12 @@ impl Calls {
             unreachable!("only a queued read is offloaded");
         };
         let former = self.offloaded.replace(Offloaded { ticket, turn, index, has_new_rules: false });
-        assert!(former.is_none(), "no read has its turn while another one is offloaded");
+        assert!(former.is_none(), "only one read is offloaded at a time");
+        self.mark_long(ticket);
     }
 
     /// Returns whether a call is waiting for the outcome of the background task.
-    pub(super) fn is_offloaded(&self, ticket: Ticket) -> bool {
+    fn is_offloaded(&self, ticket: Ticket) -> bool {
         self.offloaded.is_some_and(|offloaded| {
             let has_same_turn = self.get(ticket).is_some_and(|open| open.stage == Stage::Queued(offloaded.turn));
             offloaded.ticket == ticket && has_same_turn && !offloaded.has_new_rules
@@ -456,7 +482,7 @@ impl Calls {
 
     /// Returns whether woken or queued calls remain for another batch.
     pub(super) fn has_more(&self) -> bool {
-        !self.woken.is_empty() || self.has_queued() && self.offloaded.is_none()
+        !self.woken.is_empty() || self.has_queued() && self.next_queued().is_some()
     }
 
     /// Returns whether any caller is waiting for an in-flight write.

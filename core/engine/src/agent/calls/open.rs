@@ -16,6 +16,7 @@ use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term};
 use crate::protocol::Protocol;
 use crate::raft::Position;
 use crate::rules::acl::Authority;
+use crate::state::view::read::Seen;
 use crate::time::Instant;
 
 /// The originator of a call. The reply is sent to this caller.
@@ -132,7 +133,7 @@ pub(crate) struct OpenCall {
     pub(crate) block_until: Option<Instant>,
     /// A hash of the filtered result, taken when the query blocked. It is `None` if neither the token nor a filter
     /// hides any data.
-    pub(crate) seen: Option<u64>,
+    pub(crate) seen: Option<Seen>,
     /// Whether a blocked call must be re-evaluated regardless of the store's indexes. Set when its permissions change,
     /// or when an event or a cached response arrives.
     pub(crate) is_outdated: bool,

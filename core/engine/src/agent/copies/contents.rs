@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::catalog::{self, Node};
-use crate::api::changes::{Batch, Event, EventKind, Position, Summary};
+use crate::api::catalog::{self, Check, Node};
+use crate::api::changes::{Batch, CheckChanges, Event, EventKind, Position, Summary};
 use crate::api::health::{self, Instance};
 use crate::api::kv::{Entry, Key};
 use crate::api::refined::Refinement;
@@ -21,12 +21,14 @@ const ENTRY_BYTES: usize = 256;
 const FINGERPRINTS: usize = 16;
 const QUERY_BYTES: usize = 256;
 
-/// The rows of a service or key prefix that one token may read.
+/// The rows of a service, a state or a key prefix that one token may read.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     entries: BTreeMap<Key, Arc<Entry>>,
     /// The instances by node and ID, each with its size.
     instances: BTreeMap<(Name, Name), (Instance, usize)>,
+    /// The checks of a state, by node and ID.
+    checks: BTreeMap<(Name, Name), Arc<Check>>,
     pub(super) bytes: usize,
     pub(super) position: Option<Position>,
     pub(super) summary: Summary,
@@ -61,7 +63,7 @@ impl Contents {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.entries.len() + self.instances.len()
+        self.entries.len() + self.instances.len() + self.checks.len()
     }
 
     fn permissions(&self) -> u64 {
@@ -74,15 +76,19 @@ impl Contents {
     }
 
     /// Applies the reply to a read from [`position`](Self::position).
-    pub(super) fn apply(&mut self, meta: ReadMeta, Batch { events, position, summary }: Batch) {
+    pub(super) fn apply(&mut self, meta: ReadMeta, Batch { events, position, summary, checks }: Batch) {
         events.into_iter().for_each(|event| self.apply_event(event));
+        if let Some(checks) = checks {
+            self.apply_checks(*checks);
+        }
         self.position = Some(position);
         self.meta = meta;
         let Some(mut summary) = summary else { return };
         for (node, index) in std::mem::take(&mut summary.nodes) {
             self.set_node_index(&Name::of(&node), index);
         }
-        let rows = || self.instances.values().map(|(instance, _)| 1 + instance.checks.len()).sum::<usize>();
+        let instance_rows = self.instances.values().map(|(instance, _)| 1 + instance.checks.len());
+        let rows = || self.checks.len() + instance_rows.sum::<usize>();
         if summary.rows.is_some_and(|expected| rows() != expected) {
             lictor_base::reached!("a copy starts over, because its server does not know which instances were removed");
             *self = Self::default();
@@ -118,6 +124,19 @@ impl Contents {
         }
     }
 
+    fn apply_checks(&mut self, CheckChanges { written, removed }: CheckChanges) {
+        self.fingerprints.clear();
+        let size = |check: &Check| ENTRY_BYTES + footprint(check);
+        for (node, id) in &removed {
+            self.bytes -= self.checks.remove(&(Name::of(node), Name::of(id))).map_or(0, |old| size(&old));
+        }
+        for check in written {
+            let path = (Name::of(&check.node), Name::of(&check.id));
+            self.bytes += size(&check);
+            self.bytes -= self.checks.insert(path, check).map_or(0, |old| size(&old));
+        }
+    }
+
     fn set_node_index(&mut self, name: &Name, modify_index: Index) {
         self.fingerprints.clear();
         let mut shared = None;
@@ -148,6 +167,9 @@ impl Contents {
                 let without_checks =
                     |it: &Instance| catalog::Instance { node: Arc::clone(&it.node), service: Arc::clone(&it.service) };
                 Response::Instances(Read::new(matching(tag, filter).map(without_checks).collect()))
+            }
+            Request::Health(health::Request::State { .. }) => {
+                Response::Checks(Read::new(self.checks.values().cloned().collect()))
             }
             _ => Response::KvEntries(Read::new(self.entries.values().cloned().collect())),
         }

@@ -1,5 +1,5 @@
-//! A client agent's copies of the services and key prefixes that its clients read. The servers send only the changes to
-//! each copy, however many calls use it. `docs/internals/request-path.md` explains the design.
+//! A client agent's copies of the services, checks and key prefixes that its clients read. The servers send only the
+//! changes to each copy, however many calls use it. `docs/internals/request-path.md` explains the design.
 //!
 //! | file | subject |
 //! |---|---|
@@ -22,6 +22,7 @@ use crate::api::changes::{self, Subject};
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Reply, Request, Response, acl, catalog, health, kv};
 use crate::id::Ticket;
+use crate::protocol::Protocol;
 use crate::rules::acl::without_case;
 use crate::state::store::LONG_QUERY;
 use crate::time::{Deadlines, Duration, Instant};
@@ -32,7 +33,7 @@ const MAX_BYTES: usize = 64 << 20;
 /// The memory of all copies up to which repeated reads create another one. The rest is reserved for blocking queries.
 const BYTES_FOR_REPEATED_READS: usize = MAX_BYTES / 4 * 3;
 
-/// The memory of all copies up to which the first read of a whole service is kept as a copy.
+/// The memory of all copies up to which the first read of a whole service or state is kept as a copy.
 const BYTES_FOR_FIRST_READS: usize = MAX_BYTES / 4;
 
 /// The number of rows that forwarded reads of a subject must have transferred before the next read creates a copy.
@@ -69,6 +70,7 @@ impl Identity {
             | Request::Catalog(catalog::Request::Service { name, .. }) => {
                 (Subject::Service(without_case(name).into_owned()), name.len())
             }
+            Request::Health(health::Request::State { state, .. }) => (Subject::State(state.clone()), state.len()),
             Request::Kv(kv::Request::List { prefix, .. }) => {
                 (Subject::Prefix(kv::Key::copy_from_slice(prefix)), prefix.len())
             }
@@ -156,17 +158,22 @@ pub(super) struct Copies {
     bytes: usize,
 }
 
-/// Returns whether a copy can answer a request. Sorting by distance needs the coordinates of all nodes.
-pub(super) fn can_answer(request: &Request) -> bool {
+/// Returns the oldest protocol in which a copy can answer a request, or `None` if no copy can. Copies have no
+/// coordinates for sorting by distance, and a copy of checks has no nodes.
+pub(super) fn needed_protocol(request: &Request) -> Option<Protocol> {
     match request {
         Request::Health(health::Request::Service { filter, .. })
-        | Request::Catalog(catalog::Request::Service { filter, .. }) => filter.near.is_none(),
-        request => matches!(request, Request::Kv(kv::Request::List { .. })),
+        | Request::Catalog(catalog::Request::Service { filter, .. }) => filter.near.is_none().then_some(Protocol::V11),
+        Request::Health(health::Request::State { filter, .. }) => {
+            (filter.near.is_none() && filter.node_meta.is_empty()).then_some(Protocol::V12)
+        }
+        Request::Kv(kv::Request::List { .. }) => Some(Protocol::V11),
+        _ => None,
     }
 }
 
 impl Copies {
-    /// Decides the next step of a call for which [`can_answer`] holds.
+    /// Decides the next step of a call that has a [`needed_protocol`].
     pub(super) fn look_up(&mut self, cx: &Context, lookup: Lookup<'_>) -> Outcome {
         let id = self.by_call.get(&lookup.ticket).copied().or_else(|| self.find_or_create(cx, lookup));
         let Some((id, slot)) = id.and_then(|id| Some((id, self.slots.get_mut(&id)?))) else { return Outcome::Forward };
@@ -197,12 +204,12 @@ impl Copies {
 
         let is_filtered = lookup.call.request.selects_rows() || lookup.refinement.is_some_and(Refinement::has_filter);
         // Forwarding such a read would transfer just as much.
-        let is_whole_service = matches!(identity.subject, Subject::Service(_)) && !is_filtered;
+        let is_whole_subject = matches!(identity.subject, Subject::Service(_) | Subject::State(_)) && !is_filtered;
         let is_repeated = forwarded_rows >= REPAYING_ROWS;
         let priority = if lookup.until.is_some() { Priority::Watched } else { Priority::Read };
         let repays = priority == Priority::Watched
             || is_repeated && self.bytes < BYTES_FOR_REPEATED_READS
-            || is_whole_service && self.bytes < BYTES_FOR_FIRST_READS;
+            || is_whole_subject && self.bytes < BYTES_FOR_FIRST_READS;
         if !repays {
             return None;
         }
@@ -227,7 +234,7 @@ impl Copies {
         Some(self.last_id)
     }
 
-    /// Records that a server has answered a call for which [`can_answer`] holds, with this many rows.
+    /// Records that a server has answered a call that has a [`needed_protocol`], with this many rows.
     pub(super) fn note_forwarded(&mut self, cx: &Context, call: &Call, count: usize) {
         let Some(identity) = Identity::from_call(cx, call).filter(|_| count > 0) else { return };
         let known = self.ids.get(&identity).copied();

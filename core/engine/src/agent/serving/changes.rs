@@ -19,6 +19,7 @@ use crate::state::authorize;
 use crate::state::background::BackgroundTask;
 use crate::state::changes::{BATCH_BYTES, Journal, Source, is_in_history, read, scope};
 use crate::state::store::StoreChange;
+use crate::state::store::catalog::CatalogTopic;
 use crate::state::watch::{Interest, StreamWatch};
 use crate::time::Instant;
 
@@ -37,14 +38,18 @@ impl Agent {
         }
         let Some(request) = self.changes_request(ticket) else { return };
         let selection = Arc::clone(&request.selection);
-        // A copy must notice that its history was replaced, which takes the log ID of protocol 11.
-        let needed = if request.purpose == Purpose::Stream { Protocol::V10 } else { Protocol::V11 };
+        let needed = match request.purpose {
+            _ if selection.state.is_some() => Protocol::V12,
+            Purpose::Stream => Protocol::V10,
+            // A copy must notice that its history was replaced, which takes the log ID of protocol 11.
+            Purpose::Copy | Purpose::AdmittedCopy => Protocol::V11,
+        };
         if let Err(error) = self.check_stream(needed, &selection, authority) {
             return self.calls.reply(ticket, Err(error));
         }
 
         let batch = self.read_changes(ticket, authority, (until, meta), has_turn);
-        if !self.calls.is_offloaded(ticket) {
+        if !self.calls.awaits_task(ticket) {
             self.settle_changes(ticket, batch, index, meta, Some(authority));
         }
     }
@@ -139,7 +144,7 @@ impl Agent {
     }
 
     /// Evaluates a read of a change stream. `until` is the read's deadline. Returns `None` if the read must be queued,
-    /// or if it was handed to a background task.
+    /// or if it needs a background task.
     fn read_changes(
         &mut self,
         ticket: Ticket,
@@ -172,10 +177,15 @@ impl Agent {
         let source = Source { store, journal, selection, authority, scope, rules_changed, batch_bytes };
         // A batch is small, but a search may skip any number of unreadable or unchanged keys.
         let prefixes = selection.ranges.iter().filter(|range| range.is_prefix).map(|range| &range.start[..]);
-        let is_large =
-            has_turn && config.limits.offload_rows.is_some_and(|rows| store.has_rows_under_any(prefixes, rows));
+        let has_checks =
+            |rows| selection.state.as_deref().is_some_and(|it| store.has_checks(&CatalogTopic::from_state(it), rows));
+        let has_rows = |rows| store.has_rows_under_any(prefixes, rows) || has_checks(rows);
+        let is_large = has_turn && config.limits.offload_rows.is_some_and(has_rows);
         let batch = read(&source, request, has_turn && !is_large);
-        if batch.is_none() && is_large {
+        let needs_task = batch.is_none() && is_large;
+        if needs_task && self.calls.has_task() {
+            self.calls.mark_long(ticket);
+        } else if needs_task {
             let task = BackgroundTask::changes(&source, request, meta);
             self.offload(ticket, authority, task);
         }

@@ -6,7 +6,6 @@ use crate::agent::copies::{self, Lookup, Outcome};
 use crate::api::Response;
 use crate::api::audit::Attribution;
 use crate::id::{Index, Ticket};
-use crate::protocol::Protocol;
 
 impl Agent {
     /// Returns whether this client agent tries to answer a call from a copy.
@@ -16,13 +15,12 @@ impl Agent {
             Caller::Internal(id) => self.calls.internal.is_for_cache(id),
             Caller::Peer { .. } => false,
         };
+        let Some(needed) = copies::needed_protocol(&open.call.request) else { return false };
         let is_supported = || {
-            self.cx.config.protocol >= Protocol::V11
-                && self.membership.router.first().is_none_or(|server| self.cx.reads(server) >= Protocol::V11)
+            self.cx.config.protocol >= needed
+                && self.membership.router.first().is_none_or(|server| self.cx.reads(server) >= needed)
         };
-        copies::can_answer(&open.call.request)
-            && !open.skips_copy
-            && (self.copies.has_call(ticket) || is_for_client() && is_supported())
+        !open.skips_copy && (self.copies.has_call(ticket) || is_for_client() && is_supported())
     }
 
     /// Answers a call from a copy, or lets it wait. Returns `true` if the caller must forward the call instead.

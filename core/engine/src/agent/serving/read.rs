@@ -79,6 +79,9 @@ impl Agent {
             if !has_turn {
                 return self.settle_read(ticket, Evaluation::Deferred, until, Some(authority));
             }
+            if self.calls.has_task() {
+                return self.calls.mark_long(ticket);
+            }
             let task = BackgroundTask::table(TableRead {
                 store: store.clone(),
                 authority: reader.authority.clone(),

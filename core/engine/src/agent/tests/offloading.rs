@@ -94,6 +94,20 @@ fn one_task_runs_at_a_time_and_a_hangup_does_not_stop_the_queue() {
 }
 
 #[test]
+fn short_queued_read_overtakes_those_that_need_a_task() {
+    let mut lone = agent();
+    let long = [(); 2].map(|()| lone.call(list(Index(0))));
+    // The first read of a stream is always queued.
+    let selection = Selection::new(vec!["a/1".into()], Vec::new(), &[]).unwrap();
+    let short = lone.call(changes::Request::new(selection, None, Consistency::Default));
+    assert!(matches!(lone.reply(short), Some(Ok(Response::Changes(_)))));
+    assert!(lone.agent.calls.poll_timeout().is_none_or(|due| due > lone.now), "the agent polls for the outcome");
+
+    assert_eq!(run_tasks(&mut lone), 2);
+    assert_eq!(long.map(|id| rows(lone.reply(id))), [Some(KEYS); 2]);
+}
+
+#[test]
 fn outdated_result_is_not_shared() {
     let mut lone = agent();
     let index = lone.agent.store().kv_changed();

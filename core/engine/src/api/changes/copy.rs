@@ -1,9 +1,13 @@
-//! The additions with which a read of changes keeps a client agent's copy of a service or key prefix up to date.
+//! The additions with which a read of changes keeps a client agent's copy of a service, a key prefix or the
+//! checks in a state up to date.
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{KeyRange, Request, Selection};
+use crate::api::catalog::Check;
 use crate::api::kv::Key;
 use crate::id::Index;
 
@@ -25,6 +29,8 @@ pub(crate) enum Subject {
     /// The instances of the service with this lowercase name.
     Service(String),
     Prefix(Key),
+    /// The checks in this state, which may be `any`.
+    State(String),
 }
 
 impl Request {
@@ -37,10 +43,11 @@ impl Request {
 
     /// Returns the subject of the copy that this read is for, or `None` for a stream.
     pub(crate) fn subject(&self) -> Option<Subject> {
-        match (&self.selection.ranges[..], &self.selection.services[..]) {
+        match (&self.selection.ranges[..], &self.selection.services[..], &self.selection.state) {
             _ if self.purpose == Purpose::Stream => None,
-            ([], [name]) => Some(Subject::Service(name.clone())),
-            ([KeyRange { start, is_prefix: true }], []) => Some(Subject::Prefix(start.clone())),
+            ([], [name], None) => Some(Subject::Service(name.clone())),
+            ([KeyRange { start, is_prefix: true }], [], None) => Some(Subject::Prefix(start.clone())),
+            ([], [], Some(state)) => Some(Subject::State(state.clone())),
             _ => None,
         }
     }
@@ -52,7 +59,23 @@ impl Subject {
         match self {
             Self::Service(name) => Selection::new(Vec::new(), Vec::new(), std::slice::from_ref(name)).ok(),
             Self::Prefix(prefix) => Selection::new(Vec::new(), vec![prefix.clone()], &[]).ok(),
+            Self::State(state) => Some(Selection::from_state(state)),
         }
+    }
+}
+
+/// The net changes to a copy of checks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CheckChanges {
+    /// The checks that were added or changed, with the tags of their services.
+    pub(crate) written: Vec<Arc<Check>>,
+    /// The node name and the ID of each check that was removed, has left the state or is no longer readable.
+    pub(crate) removed: Vec<(String, String)>,
+}
+
+impl CheckChanges {
+    pub(crate) fn rows(&self) -> usize {
+        self.written.len() + self.removed.len()
     }
 }
 
@@ -74,7 +97,7 @@ pub(crate) struct Summary {
     pub(crate) accessor: Option<Uuid>,
     /// The new modify indexes of the instances' nodes. Any registration on a node raises its index.
     pub(crate) nodes: Vec<(String, Index)>,
-    /// The number of instances and their checks, if the server cannot tell which ones were removed. A copy that has
+    /// The number of instances and checks, if the server cannot tell which ones were removed. A copy that has
     /// more rows must start over.
     pub(crate) rows: Option<usize>,
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use copy::{Purpose, Subject, Summary};
+pub(crate) use copy::{CheckChanges, Purpose, Subject, Summary};
 pub(crate) use selection::KeyRange;
 pub use selection::{InvalidSelection, Selection};
 
@@ -172,25 +172,32 @@ pub struct Batch {
     pub position: Position,
     /// The summary for a client agent's copy. A stream gets none, and neither does an incomplete update.
     pub(crate) summary: Option<Box<Summary>>,
+    /// The changes to a copy of checks, if there are any. They apply after the events.
+    pub(crate) checks: Option<Box<CheckChanges>>,
 }
 
 impl Batch {
     pub(crate) const fn new(events: Vec<Event>, position: Position) -> Self {
-        Self { events, position, summary: None }
+        Self { events, position, summary: None, checks: None }
+    }
+
+    /// Returns the number of keys, services, instances and checks in the batch.
+    pub(crate) fn rows(&self) -> usize {
+        self.events.iter().map(Event::rows).sum::<usize>() + self.checks.as_deref().map_or(0, CheckChanges::rows)
     }
 
     /// Returns whether the batch tells a reader at the index `since` anything new.
     pub(crate) fn has_updates(&self, since: Index) -> bool {
         let is_new = |index| since < index && index <= self.position.index;
         !self.events.is_empty()
+            || self.checks.is_some()
             || self.summary.as_ref().is_some_and(|it| !it.nodes.is_empty() || is_new(it.changed) || is_new(it.rules))
     }
 
     /// Returns whether the batch is so large that encoding it would delay other clients on the same thread.
     pub(crate) fn is_long(&self) -> bool {
-        let rows: usize = self.events.iter().map(Event::rows).sum();
         let bytes: usize = self.events.iter().flat_map(|event| &event.entries).map(|entry| entry.value.len()).sum();
-        rows >= super::LONG / 8 || bytes >= super::LONG_BYTES / 4
+        self.rows() >= super::LONG / 8 || bytes >= super::LONG_BYTES / 4
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Selection {
     pub(crate) services: Vec<String>,
     /// A hash of the other fields.
     pub(crate) digest: u64,
+    /// The state whose checks a copy watches. Streams cannot select checks.
+    pub(crate) state: Option<String>,
 }
 
 /// The reason why a selection was rejected.
@@ -96,7 +98,14 @@ impl Selection {
         services.dedup();
         let mut hasher = DefaultHasher::new();
         (&ranges, &services).hash(&mut hasher);
-        Ok(Self { ranges, services, digest: hasher.finish() })
+        Ok(Self { ranges, services, digest: hasher.finish(), state: None })
+    }
+
+    /// Selects the checks in a state, which may be `any`.
+    pub(super) fn from_state(state: &str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        state.hash(&mut hasher);
+        Self { ranges: Vec::new(), services: Vec::new(), digest: hasher.finish(), state: Some(state.to_owned()) }
     }
 
     /// Returns the keys and prefixes in byte order. A key or prefix is omitted if another prefix covers it.

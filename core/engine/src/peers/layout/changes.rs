@@ -2,18 +2,19 @@
 
 use super::{enums, structs};
 use crate::api::changes::{
-    Batch, Event, EventKind, KeyRange, Mark, Partial, Position, Purpose, Request, ResetReason, Scope, Selection,
-    ServiceChange, Summary,
+    Batch, CheckChanges, Event, EventKind, KeyRange, Mark, Partial, Position, Purpose, Request, ResetReason, Scope,
+    Selection, ServiceChange, Summary,
 };
 
 structs! {
     Request { selection, position, read; V11: purpose }
-    Selection { ranges, services, digest }
+    Selection { ranges, services, digest; V12: state }
     KeyRange { start, is_prefix }
     Position { index, scope, partial }
     Scope { selectors, permissions, cluster }
     Partial { base, last }
-    Batch { events, position; V11: summary }
+    Batch { events, position; V11: summary; V12: checks }
+    CheckChanges { written, removed }
     Summary { changed, registered, rules, restored_at, empty, sees_all, accessor, nodes, rows }
     Event { kind, index, has_more, entries, deleted, services }
     ServiceChange { name, is_complete, instances, removed }

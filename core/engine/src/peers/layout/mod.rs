@@ -36,7 +36,7 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
-use crate::api::{Reply, Request};
+use crate::api::{Reply, Request, Response};
 use crate::protocol::Protocol;
 
 /// The error for bytes that do not encode a value of the expected type.
@@ -188,9 +188,11 @@ pub(crate) fn read_prefix<T: Layout>(bytes: &[u8], version: Protocol) -> Result<
 }
 
 /// Encodes a reply on its own, for a transfer in chunks or for the record of results. The encoding is that of
-/// protocol 11, unless the reply has a variant that only protocol 12 can represent.
+/// protocol 11, unless the reply has a variant that only protocol 12 can represent, or updates a copy of checks.
 pub(crate) fn encode_reply(reply: &Reply) -> bytes::Bytes {
-    let mut out = Writer::new(Vec::new(), Protocol::V11);
+    // The checks come last, so a reader of protocol 11 finds trailing bytes and cannot mistake the reply.
+    let has_checks = matches!(reply, Ok(Response::Changes(read)) if read.value.checks.is_some());
+    let mut out = Writer::new(Vec::new(), if has_checks { Protocol::V12 } else { Protocol::V11 });
     reply.write(&mut out);
     if out.is_broken {
         out = Writer::new(Vec::new(), Protocol::V12);

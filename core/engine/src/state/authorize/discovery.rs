@@ -31,9 +31,11 @@ fn hides_result(caller: &Authority, request: &Request) -> bool {
             prepared::Request::List { .. } | prepared::Request::Execute { .. } | prepared::Request::Remote { .. },
         ) => true,
         Request::Catalog(_) | Request::Health(_) => !may_read_target(caller, request),
-        Request::Changes(read) => {
-            matches!(read.subject(), Some(Subject::Service(name)) if !caller.may_read_service(&name))
-        }
+        Request::Changes(read) => match read.subject() {
+            Some(Subject::Service(name)) => !caller.may_read_service(&name),
+            Some(Subject::State(_)) => true,
+            Some(Subject::Prefix(_)) | None => false,
+        },
         _ => false,
     }
 }

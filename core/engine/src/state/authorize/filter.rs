@@ -168,7 +168,8 @@ pub(super) fn may_read_record(authority: &Authority, record: &Record) -> bool {
     }
 }
 
-fn may_read_check(authority: &Authority, check: &Check) -> bool {
+/// Returns whether the caller may read a check, which takes its node and its service.
+pub(crate) fn may_read_check(authority: &Authority, check: &Check) -> bool {
     authority.may_read_node(&check.node) && authority.may_read_service(&check.service_name)
 }
 
@@ -241,6 +242,7 @@ pub(crate) fn hash_reply(mut reply: Reply, refinement: Option<&Refinement>, rest
             }
         }
         Ok(Response::Nodes(Read { value: nodes, .. })) => nodes.iter().for_each(|node| hash_node(node, &mut hasher)),
+        Ok(Response::ServiceNames(Read { value: names, .. })) => names.hash(&mut hasher),
         Ok(Response::Checks(Read { value: checks, .. })) => {
             checks.iter().for_each(|check| hash_check(check, &mut hasher));
         }

@@ -24,8 +24,8 @@ use std::sync::Arc;
 pub(crate) use discovery::unless_blinded;
 pub(crate) use exec::{check_lock, stores_command_rules};
 pub(crate) use filter::{
-    filter, filter_local, fingerprint, hash_reply, may_read_instance, may_read_target, redact_outcome, rules_index,
-    show_query, visible_change,
+    filter, filter_local, fingerprint, hash_reply, may_read_check, may_read_instance, may_read_target, redact_outcome,
+    rules_index, show_query, visible_change,
 };
 pub(crate) use history::{check_rollback, read_history};
 pub(crate) use need::{Need, rule};

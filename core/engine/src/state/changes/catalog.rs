@@ -1,4 +1,4 @@
-//! Follows the catalog, and computes once per log entry which instances and nodes have changed.
+//! Follows the catalog, and computes once per log entry which instances, checks and nodes have changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::api::changes::ServiceChange;
 use crate::api::health::Instance;
 use crate::id::Index;
 use crate::state::store::Store;
-use crate::state::store::catalog::{Diff, Name, is_same_node};
+use crate::state::store::catalog::{CatalogTopic, CheckDiff, Diff, Name, is_same_node};
 use crate::state::store::changes::CatalogVersion;
 
 /// The change that one log entry made to one service.
@@ -18,6 +18,14 @@ pub(super) struct ServiceStep {
     /// The index of the service's change before this one. Readers follow it to skip the changes of other data.
     pub(super) previous: Index,
     pub(super) change: ServiceChange,
+}
+
+/// The change that one log entry made to the checks in one state.
+#[derive(Debug)]
+pub(super) struct CheckStep {
+    /// The index of the state's change before this one.
+    pub(super) previous: Index,
+    pub(super) changes: Vec<CheckDiff>,
 }
 
 /// The catalog around its last change. Cloning takes constant time.
@@ -62,7 +70,13 @@ impl CatalogTracker {
         let instances = changed.cloned().collect();
         let removed = gone.into_keys().map(|(node, id)| (node.to_owned(), id.to_owned())).collect();
         let change = ServiceChange { name: name.as_str().to_owned(), is_complete: false, instances, removed };
-        ServiceStep { previous: self.before.service_changed(name), change }
+        ServiceStep { previous: self.before.changed_at(&CatalogTopic::Health(name.clone())), change }
+    }
+
+    /// Returns the last entry's change to the topic of a state.
+    pub(super) fn check_step(&self, topic: &CatalogTopic) -> CheckStep {
+        let changes = self.diff.checks.get(topic).cloned().unwrap_or_default();
+        CheckStep { previous: self.before.changed_at(topic), changes }
     }
 
     /// Returns the nodes whose modify index is above `since`, or `None` if they are unknown.

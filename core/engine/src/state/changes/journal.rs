@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
-use super::catalog::{CatalogTracker, ServiceStep};
+use super::catalog::{CatalogTracker, CheckStep, ServiceStep};
 use crate::api::changes::Selection;
 use crate::api::footprint;
 use crate::api::kv::Key;
@@ -36,6 +36,8 @@ pub(super) enum Change {
     Tree(Key),
     /// The named service changed. The second field is `None` if no reader had asked for services yet.
     Service(Name, Option<Arc<ServiceStep>>),
+    /// The checks in the topic of a state changed.
+    Checks(CatalogTopic, Arc<CheckStep>),
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +48,7 @@ pub(super) struct Record {
     size: usize,
 }
 
-/// The changes to keys and services after the index `floor`, oldest first.
+/// The changes to keys, services and checks after the index `floor`, oldest first.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
     /// The records. Each background read clones the journal on the agent's thread, so cloning must take constant time.
@@ -56,11 +58,13 @@ pub(crate) struct Journal {
     key_floor: Index,
     /// The time until which a reader needs the changes to keys.
     keys_until: Option<Instant>,
+    /// The time until which a reader needs the changes to checks.
+    checks_until: Option<Instant>,
     /// The total size of `records`.
     size: usize,
     /// The total size of the records added since [`record`](Self::record) last returned `true`.
     unannounced: usize,
-    /// The last change to the catalog, or `None` until a reader asks for a service.
+    /// The last change to the catalog, or `None` until a reader asks for a service or for checks.
     pub(super) catalog: Option<CatalogTracker>,
     /// The journal's expiry time. No stream needs the journal after this time.
     expires: Instant,
@@ -75,6 +79,7 @@ impl Journal {
             floor,
             key_floor: floor,
             keys_until: None,
+            checks_until: None,
             size: 0,
             unannounced: 0,
             catalog: None,
@@ -85,17 +90,22 @@ impl Journal {
     /// Keeps the journal alive for a blocking read. The journal will not expire before `until`, the read's deadline.
     pub(crate) fn keep_for(&mut self, store: &Store, selection: &Selection, until: Instant) {
         self.expires = self.expires.max(until + LINGER);
-        if !selection.services.is_empty() && self.catalog.is_none() {
+        let reads_catalog = !selection.services.is_empty() || selection.state.is_some();
+        if reads_catalog && self.catalog.is_none() {
             self.catalog = Some(CatalogTracker::new(store));
         }
         if !selection.ranges.is_empty() {
             self.keys_until = self.keys_until.max(Some(until + LINGER));
         }
+        if selection.state.is_some() {
+            self.checks_until = self.checks_until.max(Some(until + LINGER));
+        }
     }
 
-    /// Stops recording keys if no reader needs them. Returns whether no reader needs the journal at all.
+    /// Stops recording keys and checks if no reader needs them. Returns whether no reader needs the journal at all.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         self.keys_until.take_if(|until| *until < now);
+        self.checks_until.take_if(|until| *until < now);
         self.expires < now
     }
 
@@ -120,15 +130,14 @@ impl Journal {
                 if let Some(catalog) = &mut self.catalog {
                     catalog.follow(store);
                 }
-                let CatalogTopic::Health(name) = topic else { return false };
-                let step = self.catalog.as_ref().map(|catalog| Arc::new(catalog.step(name)));
-                let size = name.as_str().len() + step.as_ref().map_or(0, |step| footprint(&step.change));
-                (Change::Service(name.clone(), step), size)
+                let Some(change) = self.catalog_change(topic) else { return false };
+                change
             }
             StoreChange::Topic(_) => return false,
             StoreChange::Everything => {
                 let catalog = self.catalog.as_ref().map(|_| CatalogTracker::new(store));
-                *self = Self { expires: self.expires, keys_until: self.keys_until, catalog, ..Self::new(store) };
+                let Self { expires, keys_until, checks_until, .. } = *self;
+                *self = Self { keys_until, checks_until, catalog, expires, ..Self::new(store) };
                 return false;
             }
         };
@@ -147,6 +156,23 @@ impl Journal {
             self.unannounced = 0;
         }
         is_due
+    }
+
+    /// Returns the last entry's change to a topic with its size, or `None` if no reader needs that change.
+    fn catalog_change(&self, topic: &CatalogTopic) -> Option<(Change, usize)> {
+        match topic {
+            CatalogTopic::Health(name) => {
+                let step = self.catalog.as_ref().map(|catalog| Arc::new(catalog.step(name)));
+                let size = name.as_str().len() + step.as_ref().map_or(0, |step| footprint(&step.change));
+                Some((Change::Service(name.clone(), step), size))
+            }
+            CatalogTopic::AnyState | CatalogTopic::State(_) if self.checks_until.is_some() => {
+                let step = self.catalog.as_ref()?.check_step(topic);
+                let size = step.changes.iter().map(|change| footprint(&(&change.old, &change.new))).sum();
+                Some((Change::Checks(topic.clone(), Arc::new(step)), size))
+            }
+            _ => None,
+        }
     }
 
     /// Removes values from the journal when a command purges them from key history. Otherwise a client with an old
@@ -169,8 +195,7 @@ impl Journal {
         let mut steps = Vec::new();
         let mut index = store.service_changed(name);
         while index > since {
-            let mut entry = self.records_after(Index(index.0 - 1)).take_while(|record| record.index == index);
-            let (record, step) = entry.find_map(|record| match &record.change {
+            let (record, step) = self.records_at(index).find_map(|record| match &record.change {
                 Change::Service(changed, Some(step)) if changed.as_str() == name => Some((record, &**step)),
                 _ => None,
             })?;
@@ -181,6 +206,14 @@ impl Journal {
         Some(steps)
     }
 
+    /// Returns the change that the entry at `index` made to the topic of a state, or `None` if the journal lacks it.
+    pub(super) fn check_step(&self, topic: &CatalogTopic, index: Index) -> Option<&CheckStep> {
+        self.records_at(index).find_map(|record| match &record.change {
+            Change::Checks(changed, step) if changed == topic => Some(&**step),
+            _ => None,
+        })
+    }
+
     /// Returns all records after `index`, or `None` if the journal may lack a change to `selection` since then.
     pub(super) fn after(
         &self,
@@ -189,6 +222,11 @@ impl Journal {
     ) -> Option<impl ExactSizeIterator<Item = &Record> + use<'_>> {
         let is_complete = index >= self.floor && (index >= self.key_floor || selection.ranges.is_empty());
         is_complete.then(|| self.records_after(index))
+    }
+
+    /// Returns the records of one log entry. `index` must not be 0.
+    fn records_at(&self, index: Index) -> impl Iterator<Item = &Record> {
+        self.records_after(Index(index.0 - 1)).take_while(move |record| record.index == index)
     }
 
     fn records_after(&self, index: Index) -> impl ExactSizeIterator<Item = &Record> {

@@ -3,14 +3,16 @@
 //! | file | subject |
 //! |---|---|
 //! | `net.rs` | the net changes for a client agent's copy |
+//! | `checks.rs` | the changes to a copy of checks, from the journal or the store |
 //! | `stream.rs` | the choice between the journal, the store and a reset |
 //! | `replay.rs` | one event per log entry, from the journal |
 //! | `page.rs` | full states and merged changes, from the store |
 //! | `source.rs` | the data that one caller may read, and the size of a batch |
 //! | `journal.rs` | the record of recent changes |
-//! | `catalog.rs` | the instances that a log entry has changed |
+//! | `catalog.rs` | the instances and checks that a log entry has changed |
 
 mod catalog;
+mod checks;
 mod journal;
 mod net;
 mod page;
@@ -61,6 +63,7 @@ pub(crate) fn read(source: &Source<'_>, request: &Request, may_search: bool) -> 
     match request.subject() {
         Some(Subject::Service(name)) => net::read_service(source, &name, position, may_search),
         Some(Subject::Prefix(prefix)) => net::read_prefix(source, &prefix, position, may_search),
+        Some(Subject::State(state)) => net::read_checks(source, &state, position, may_search),
         None => stream::read(source, position, may_search),
     }
 }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use super::source::{Source, add_key};
-use super::{page, stream};
+use super::{checks, page, stream};
 use crate::api::changes::{Batch, Event, EventKind, Position, ServiceChange, Summary};
 use crate::api::health::Instance;
 use crate::id::Index;
 use crate::state::store::LONG_QUERY;
-use crate::state::store::catalog::Name;
+use crate::state::store::catalog::{CatalogTopic, Name};
 
 /// Returns the index of a complete copy that can continue with changes.
 fn base(source: &Source<'_>, position: Option<&Position>) -> Option<Index> {
@@ -82,6 +82,37 @@ fn journaled_entries(source: &Source<'_>, prefix: &[u8], since: Index) -> Option
         }
     }
     Some((event, changed))
+}
+
+/// Reads the changes to the checks in a state. Returns `None` if that takes long, and `may_search` is false.
+pub(super) fn read_checks(
+    source: &Source<'_>,
+    state: &str,
+    position: Option<&Position>,
+    may_search: bool,
+) -> Option<Batch> {
+    let store = source.store;
+    let topic = CatalogTopic::from_state(state);
+    let since = base(source, position);
+
+    // The list of all checks has a precise index even when it is empty.
+    let empty = if topic == CatalogTopic::AnyState { Index(0) } else { store.catalog_changed() };
+    let mut summary = summary(source, empty);
+    summary.changed = store.checks_changed(&topic).max(store.restored_at());
+
+    let changes = match since.and_then(|since| checks::journaled(source, &topic, since, may_search)) {
+        Some(changes) => changes,
+        None if !may_search && store.has_checks(&topic, LONG_QUERY) => return None,
+        None => {
+            let (changes, count) = checks::scanned(source, state, since.unwrap_or_default());
+            summary.rows = Some(count);
+            changes
+        }
+    };
+
+    let event = Event::new(since.map_or(EventKind::State, |_| EventKind::Merged), store.visible_index());
+    let checks = (changes.rows() > 0).then(|| Box::new(changes));
+    Some(Batch { summary: Some(Box::new(summary)), checks, ..batch(source, event) })
 }
 
 /// Reads the changes to a service. Returns `None` if that needs a long scan, and `may_search` is false.

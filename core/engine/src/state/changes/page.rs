@@ -124,7 +124,7 @@ pub(super) fn journaled_keys<'s>(source: &Source<'s>, since: Index) -> Option<BT
                 keys.insert(change.key());
             }
             Change::Tree(prefix) if source.selection.overlaps(prefix) => return None,
-            Change::Key(_) | Change::Tree(_) | Change::Service(..) => {}
+            Change::Key(_) | Change::Tree(_) | Change::Service(..) | Change::Checks(..) => {}
         }
     }
     Some(keys)

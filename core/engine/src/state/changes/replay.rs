@@ -56,6 +56,6 @@ fn add(source: &Source<'_>, event: &mut Event, change: &Change) -> Option<usize>
         Change::Service(name, step) if source.shows_service(name.as_str()) => {
             Some(source.readable(&step.as_ref()?.change).map_or(0, |change| add_service(event, change)))
         }
-        Change::Key(_) | Change::Tree(_) | Change::Service(..) => Some(0),
+        Change::Key(_) | Change::Tree(_) | Change::Service(..) | Change::Checks(..) => Some(0),
     }
 }

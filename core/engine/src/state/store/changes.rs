@@ -1,4 +1,4 @@
-//! Store queries for change streams. These queries find the keys and services that changed after a given index.
+//! Store queries for change streams. These queries find the keys, services and checks that changed after a given index.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::catalog::{Catalog, CatalogTopic, Diff, Name};
 use super::table::{end_of, merge};
 use super::{Store, StoreQuery};
-use crate::api::catalog::Filter;
+use crate::api::catalog::{Check, Filter};
 use crate::api::changes::KeyRange;
 use crate::api::kv::{Entry, Key};
 use crate::api::{ReadOptions, Response, health};
@@ -43,9 +43,9 @@ impl CatalogVersion {
         self.0.diff(&next.0)
     }
 
-    /// Returns [`Store::service_changed`] as of this version.
-    pub(crate) fn service_changed(&self, name: &Name) -> Index {
-        self.0.changed_at(&CatalogTopic::Health(name.clone()))
+    /// Returns the last index at which a topic may have changed, as of this version.
+    pub(crate) fn changed_at(&self, topic: &CatalogTopic) -> Index {
+        self.0.changed_at(topic)
     }
 }
 
@@ -63,6 +63,26 @@ impl Store {
     /// Returns whether a service has at least `count` instances.
     pub(crate) fn has_instances(&self, name: &Name, count: usize) -> bool {
         self.catalog.has_rows(&CatalogTopic::Health(name.clone()), count)
+    }
+
+    /// Returns the checks in a state, which may be `any`, with the tags of their services.
+    pub(crate) fn checks(&self, state: &str) -> Vec<Arc<Check>> {
+        let request =
+            health::Request::State { state: state.to_owned(), filter: Filter::default(), read: ReadOptions::default() };
+        match self.read(&request).map(|result| result.reply) {
+            Some(Ok(Response::Checks(read))) => read.value,
+            other => unreachable!("the query of a state returned {other:?}"),
+        }
+    }
+
+    /// Returns whether the topic of a state has at least `count` checks.
+    pub(crate) fn has_checks(&self, topic: &CatalogTopic, count: usize) -> bool {
+        self.catalog.has_rows(topic, count)
+    }
+
+    /// Returns the last index at which the checks in the topic of a state may have changed.
+    pub(crate) fn checks_changed(&self, topic: &CatalogTopic) -> Index {
+        self.catalog.changed_at(topic)
     }
 
     /// Returns whether a node has an instance of a service.

@@ -61,10 +61,18 @@ impl Store {
             StoreQuery::Txn(txn) if txn.is_read_only() => self.has_rows_under_any(txn.trees(), rows),
             StoreQuery::Session(api::session::Request::List { .. }) => self.sessions.iter().nth(rows).is_some(),
             StoreQuery::Acl(request) => self.tokens.lists(request, rows),
+            StoreQuery::Catalog(api::catalog::Request::Services { node_meta, .. }) if node_meta.is_empty() => {
+                self.catalog.names_len() >= rows
+            }
             // This query scans the services of all nodes.
             StoreQuery::Catalog(api::catalog::Request::At { .. }) => self.catalog.has_rows(&CatalogTopic::Nodes, rows),
             query => CatalogTopic::of(query).is_some_and(|topic| self.catalog.has_rows(&topic, rows)),
         }
+    }
+
+    /// Returns a hash of all service names and their tags, in constant time.
+    pub(crate) fn service_names_digest(&self) -> u64 {
+        self.catalog.names_digest()
     }
 
     fn changed_at(&self, topic: &Topic) -> Index {

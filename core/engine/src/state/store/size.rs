@@ -26,6 +26,9 @@ pub(super) const LOCK_BYTES: u64 = 384;
 /// The size of a node's coordinate. The node's size covers the name.
 pub(super) const COORDINATE_BYTES: u64 = 320;
 
+/// The size of an entry in the table of service names, without its name or tag.
+pub(super) const LABEL_BYTES: u64 = 112;
+
 /// The source of a table's size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Count {

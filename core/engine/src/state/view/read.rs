@@ -1,12 +1,23 @@
 //! Evaluates reads of the store's tables. Both published views and the agent call [`evaluate`].
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use crate::api::refined::Refinement;
 use crate::api::storage::Quota;
-use crate::api::{ReadMeta, Reply, Request, Response, kv};
+use crate::api::{ReadMeta, Reply, Request, Response, catalog, kv};
 use crate::id::Index;
 use crate::rules::acl::{Access, Authority};
 use crate::state::authorize;
 use crate::state::store::{QueryResult, Store, StoreQuery};
+
+/// The result that the client of a blocked query already has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen {
+    /// A hash of the results that are visible to the caller.
+    result: u64,
+    /// The [`names_version`] from which the result was computed.
+    names: Option<u64>,
+}
 
 /// What to do with a blocking query whose result has not changed.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +28,7 @@ pub(crate) enum IfUnchanged {
     Defer,
     /// Block the query. `seen` comes from the query's last [`Evaluation::Block`]. `has_new_rules` is true if the
     /// caller's permissions have changed since that evaluation.
-    Block { seen: Option<u64>, has_new_rules: bool },
+    Block { seen: Option<Seen>, has_new_rules: bool },
 }
 
 /// The caller of a read.
@@ -38,9 +49,8 @@ pub(crate) struct Reader<'a> {
 pub(crate) enum Evaluation {
     /// The reply, without the results that the caller may not read.
     Answer(Reply),
-    /// The result has not changed, so the query blocks. `seen` is a hash of the results that are visible to the caller,
-    /// or `None` if nothing is hidden from the caller.
-    Block { seen: Option<u64> },
+    /// The result has not changed, so the query blocks. `seen` is `None` if nothing is hidden from the caller.
+    Block { seen: Option<Seen> },
     /// The read was deferred, either by [`IfUnchanged::Defer`] or by the `fetch` argument of [`evaluate`].
     Deferred,
 }
@@ -72,10 +82,17 @@ pub(crate) fn evaluate(
     // Try to decide from the indexes alone. A caller that sees only a part of the result cannot block before it has a
     // fingerprint to compare later results with.
     let is_untouched = || rules_index <= read.index && !store.may_have_changed(query, read.index);
+    let names = || names_version(store, request, rules_index).filter(|_| !is_filtered);
     match if_unchanged {
         IfUnchanged::Defer if is_untouched() => return Evaluation::Deferred,
         IfUnchanged::Block { seen, has_new_rules: false } if (sees_all || seen.is_some()) && is_untouched() => {
             return Evaluation::Block { seen };
+        }
+        // Every new instance raises the index of the list of services, but few change the list.
+        IfUnchanged::Block { seen: Some(seen), has_new_rules: false }
+            if seen.names.is_some() && seen.names == names() =>
+        {
+            return Evaluation::Block { seen: Some(seen) };
         }
         _ => {}
     }
@@ -103,7 +120,8 @@ pub(crate) fn evaluate(
         // A lagging server has not reached the client's index yet, so its result may differ from the client's. Alter
         // the hash in that case, because a later match would not prove that the client is up to date.
         let is_behind = store.visible_index() < read.index && authorize::may_read_target(authority, request);
-        authorize::fingerprint(authority, store, request, refinement, &result).wrapping_add(u64::from(is_behind))
+        let hash = authorize::fingerprint(authority, store, request, refinement, &result);
+        Seen { result: hash.wrapping_add(u64::from(is_behind)), names: names() }
     };
 
     match if_unchanged {
@@ -115,7 +133,7 @@ pub(crate) fn evaluate(
         }
         IfUnchanged::Block { seen: Some(before), has_new_rules } => {
             let seen = fingerprint();
-            let looks_the_same = seen == before;
+            let looks_the_same = seen.result == before.result;
             let is_old = !has_new_rules && result.changed.max(rules_index) <= read.index;
             if looks_the_same || is_old {
                 return Evaluation::Block { seen: (!sees_all).then_some(seen) };
@@ -126,4 +144,13 @@ pub(crate) fn evaluate(
 
     let filtered = authorize::filter(authority, store, request, &mut result);
     Evaluation::Answer(filtered.and_then(|()| result.into_reply(meta)))
+}
+
+/// Returns a hash of all that determines an unfiltered list of services for one token, in constant time. Returns `None`
+/// for other requests, and while the store is behind the client.
+fn names_version(store: &Store, request: &Request, rules_index: Index) -> Option<u64> {
+    let Request::Catalog(catalog::Request::Services { read, .. }) = request else { return None };
+    let mut hasher = DefaultHasher::new();
+    (store.service_names_digest(), store.restored_at(), rules_index).hash(&mut hasher);
+    (store.visible_index() >= read.index).then(|| hasher.finish())
 }

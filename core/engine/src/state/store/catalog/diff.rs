@@ -8,8 +8,8 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use super::tables::Row;
-use super::{Catalog, Name};
-use crate::api::catalog::Node;
+use super::{Catalog, CatalogTopic, Name};
+use crate::api::catalog::{Check, Node};
 use crate::api::health::Instance;
 use crate::id::Index;
 
@@ -20,6 +20,27 @@ pub(crate) struct Diff {
     pub(crate) services: BTreeMap<Name, [Vec<Instance>; 2]>,
     /// The affected nodes with their modify indexes.
     pub(crate) nodes: Vec<(Name, [Option<Index>; 2])>,
+    /// The changed checks, by the topics of their old and new states, and by that of any state.
+    pub(crate) checks: BTreeMap<CatalogTopic, Vec<CheckDiff>>,
+}
+
+/// Two different versions of a check, each with the tags of its service.
+#[derive(Clone, Debug)]
+pub(crate) struct CheckDiff {
+    /// The node and the ID.
+    pub(crate) path: (Name, Name),
+    pub(crate) old: Option<Arc<Check>>,
+    pub(crate) new: Option<Arc<Check>>,
+}
+
+impl Diff {
+    fn add_check(&mut self, change: &CheckDiff) {
+        let states =
+            change.old.iter().chain(&change.new).map(|check| CatalogTopic::State(check.status.as_str().into()));
+        for topic in states.chain([CatalogTopic::AnyState]).collect::<BTreeSet<_>>() {
+            self.checks.entry(topic).or_default().push(change.clone());
+        }
+    }
 }
 
 impl Catalog {
@@ -35,8 +56,23 @@ impl Catalog {
                     }
                 }
             }
+
+            for id in affected_checks(rows) {
+                let old = self.listed_check(rows[0], &id);
+                let new = next.listed_check(rows[1], &id);
+                if old != new {
+                    diff.add_check(&CheckDiff { path: (node.clone(), id), old, new });
+                }
+            }
         }
         diff
+    }
+
+    /// Returns a check of a row as queries list it.
+    fn listed_check(&self, row: Option<&Arc<Row>>, id: &Name) -> Option<Arc<Check>> {
+        let mut check = Arc::clone(row?.checks.get(id)?);
+        self.add_service_tags(&mut check);
+        Some(check)
     }
 
     /// Returns whether a node has an instance of a service.
@@ -66,6 +102,17 @@ fn affected_services(rows: [Option<&Arc<Row>>; 2]) -> BTreeSet<Name> {
         }
     }
     rows.into_iter().flatten().flat_map(|row| row.services.keys().cloned()).collect()
+}
+
+/// Returns the IDs of the checks that may differ between two versions of a node's row, or whose service does.
+fn affected_checks(rows: [Option<&Arc<Row>>; 2]) -> BTreeSet<Name> {
+    let [Some(old), Some(new)] = rows else {
+        return rows.into_iter().flatten().flat_map(|row| row.checks.keys().cloned()).collect();
+    };
+
+    let written = differences(&old.checks, &new.checks).map(|(id, _)| id);
+    let of_written_services = differences(&old.services, &new.services).flat_map(|(id, _)| new.check_ids_of(id));
+    written.chain(of_written_services).cloned().collect()
 }
 
 fn differences<'a, V: PartialEq>(

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-pub(crate) use diff::{Diff, is_same_node};
+pub(crate) use diff::{CheckDiff, Diff, is_same_node};
 pub(crate) use query::{is_passing, selector};
 pub(super) use register::Topics;
 pub use topic::{CatalogTopic, Name};

@@ -66,6 +66,16 @@ impl Catalog {
         rows >= count
     }
 
+    /// Returns the number of service names and their distinct tags.
+    pub(in crate::state::store) fn names_len(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Returns a hash of all service names and their tags.
+    pub(in crate::state::store) const fn names_digest(&self) -> u64 {
+        self.names.digest()
+    }
+
     /// Returns the results of a query, or `None` if the request is not a catalog read.
     pub(in crate::state::store) fn find(&self, query: StoreQuery<'_>) -> Option<Response> {
         use crate::api::coordinate::Request as Coordinate;

@@ -47,13 +47,14 @@ impl Row {
 impl Catalog {
     /// Returns the estimated memory of the nodes, services and checks.
     pub(in crate::state::store) fn size(&self, count: Count) -> u64 {
-        count.choose(self.bytes, || {
+        let rows = count.choose(self.bytes, || {
             self.nodes.values().map(|row| {
                 let services: u64 = row.services.values().map(|service| size::of_service(service)).sum();
                 let checks: u64 = row.checks.values().map(|check| size::of_check(check)).sum();
                 size::of_node(&row.node) + services + checks
             })
-        })
+        });
+        rows + self.names.size(count)
     }
 
     pub(in crate::state::store) fn coordinates_size(&self) -> u64 {

@@ -95,12 +95,25 @@ impl CatalogTopic {
                 health::Request::Node { name, .. } => Self::NodeChecks(Name::of(name)),
                 health::Request::Checks { service, .. } => Self::ServiceChecks(Name::of(service)),
                 health::Request::Service { name, .. } => Self::Health(Name::of(name)),
-                health::Request::State { state, .. } if state == health::ANY => Self::AnyState,
-                health::Request::State { state, .. } => Self::State(state.as_str().into()),
+                health::Request::State { state, .. } => Self::from_state(state),
             },
             StoreQuery::Coordinate(coordinate::Request::Nodes { .. }) => Self::Coordinates,
             StoreQuery::Coordinate(coordinate::Request::Datacenters | coordinate::Request::Update(_)) => return None,
         })
+    }
+
+    /// Returns the topic of the checks in a state, which may be `any`.
+    pub(crate) fn from_state(state: &str) -> Self {
+        if state == health::ANY { Self::AnyState } else { Self::State(state.into()) }
+    }
+
+    /// Returns whether this is the topic of a state, and its results include `check`.
+    pub(crate) fn lists(&self, check: &catalog::Check) -> bool {
+        match self {
+            Self::AnyState => true,
+            Self::State(state) => **state == *check.status,
+            _ => false,
+        }
     }
 
     /// Returns the number and the name that represent this topic in a snapshot. This encoding must never change.
