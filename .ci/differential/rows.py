@@ -74,6 +74,9 @@ def query(item: Json) -> list[Row]:
 
 def acl(item: Json) -> list[Row]:
     """Returns the row of a token, policy or role."""
+    # Consul has had this policy since 1.14.9.
+    if item.get("Name") == "builtin/global-read-only":
+        return []
     links = [
         link.get("Name") or link["ServiceName"]
         for field in ("Policies", "Roles", "ServiceIdentities")

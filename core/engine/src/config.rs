@@ -623,7 +623,8 @@ pub struct Limits {
     pub tombstone_ttl: Duration,
     /// The minimum lifetime of a new token. It applies only to tokens that expire.
     pub token_ttl_min: Duration,
-    /// The maximum lifetime of a new token. It applies only to tokens that expire.
+    /// The maximum lifetime of a new token. It applies only to tokens that expire. The default of 200 years keeps the
+    /// expiration time within 63 bits of nanoseconds.
     pub token_ttl_max: Duration,
     /// The threshold for a large change. A change that affects at least this many keys is written incrementally instead
     /// of in one step.
@@ -656,7 +657,7 @@ impl Default for Limits {
             session_ttl_max: Duration::from_secs(86_400),
             tombstone_ttl: Duration::from_secs(900),
             token_ttl_min: Duration::from_secs(60),
-            token_ttl_max: Duration::from_secs(24 * 3600),
+            token_ttl_max: Duration::from_secs(200 * 365 * 24 * 3600),
             large_change: 1024,
             sweep_rows: 1024,
             offload_rows: None,

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use lictor_core::api::acl::{
-    self, ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Kind, Link, Policy, Query, Role, RuleSet, Token,
+    self, ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Kind, Link, Policy, Query, Role, RuleSet,
+    Token,
 };
 use maud::{Markup, html};
 use uuid::Uuid;
@@ -129,7 +130,7 @@ fn buttons(place: &Place, records: Records, id: Uuid) -> Markup {
     html! {
         div.actions {
             a.button href=(place.to(Page::AccessForm(records, Some(id)))) { "Edit" }
-            @if ![GLOBAL_MANAGEMENT, ANONYMOUS_ACCESSOR].contains(&id) {
+            @if ![GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, ANONYMOUS_ACCESSOR].contains(&id) {
                 (confirmed(place, &format!("Delete this {}", noun(records)), effect, &hidden("do", "delete")))
             }
         }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use lictor_core::api::acl::{
-    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Link, Policy, Records, Role, Syntax, Token, TokenDetails, TokenSpec,
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Link, Policy, Records, Role, Syntax, Token,
+    TokenDetails, TokenSpec,
 };
 use lictor_core::api::{Error, Read, ReadMeta, Reply, Response};
 use lictor_core::id::Index;
@@ -105,7 +106,7 @@ impl Tables {
             }
             Change::SetPolicy(policy) => return self.set_policy(index, policy, stamp),
             Change::DeletePolicy(id) => {
-                refuse_if(id == GLOBAL_MANAGEMENT, "not permitted on the builtin")?;
+                refuse_if(self.is_built_in_policy(id), "not permitted on the builtin")?;
                 self.policies.remove(&id);
                 return Ok(None);
             }
@@ -203,13 +204,19 @@ impl Tables {
         Ok(Token { id: before.id.clone(), name: spec.description, details: Some(Box::new(details)), ..kept })
     }
 
+    fn is_built_in_policy(&self, id: Uuid) -> bool {
+        id == GLOBAL_MANAGEMENT || id == GLOBAL_READ_ONLY && self.protocol >= Protocol::V12
+    }
+
     fn set_policy(&mut self, index: Index, mut policy: Policy, stamp: Stamp) -> Written {
+        let creates_built_in = policy.id.is_nil() && self.is_built_in_policy(stamp.id);
+        refuse_if(creates_built_in && self.policies.contains_key(&stamp.id), "already exists")?;
         if let Some(before) = self.policies.get(&policy.id).map(|before| &before.rules) {
             // Rules that are written back unchanged keep their syntax, and therefore their meaning.
             if before.text == policy.rules.text && before.syntax == Syntax::POLICY {
                 policy.rules.syntax = Syntax::POLICY;
             }
-            if policy.id == GLOBAL_MANAGEMENT {
+            if self.is_built_in_policy(policy.id) {
                 refuse_if(!policy.rules.datacenters.is_empty(), "Changing the Datacenters")?;
                 refuse_if(policy.rules != *before, "Changing the Rules")?;
             }

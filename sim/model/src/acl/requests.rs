@@ -3,8 +3,8 @@
 
 use lictor_core::api::Error;
 use lictor_core::api::acl::{
-    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Kind, Link, NewToken, NodeIdentity, Policy, Query, Request, Role,
-    RuleSet, ServiceIdentity, Spelling, Syntax, Token, TokenSpec,
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Kind, Link, NewToken, NodeIdentity, Policy, Query,
+    Request, Role, RuleSet, ServiceIdentity, Spelling, Syntax, Token, TokenSpec,
 };
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -157,6 +157,7 @@ impl<'a> Requests<'a> {
         match self.rng.below(40) {
             0 => (*self.rng.pick(&["", "a b", "é"])).to_owned(),
             1 => "a.b".to_owned(),
+            4 => (*self.rng.pick(&["team/app", "team/app", "/app", "a/b/c", "builtin/own"])).to_owned(),
             2 | 3 => "n".repeat(longest + self.rng.below(2) as usize),
             _ => (*self.rng.pick(&["web", "web", "Web", "db_1", "Global-Management"])).to_owned(),
         }
@@ -227,6 +228,7 @@ impl<'a> Requests<'a> {
         let text = match self.rng.below(12) {
             0 => INVALID_RULES.to_owned(),
             1..10 if id == GLOBAL_MANAGEMENT => Policy::global_management().rules.text,
+            1..10 if id == GLOBAL_READ_ONLY => Policy::global_read_only().rules.text,
             number => format!("key \"{}\" {{ policy = \"read\" }}", number % 2),
         };
         let syntax = *self.rng.pick(&[Syntax::POLICY, Syntax::POLICY_LAST_WINS]);

@@ -1,6 +1,6 @@
 //! Models how a server validates changes to tokens, policies and roles before it appends them to the log.
 
-use lictor_core::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
+use lictor_core::api::acl::{Change, GLOBAL_READ_ONLY, Grants, ServiceIdentity, TokenSpec};
 use lictor_core::config::Limits;
 use lictor_core::time::Duration;
 use uuid::Uuid;
@@ -25,7 +25,11 @@ pub fn flaws(change: &Change, limits: &Limits) -> Vec<&'static str> {
         }
         Change::UpdateToken(token) => of_grants(&token.grants, token.local_to.is_some()),
         Change::SetPolicy(policy) => {
-            [of_name(&policy.name, 128), vec![(policy.rules.text == INVALID_RULES, "maybe")]].concat()
+            let is_reserved = policy.name.to_lowercase().starts_with("builtin/") && policy.id != GLOBAL_READ_ONLY;
+            let name =
+                if policy.name.starts_with('/') { policy.name.clone() } else { policy.name.replacen('/', "-", 1) };
+            [of_name(&name, 128), vec![(is_reserved, "reserved"), (policy.rules.text == INVALID_RULES, "maybe")]]
+                .concat()
         }
         Change::SetRole(role) => {
             let has_roles = vec![(!role.grants.roles.is_empty(), "cannot link to other roles")];

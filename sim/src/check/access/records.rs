@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use lictor_core::api::acl::{AuthChange, Change, Grants, Query, Records, Request as Acl, Token, TokenSpec};
+use lictor_core::api::acl::{
+    AuthChange, Change, GLOBAL_READ_ONLY, Grants, Policy, Query, Records, Request as Acl, Token, TokenSpec,
+};
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
 use lictor_core::protocol::Protocol;
@@ -84,6 +86,16 @@ fn flaws(world: &World, change: &Change) -> Vec<&'static str> {
 
 /// Checks that the leader was allowed to propose a change.
 fn check_logged(world: &World, index: Index, change: &Change, stamp: acl::Stamp) -> CheckOutcome {
+    if stamp.id == GLOBAL_READ_ONLY {
+        let built_in = Change::SetPolicy(Policy { id: Policy::default().id, ..Policy::global_read_only() });
+        require!(
+            world.is_primary() && *change == built_in,
+            "acl/only-valid-logged",
+            [Entry(index)],
+            "entry {index} has the ID of the read-only policy, but does not create it in the primary: {change:?}"
+        );
+        return Ok(());
+    }
     require!(
         flaws(world, change).is_empty() && validation::normalized(change.clone()) == *change,
         "acl/only-valid-logged",

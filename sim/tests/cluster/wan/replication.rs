@@ -52,7 +52,7 @@ fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
     let token = cluster.create_token(with_policy("app"));
     cluster.await_replication();
     let replica = cluster.agent(cluster.leader_among([11, 12, 13])).store().contents();
-    assert_eq!(replica.policies.len(), 1);
+    assert_eq!(replica.policies.iter().map(|it| &*it.name).collect::<Vec<_>>(), ["builtin/global-read-only", "app"]);
     assert!(replica.tokens.iter().all(|token| token.details.as_ref().is_some_and(|it| it.resolved.is_none())));
     for servers in [[1, 2, 3], [11, 12, 13]] {
         cluster.restart(cluster.leader_among(servers));
@@ -87,7 +87,7 @@ fn tokens_are_replicated_as_a_full_list_until_both_datacenters_are_upgraded() {
             cluster.run(SECOND * 5);
         }
         cluster.wait_for("the policy is replicated", SECOND * 120, |cluster| {
-            (11..=13).all(|n| cluster.agent(n).store().contents().policies.len() == 1)
+            (11..=13).all(|n| cluster.agent(n).store().contents().policies.iter().any(|policy| policy.name == "app"))
         });
         cluster.cut_off_primary();
         assert_eq!(cluster.use_token(14, &kept.id), DONE, "{old}");

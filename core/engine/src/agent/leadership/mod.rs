@@ -12,6 +12,7 @@ mod history;
 mod key_expiry;
 pub(super) mod lock_delays;
 mod node_ids;
+mod read_only_policy;
 mod reap;
 mod reconcile;
 mod restoration;
@@ -32,6 +33,7 @@ use first_settings::FirstSettings;
 use history::HistoryTask;
 use key_expiry::KeyExpiry;
 use lock_delays::LockDelays;
+use read_only_policy::ReadOnlyPolicy;
 use reap::Reaper;
 use reconcile::{Correction, Reconcile, ReconcileContext};
 use restoration::Restoration;
@@ -143,7 +145,9 @@ impl Leadership {
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
         tasks.observe(cx, raft, store, protocol_of, is_disk_full);
         let tokens = std::iter::from_fn(|| tasks.bootstrap_tokens.poll_command(cx.now));
-        tasks.upgrade.poll_command(cx.now).into_iter().chain(tokens).collect()
+        let mut commands: Vec<_> = tasks.upgrade.poll_command(cx.now).into_iter().chain(tokens).collect();
+        commands.extend(tasks.read_only_policy.poll_command(cx.now));
+        commands
     }
 
     /// Determines whether this leader can commit, and reports any change. `is_disk_full` refers to the leader's own
@@ -407,6 +411,7 @@ struct LeaderTasks {
     restoration: Restoration,
     reconcile: Reconcile,
     bootstrap_tokens: BootstrapTokens,
+    read_only_policy: ReadOnlyPolicy,
     first_settings: FirstSettings,
     upgrade: Upgrade,
     token_copies: TokenCopies,
@@ -430,6 +435,7 @@ impl LeaderTasks {
             restoration: Restoration::default(),
             reconcile: Reconcile::new(now),
             bootstrap_tokens: BootstrapTokens::new(config, now),
+            read_only_policy: ReadOnlyPolicy::default(),
             first_settings: FirstSettings::new(config),
             upgrade: Upgrade::new(config, needed_by_log, now),
             token_copies: TokenCopies::new(config),
@@ -456,6 +462,7 @@ impl LeaderTasks {
         }
         self.upgrade.observe_members(&cx.config, raft, store, protocol_of);
         self.bootstrap_tokens.observe(now, caught_up && self.upgrade.is_settled(), store);
+        self.read_only_policy.observe(now, caught_up && self.upgrade.is_settled(), &cx.config, store);
         if caught_up && self.upgrade.is_settled() {
             self.token_copies.observe(now, &cx.config, store);
         }
@@ -465,8 +472,9 @@ impl LeaderTasks {
         self.restoration.observe(now, store);
         // The node, the built-in tokens and the upgrade cannot be written if the disk is full. In that case, serve
         // reads without them.
+        let has_built_ins = self.bootstrap_tokens.all_exist() && self.read_only_policy.is_done();
         let has_initial_entries =
-            || store.node(&cx.config.name).is_some() && self.bootstrap_tokens.all_exist() && self.upgrade.is_settled();
+            || store.node(&cx.config.name).is_some() && has_built_ins && self.upgrade.is_settled();
         let is_full = is_full || self.commits.failure().is_some();
         self.is_ready = self.is_ready || caught_up && (is_full || has_initial_entries());
     }
@@ -481,6 +489,7 @@ impl LeaderTasks {
             self.autopilot.poll_timeout(raft),
             self.commits.poll_timeout(raft),
             self.bootstrap_tokens.poll_timeout(),
+            self.read_only_policy.poll_timeout(),
             self.first_settings.poll_timeout(),
             self.upgrade.poll_timeout(),
             self.token_copies.poll_timeout(),
@@ -498,6 +507,7 @@ impl LeaderTasks {
             .or_else(|| self.coordinates.poll_command(now))
             .or_else(|| self.session_timers.poll_command(now))
             .or_else(|| self.bootstrap_tokens.poll_command(now))
+            .or_else(|| self.read_only_policy.poll_command(now))
             .or_else(|| self.first_settings.poll_command(now))
             .or_else(|| self.upgrade.poll_command(now))
             .or_else(|| self.token_copies.poll_command(now))

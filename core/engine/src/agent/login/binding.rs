@@ -2,26 +2,8 @@
 
 use crate::api::acl::{BindingRule, Grants, JwtConfig, Link, NodeIdentity, ServiceIdentity};
 use crate::api::filter::Selector;
+use crate::rules::acl::{is_policy_name, template_rules};
 use crate::rules::jwt::Identity;
-
-/// The policy templates that take no variables, each with its ACL rules.
-const TEMPLATES: [(&str, &str); 3] = [
-    (
-        "builtin/dns",
-        "node_prefix \"\" { policy = \"read\" }\nquery_prefix \"\" { policy = \"read\" }\n\
-         service_prefix \"\" { policy = \"read\" }\n",
-    ),
-    (
-        "builtin/nomad-client",
-        "agent_prefix \"\" { policy = \"read\" }\nkey_prefix \"\" { policy = \"read\" }\n\
-         node_prefix \"\" { policy = \"read\" }\nservice_prefix \"\" { policy = \"write\" }\n",
-    ),
-    (
-        "builtin/nomad-server",
-        "acl = \"write\"\nagent_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\n\
-         service_prefix \"\" { policy = \"write\" }\n",
-    ),
-];
 
 /// The maximum length of a computed name.
 const MAX_NAME_BYTES: usize = 256;
@@ -66,6 +48,16 @@ impl Bound {
     }
 }
 
+impl BindingRule {
+    /// Checks that Lictor can evaluate the rule.
+    ///
+    /// # Errors
+    /// Returns a description of the problem if the selector, the bind type or the template is not supported.
+    pub fn check(&self) -> Result<(), String> {
+        Binding::compile(self).map(drop)
+    }
+}
+
 impl Binding {
     /// Compiles a rule. Fails if the selector, the bind type or the template is invalid.
     pub(super) fn compile(rule: &BindingRule) -> Result<Self, String> {
@@ -79,7 +71,7 @@ impl Binding {
             }
             ("templated-policy", "builtin/service") => (Target::Service, variable),
             ("templated-policy", "builtin/node") => (Target::Node, variable),
-            ("templated-policy", _) => (Target::Rules(template(name)?), ""),
+            ("templated-policy", _) => (Target::Rules(template_rules(name)?), ""),
             (_, _) if !variable.is_empty() => {
                 return Err("BindVars needs BindType to be \"templated-policy\": change BindType, or remove BindVars"
                     .to_owned());
@@ -144,7 +136,13 @@ impl Binding {
         };
         let (is_valid, allowed) = match self.target {
             Target::Rules(_) => return Ok(name),
-            Target::Role | Target::Policy => (has_only(u8::is_ascii_alphanumeric), "letters, digits, '-' and '_'"),
+            Target::Role => (has_only(u8::is_ascii_alphanumeric), "letters, digits, '-' and '_'"),
+            Target::Policy => {
+                // A claim must not supply the slash, or a JWT could select a policy under another prefix.
+                let has_own_slash = !name.contains('/') || self.name.contains('/');
+                let is_valid = is_policy_name(&name, MAX_NAME_BYTES) && has_own_slash;
+                (is_valid, "letters, digits, '-' and '_', and at most one '/' that is not part of a claim")
+            }
             Target::Service | Target::Node => (
                 has_only(|c| c.is_ascii_lowercase() || c.is_ascii_digit()) && name.trim_matches(['-', '_']) == name,
                 "lowercase letters, digits, '-' and '_', with a letter or digit at both ends",
@@ -159,13 +157,6 @@ impl Binding {
              only {allowed}"
         ))
     }
-}
-
-fn template(name: &str) -> Result<&'static str, String> {
-    TEMPLATES.into_iter().find(|(known, _)| *known == name).map(|(_, rules)| rules).ok_or_else(|| {
-        let known = TEMPLATES.map(|(known, _)| known).join(", ");
-        format!("the template {name:?} is not supported: use builtin/service, builtin/node, {known}")
-    })
 }
 
 fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {

@@ -135,7 +135,10 @@ impl Logins {
             method.kind.clone_from(&before.kind);
         }
         let config = method.jwt_config().map_err(invalid)?;
-        JwtConfig::check_units(&method.config).map_err(|why| invalid(format!("Invalid Auth Method: {why}")))?;
+        // An imported method may keep a number that a new method would be refused.
+        if store.auth_method(&method.name).is_none_or(|before| JwtConfig::check_units(&before.config).is_ok()) {
+            JwtConfig::check_units(&method.config).map_err(|why| invalid(format!("Invalid Auth Method: {why}")))?;
+        }
         check_locality(cx, &method)?;
         let (ttl, shortest) = (method.max_token_ttl, cx.config.limits.token_ttl_min);
         if !ttl.is_zero() && ttl < shortest {

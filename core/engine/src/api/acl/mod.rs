@@ -21,8 +21,8 @@ use uuid::Uuid;
 pub use auth::{AuthChange, AuthMethod, BindingRule, Login};
 pub(crate) use jwt_config::{JwtConfig, KeySource, KeyUrl};
 pub use records::{
-    ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity,
-    Spelling, TokenDetails,
+    ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Link, NodeIdentity, Policy, Records, Role,
+    RuleSet, ServiceIdentity, Spelling, TokenDetails,
 };
 pub use replication::{Cursor, Page, RecordKey};
 pub use requests::{AgentToken, Change, Query, TokenSpec};

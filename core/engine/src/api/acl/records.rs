@@ -13,6 +13,10 @@ use crate::time::Duration;
 /// The ID of the built-in policy that grants all permissions. This policy always exists.
 pub const GLOBAL_MANAGEMENT: Uuid = Uuid::from_u128(1);
 
+/// The ID of the built-in policy that allows reading everything. It is an ordinary record, which the leader of the primary
+/// datacenter creates once protocol 12 is active, unless an import has brought it.
+pub const GLOBAL_READ_ONLY: Uuid = Uuid::from_u128(2);
+
 /// The accessor of the anonymous token.
 pub const ANONYMOUS_ACCESSOR: Uuid = Uuid::from_u128(2);
 
@@ -179,6 +183,18 @@ impl Policy {
             rules: RuleSet::for_everything("write"),
             create_index: Index(1),
             modify_index: Index(1),
+        }
+    }
+
+    /// Returns the [`GLOBAL_READ_ONLY`] policy with its default name, and without indexes.
+    #[must_use]
+    pub fn global_read_only() -> Self {
+        Self {
+            id: GLOBAL_READ_ONLY,
+            name: "builtin/global-read-only".to_owned(),
+            description: "Built-in policy that allows reading everything".to_owned(),
+            rules: RuleSet::for_everything("read"),
+            ..Self::default()
         }
     }
 }

@@ -9,6 +9,7 @@
 //! | `policy.rs` | parsed rules, and their lookup by longest prefix |
 //! | `parse.rs` | the parser of rules |
 //! | `translate.rs` | the translation of legacy token rules into policy rules |
+//! | `templates.rs` | the rules of policy templates |
 //! | `words.rs` | the detection of unknown words in rules |
 //! | `commands.rs` | the keys, events and sessions that `command` rules govern |
 //! | `authority.rs` | a token's rules combined with the default policy |
@@ -21,6 +22,7 @@ mod commands;
 mod key_range;
 mod parse;
 mod policy;
+mod templates;
 mod translate;
 mod words;
 
@@ -30,6 +32,7 @@ pub(crate) use commands::{JOB_SESSION_TTL, command_of_job_key, command_of_key, r
 pub use commands::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
 pub(crate) use key_range::{KeyRange, Readable};
 pub use parse::{BadRules, MAX_RULES_BYTES, Syntax};
-pub(crate) use policy::without_case;
 pub use policy::{Access, Policy, Prefixes};
+pub(crate) use policy::{is_policy_name, without_case};
+pub use templates::template_rules;
 pub use translate::translate;

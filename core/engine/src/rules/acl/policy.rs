@@ -195,6 +195,13 @@ pub struct Policy {
     pub acl: Option<Access>,
 }
 
+/// Returns whether `name` is a valid policy name of at most `longest` bytes. One slash may follow the first character.
+pub(crate) fn is_policy_name(name: &str, longest: usize) -> bool {
+    let (first, second) = name.split_once('/').unwrap_or((name, ""));
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    !first.is_empty() && name.len() <= longest && first.chars().chain(second.chars()).all(is_allowed)
+}
+
 /// Lowercases a catalog name for matching against rules, because catalog names are case-insensitive.
 pub(crate) fn without_case(name: &str) -> Cow<'_, str> {
     if name.chars().any(char::is_uppercase) { name.to_lowercase().into() } else { name.into() }

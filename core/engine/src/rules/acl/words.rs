@@ -22,7 +22,7 @@ const UNNAMED_KINDS: [&str; 4] = ["acl", "exec", "keyring", "operator"];
 
 /// The rule kinds that Lictor accepts but ignores. They govern Consul features that Lictor does not have, so there is
 /// nothing to protect.
-const IGNORED_KINDS: [&str; 2] = ["mesh", "peering"];
+const IGNORED_KINDS: [&str; 4] = ["identity", "identity_prefix", "mesh", "peering"];
 
 /// An unknown name in a rule text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -241,7 +241,7 @@ mod tests {
     fn policy_may_have_unknown_rules_that_neither_deny_nor_look_misspelled() {
         let rule = |name: &str, level: &str| format!("{name} \"\" {{ policy = \"{level}\" }}");
         let check = |rules: &str| Policy::check_words_as(rules, Syntax::POLICY);
-        for name in ["coordinate", "Coordinate_prefix", "identity_prefix", "intention", "catalog", "check", "health"] {
+        for name in ["coordinate", "Coordinate_prefix", "intention", "catalog", "check", "health"] {
             assert_eq!(check(&rule(name, "write")), Ok(()));
             assert!(Policy::warning(&rule(name, "write"), Syntax::POLICY).unwrap().ends_with(name));
             assert!(check(&rule(name, "Deny")).unwrap_err().0.contains("acl, exec"));
@@ -250,7 +250,10 @@ mod tests {
             assert!(check(&(rule("coordinate", "read") + &rule(name, "read"))).unwrap_err().0.contains(name));
         }
         assert_eq!(
-            Policy::warning(&(rule("key_prefix", "read") + r#"mesh = "read" acl = "read""#), Syntax::POLICY),
+            Policy::warning(
+                &(rule("key_prefix", "read") + &rule("identity_prefix", "deny") + r#"mesh = "read""#),
+                Syntax::POLICY
+            ),
             None
         );
     }

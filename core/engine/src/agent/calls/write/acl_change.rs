@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 use crate::api::Error;
-use crate::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
+use crate::api::acl::{Change, GLOBAL_READ_ONLY, Grants, Link, Policy, ServiceIdentity, TokenSpec};
 use crate::config::Limits;
 use crate::duration;
-use crate::rules::acl::Policy;
+use crate::rules::acl::{Policy as Rules, is_policy_name};
+use crate::state::store::Store;
 use crate::time::Duration;
 
 /// The lowest ID that clients may choose. Lower IDs are reserved for built-in objects.
@@ -16,21 +17,39 @@ const FIRST_ID: u128 = 0x100;
 
 const ALLOWED: &str = "Only alphanumeric characters, '-' and '_' are allowed";
 
-/// Validates a change and returns it in normalized form for the log. These checks do not depend on the store.
-pub(super) fn validated(change: &Change, time_of_day: Option<Duration>, limits: &Limits) -> Result<Change, Error> {
+/// The longest names of policies, and of roles and identities, in bytes.
+const POLICY_NAME_BYTES: usize = 128;
+const NAME_BYTES: usize = 256;
+
+/// Validates a change and returns it in normalized form for the log.
+///
+/// A record may keep a name or an identity that it already has, so that every imported record stays editable. No other
+/// check depends on the store.
+pub(super) fn validated(
+    change: &Change,
+    store: &Store,
+    time_of_day: Option<Duration>,
+    limits: &Limits,
+) -> Result<Change, Error> {
     let mut change = change.clone();
     let checked = match &mut change {
         Change::Bootstrap { secret } => check_id(secret, "SecretID"),
         Change::CreateToken(token) => check_new(token, time_of_day, limits)
-            .and_then(|()| normalize(&mut token.grants, "token", token.local_to.is_some())),
-        Change::UpdateToken(token) => normalize(&mut token.grants, "token", token.local_to.is_some()),
-        Change::SetPolicy(policy) => check_name(&policy.name, "Policy", 128)
-            .and_then(|()| Policy::parse_as(&policy.rules.text, policy.rules.syntax).map(drop).map_err(|bad| bad.0)),
+            .and_then(|()| normalize(&mut token.grants, None, "token", token.local_to.is_some())),
+        Change::UpdateToken(token) => {
+            let stored = store.token_by_accessor(token.accessor).and_then(|stored| stored.details.as_deref());
+            normalize(&mut token.grants, stored.map(|stored| &stored.grants), "token", token.local_to.is_some())
+        }
+        Change::SetPolicy(policy) => check_policy_name(policy, store)
+            .and_then(|()| Rules::parse_as(&policy.rules.text, policy.rules.syntax).map(drop).map_err(|bad| bad.0)),
         Change::SetRole(role) if !role.grants.roles.is_empty() => {
             Err("Invalid Role: a role cannot link to other roles".to_owned())
         }
         Change::SetRole(role) => {
-            check_name(&role.name, "Role", 256).and_then(|()| normalize(&mut role.grants, "role", false))
+            let stored = store.role(role.id);
+            let is_kept = stored.is_some_and(|stored| stored.name == role.name);
+            check_name(&role.name, "Role", is_kept || is_name(&role.name, NAME_BYTES, "-_"))
+                .and_then(|()| normalize(&mut role.grants, stored.map(|stored| &stored.grants), "role", false))
         }
         Change::CloneToken { .. } | Change::DeleteToken(_) | Change::DeletePolicy(_) | Change::DeleteRole(_) => Ok(()),
     };
@@ -82,10 +101,22 @@ fn check_id(id: &str, field: &str) -> Result<(), String> {
     }
 }
 
-fn check_name(name: &str, kind: &str, longest: usize) -> Result<(), String> {
+fn check_policy_name(policy: &Policy, store: &Store) -> Result<(), String> {
+    let Policy { id, name, .. } = policy;
+    let is_kept = !id.is_nil() && store.policy(&Link::from(*id)).is_some_and(|stored| stored.name == *name);
+    check_name(name, "Policy", is_kept || is_policy_name(name, POLICY_NAME_BYTES))?;
+
+    let is_reserved = name.to_ascii_lowercase().starts_with("builtin/") && *id != GLOBAL_READ_ONLY;
+    if is_reserved && !is_kept {
+        return Err("Invalid Policy: names that start with \"builtin/\" are reserved. Choose another name".to_owned());
+    }
+    Ok(())
+}
+
+fn check_name(name: &str, kind: &str, is_valid: bool) -> Result<(), String> {
     match name {
         "" => Err(format!("Invalid {kind}: no Name is set")),
-        name if is_name(name, longest, "-_") => Ok(()),
+        _ if is_valid => Ok(()),
         _ => Err(format!("Invalid {kind}: invalid Name. {ALLOWED}")),
     }
 }
@@ -95,17 +126,21 @@ fn is_name(name: &str, longest: usize, punctuation: &str) -> bool {
 }
 
 /// Validates the service and node identities of a token or role, and merges duplicates while preserving their order.
-fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), String> {
+/// The identities in `stored` count as valid.
+fn normalize(grants: &mut Grants, stored: Option<&Grants>, owner: &str, is_local: bool) -> Result<(), String> {
     let check = |kind: &str, name: &str, punctuation| match name {
         "" => Err(format!("{kind} identity is missing the {} name field on this {owner}", kind.to_lowercase())),
-        name if is_name(name, 256, punctuation) => Ok(()),
+        name if is_name(name, NAME_BYTES, punctuation) => Ok(()),
         name => Err(format!("{kind} identity {name:?} has an invalid name. {ALLOWED}")),
     };
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+    let known: BTreeSet<_> = stored.iter().flat_map(|it| &it.services).map(|it| (&it.name, &it.datacenters)).collect();
     for ServiceIdentity { name, datacenters } in std::mem::take(&mut grants.services) {
-        check("Service", &name, "-_")?;
-        if is_local && !datacenters.is_empty() {
-            return Err(format!("Service identity {name:?} cannot specify a list of datacenters on a local token"));
+        if !known.contains(&(&name, &datacenters)) {
+            check("Service", &name, "-_")?;
+            if is_local && !datacenters.is_empty() {
+                return Err(format!("Service identity {name:?} cannot specify a list of datacenters on a local token"));
+            }
         }
         let position = *positions.entry(name.clone()).or_insert(grants.services.len());
         match grants.services.get_mut(position).map(|first| &mut first.datacenters) {
@@ -119,7 +154,8 @@ fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), Str
         let mut seen = BTreeSet::new();
         service.datacenters.retain(|datacenter| seen.insert(datacenter.clone()));
     }
-    for node in &grants.nodes {
+    let known: BTreeSet<_> = stored.iter().flat_map(|it| &it.nodes).map(|it| (&it.name, &it.datacenter)).collect();
+    for node in grants.nodes.iter().filter(|node| !known.contains(&(&node.name, &node.datacenter))) {
         // Allow dots, because nodes are often named after their host.
         check("Node", &node.name, "-_.")?;
         if node.datacenter.is_empty() {
@@ -129,4 +165,51 @@ fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), Str
     let mut seen = BTreeSet::new();
     grants.nodes.retain(|node| seen.insert((node.name.clone(), node.datacenter.clone())));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::acl::Role;
+    use crate::id::Index;
+    use crate::state::store::Contents;
+
+    fn policy(id: Uuid, name: &str) -> Policy {
+        Policy { id, name: name.to_owned(), ..Policy::global_management() }
+    }
+
+    fn accepts(store: &Store, change: &Change) -> bool {
+        validated(change, store, Some(Duration::from_secs(1)), &Limits::default()).is_ok()
+    }
+
+    #[test]
+    fn policy_name_may_have_one_slash() {
+        let is_valid = |name: &str| accepts(&Store::default(), &Change::SetPolicy(policy(Uuid::nil(), name)));
+        assert!(is_valid("team/app") && is_valid("team/"));
+        assert!(!["/app", "a/b/c", "a/b c", "Builtin/own"].into_iter().any(is_valid));
+    }
+
+    #[test]
+    fn token_may_live_for_years() {
+        let token = TokenSpec { ttl: Some(Duration::from_secs(876_000 * 3600)), ..TokenSpec::default() };
+        assert!(accepts(&Store::default(), &Change::CreateToken(token)));
+    }
+
+    #[test]
+    fn imported_records_may_keep_invalid_names() {
+        let id = Uuid::from_u128(FIRST_ID);
+        let services = vec![ServiceIdentity { name: "a b".to_owned(), datacenters: Vec::new() }];
+        let grants = Grants { services, ..Grants::default() };
+        let index = Index(1);
+        let role =
+            Role { id, name: "a.b".to_owned(), grants, create_index: index, modify_index: index, ..Role::default() };
+        let policies = vec![policy(id, "builtin/a.b")];
+        let store =
+            Contents { index, policies, roles: vec![role.clone()], ..Contents::default() }.into_store().unwrap();
+
+        for change in [Change::SetPolicy(policy(id, "builtin/a.b")), Change::SetRole(role)] {
+            assert!(accepts(&store, &change) && !accepts(&Store::default(), &change), "{change:?}");
+        }
+        assert!(!accepts(&store, &Change::SetPolicy(policy(id, "a.c"))));
+    }
 }

@@ -71,7 +71,7 @@ impl WriteValidator<'_> {
             Request::Change(change) => {
                 let stamp = self.stamp(change)?;
                 Change::Change {
-                    change: Box::new(acl_change::validated(change, self.time_of_day, self.limits)?),
+                    change: Box::new(acl_change::validated(change, self.store, self.time_of_day, self.limits)?),
                     stamp,
                 }
             }

@@ -6,8 +6,8 @@ use uuid::Uuid;
 
 use super::{AuthCommand, TokenTopic, Tokens};
 use crate::api::acl::{
-    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Page, Policy, RecordKey, Records, Role, Syntax, Token, TokenDetails,
-    TokenSpec,
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Grants, Page, Policy, RecordKey, Records, Role, Syntax,
+    Token, TokenDetails, TokenSpec,
 };
 use crate::api::{Error, Read, ReadMeta, Reply, Response};
 use crate::id::Index;
@@ -180,15 +180,15 @@ impl Writer<'_> {
                 {
                     policy.rules.syntax = Syntax::POLICY;
                 }
-                self.check_built_in(&policy)?;
+                self.check_built_in(&policy, stamp)?;
                 let policy = self.tables.policies.set(self.index, stamp.id, policy)?;
                 self.note_policies(true);
                 Records::Policies(vec![policy])
             }
-            Change::DeletePolicy(id) if id == GLOBAL_MANAGEMENT => {
-                return invalid("Delete operation not permitted on the builtin global-management policy");
-            }
             Change::DeletePolicy(id) => {
+                if let Some(name) = self.built_in_name(id) {
+                    return invalid(format!("Delete operation not permitted on the builtin {name} policy"));
+                }
                 let existed = self.tables.policies.remove(id);
                 self.note_deleted(existed, &RecordKey::Policy(id));
                 return Ok(Response::Done(true));
@@ -300,16 +300,28 @@ impl Writer<'_> {
         Ok(self.set(Token { id: stamp.secret.to_string(), name, details: Some(Box::new(details)), ..source }))
     }
 
-    /// Rejects changes to the built-in policy, except to its name and description.
-    fn check_built_in(&self, policy: &Policy) -> Result<(), Error> {
-        let Some(before) = self.tables.policies.get(policy.id).filter(|_| policy.id == GLOBAL_MANAGEMENT) else {
-            return Ok(());
-        };
+    /// Returns the default name of the policy `id`, if the active protocol treats that policy as built in.
+    fn built_in_name(&self, id: Uuid) -> Option<&'static str> {
+        if id == GLOBAL_MANAGEMENT {
+            return Some("global-management");
+        }
+        (id == GLOBAL_READ_ONLY && self.protocol >= Protocol::V12).then_some("builtin/global-read-only")
+    }
+
+    /// Rejects changes to a built-in policy, except to its name and description.
+    fn check_built_in(&self, policy: &Policy, stamp: Stamp) -> Result<(), Error> {
+        let id = if policy.id.is_nil() { stamp.id } else { policy.id };
+        let Some((name, before)) = self.built_in_name(id).zip(self.tables.policies.get(id)) else { return Ok(()) };
+
+        if policy.id.is_nil() {
+            // A restore or an earlier proposal has overtaken the leader's.
+            return invalid(format!("The builtin {name} policy already exists"));
+        }
         if !policy.rules.datacenters.is_empty() {
-            return invalid("Changing the Datacenters of the builtin global-management policy is not permitted");
+            return invalid(format!("Changing the Datacenters of the builtin {name} policy is not permitted"));
         }
         if policy.rules != before.record.rules {
-            return invalid("Changing the Rules for the builtin global-management policy is not permitted");
+            return invalid(format!("Changing the Rules for the builtin {name} policy is not permitted"));
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ use super::size::Count;
 use super::table::after;
 use super::tombstone::Tombstones;
 use crate::api::Error;
-use crate::api::acl::{ANONYMOUS, GLOBAL_MANAGEMENT, Kind, Policy, RecordKey, Role, Token, is_built_in};
+use crate::api::acl::{ANONYMOUS, GLOBAL_MANAGEMENT, Kind, Link, Policy, RecordKey, Role, Token, is_built_in};
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::rules::acl::Authority;
@@ -356,6 +356,16 @@ impl Store {
         self.tokens.policies.get(id).is_some()
             || self.tokens.roles.get(id).is_some()
             || self.tokens.auth.rule(id).is_some()
+    }
+
+    /// Returns the policy that a link refers to.
+    pub(crate) fn policy(&self, link: &Link) -> Option<&Policy> {
+        self.tokens.policies.find(link).map(Arc::as_ref)
+    }
+
+    /// Returns the role with this ID.
+    pub(crate) fn role(&self, id: Uuid) -> Option<&Role> {
+        self.tokens.roles.get(id).map(|row| &*row.record)
     }
 
     /// Returns the wall-clock time at which the next token expires.
