@@ -42,7 +42,18 @@ pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
 /// # Errors
 /// Fails in the same cases as [`service`].
 pub fn service_in_file(value: &Value, one_of_many: bool) -> Result<ServiceDefinition, String> {
-    service_with(value, 1, named_check).map_err(|why| named("service", value, &why, one_of_many))
+    let described = |why: DecodeError| named("service", value, &why, one_of_many);
+    let mut service = service_with(value, 1, named_check).map_err(described)?;
+    if service.port == 0 {
+        service.port = fields::object_with_paths(value, default_port).unwrap_or_default();
+    }
+    Ok(service)
+}
+
+/// Returns the default entry of a service's `Ports`, which Consul serves as `Port`. Returns 0 if there is none.
+fn default_port(fields: &Fields<'_>) -> i64 {
+    let ports = fields.objects("Ports", |port| port.flag("Default").then(|| port.number("Port")));
+    ports.into_iter().flatten().next().unwrap_or_default()
 }
 
 /// Parses a service. If a `Weights` object omits a weight, that weight defaults to `missing_weight`.

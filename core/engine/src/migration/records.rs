@@ -33,8 +33,9 @@ records! {
         id: String = "ID", name: String = "Service", tags: Option<Vec<String>>, address: String, port: i64,
         meta: Option<BTreeMap<String, String>>, enable_tag_override: bool, weights: Option<Weights>,
         tagged_addresses: Option<BTreeMap<String, Address>>, namespace: String, partition: String,
-        kind: String, connect: Value, socket_path: Value, ports: Value, locality: Value,
+        kind: String, connect: Value, socket_path: Value, ports: Option<Vec<Port>>, locality: Value,
     }
+    Port { number: i64 = "Port", is_default: bool = "Default", }
     Weights { passing: i64, warning: i64, }
     Address { host: String = "Address", port: i64, }
 
@@ -86,8 +87,13 @@ impl Service {
     /// Returns the names of the fields that are set, and that Lictor does not store.
     pub(super) fn unsupported_fields(&self) -> impl Iterator<Item = &'static str> {
         let Self { connect, socket_path, ports, locality, .. } = self;
-        let fields = [("Connect", connect), ("SocketPath", socket_path), ("Ports", ports), ("Locality", locality)];
-        fields.into_iter().filter(|(_, value)| is_set(value)).map(|(name, _)| name)
+        let fields = [
+            ("Connect", is_set(connect)),
+            ("SocketPath", is_set(socket_path)),
+            ("Ports (except the default port)", ports.as_ref().is_some_and(|ports| ports.len() > 1)),
+            ("Locality", is_set(locality)),
+        ];
+        fields.into_iter().filter(|(_, is_lost)| *is_lost).map(|(name, _)| name)
     }
 
     pub(super) fn into_definition(self, token: String) -> ServiceDefinition {
@@ -95,12 +101,13 @@ impl Service {
         let weights = weights.map(|Weights { passing, warning }| catalog::Weights { passing, warning });
         let addresses = self.tagged_addresses.into_iter().flatten();
         let addresses = addresses.map(|(tag, Address { host, port })| (tag, ServiceAddress { address: host, port }));
+        let default_port = self.ports.iter().flatten().find(|port| port.is_default).filter(|_| self.port == 0);
         ServiceDefinition {
             id: self.id,
             name: self.name,
             tags: self.tags,
             address: self.address,
-            port: self.port,
+            port: default_port.map_or(self.port, |default| default.number),
             enable_tag_override: self.enable_tag_override,
             meta: self.meta.unwrap_or_default(),
             checks: Vec::new(),

@@ -24,17 +24,21 @@ impl Auth {
     /// `left_out`.
     pub(super) fn convert(self, contents: &mut Contents, left_out: &mut LeftOut) -> Result<(), Error> {
         for method in self.methods.into_iter().map(method) {
+            let label = format!("auth method {:?}", method.name);
             match method.check() {
                 Ok(()) => contents.auth_methods.push(method),
-                Err(_) if method.kind == "jwt" => left_out.count("ACL auth methods with unsupported keys or settings"),
-                Err(_) => left_out.count("ACL auth methods of types other than jwt"),
+                Err(_) if method.kind == "jwt" => {
+                    left_out.name("ACL auth methods with unsupported keys or settings", label)
+                }
+                Err(_) => left_out.name("ACL auth methods of types other than jwt", label),
             }
         }
         for record in self.rules {
+            let label = format!("binding rule {} of {:?}", record.id.escape_debug(), record.auth_method);
             // Consul compares method names case-insensitively.
             let mut methods = contents.auth_methods.iter();
             let Some(method) = methods.find(|method| method.name.eq_ignore_ascii_case(&record.auth_method)) else {
-                left_out.count("ACL binding rules of unsupported auth methods");
+                left_out.name("ACL binding rules of unsupported auth methods", label);
                 continue;
             };
             let mut rule = BindingRule::default();
@@ -43,7 +47,10 @@ impl Auth {
             (rule.selector, rule.bind_type, rule.bind_name) = (record.selector, record.bind_type, record.bind_name);
             rule.bind_vars_name = record.bind_vars.unwrap_or_default().name;
             (rule.create_index, rule.modify_index) = (Index(record.create_index), Index(record.modify_index));
-            contents.binding_rules.push(rule);
+            match rule.check() {
+                Ok(()) => contents.binding_rules.push(rule),
+                Err(_) => left_out.name("ACL binding rules with unsupported templates or selectors", label),
+            }
         }
         Ok(())
     }

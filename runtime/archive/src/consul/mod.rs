@@ -4,7 +4,7 @@
 //! consists of a header and a sequence of records. Each record is a type byte followed by a MessagePack value.
 //!
 //! [`convert`] turns a Consul archive into a Lictor archive, so that a cluster can be migrated with one command.
-//! [`write()`] exports a Consul archive. Lictor does not support every feature of Consul, and [`LeftOut`] counts the
+//! [`write()`] exports a Consul archive. Lictor does not support every feature of Consul, and [`LeftOut`] lists the
 //! data that is not imported.
 //!
 //! | file | subject |
@@ -12,12 +12,14 @@
 //! | `records.rs` | the record types, with Consul's field names |
 //! | `lenient.rs` | deserialization of null values and of strings that are not valid UTF-8 |
 //! | `read.rs` | conversion of records to the contents of a store |
-//! | `tokens.rs` | conversion of tokens, policies and roles, in both directions |
+//! | `tokens.rs` | the import of tokens, policies and roles |
+//! | `exported_tokens.rs` | the export of tokens, policies and roles |
 //! | `auth.rs` | conversion of auth methods and binding rules, in both directions |
 //! | `time.rs` | timestamps |
 //! | `write.rs` | conversion of the contents of a store to records |
 
 mod auth;
+mod exported_tokens;
 mod lenient;
 mod read;
 mod records;
@@ -25,7 +27,7 @@ mod time;
 mod tokens;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io::{BufReader, Read, Seek as _, Write as _};
@@ -34,8 +36,10 @@ use std::path::Path;
 use lictor_core::id::{Index, Term};
 use lictor_core::raft::{Configuration, Position, SnapshotMeta};
 use lictor_core::snapshot;
+use uuid::Uuid;
 
 use super::{Error, Meta};
+pub use exported_tokens::export_warnings;
 pub use write::{write, write_for};
 
 /// The first bytes of the state in a Consul archive: a MessagePack map with the single key `LastIndex`.
@@ -44,9 +48,19 @@ const BEGINNING: &[u8] = b"\x81\xa9LastIndex";
 /// The chunk size of a converted state in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Counts of the items that were skipped while importing a Consul archive, keyed by the kind of item.
+/// The most objects of one kind that the text of a [`LeftOut`] names.
+const MAX_SHOWN_OBJECTS: usize = 10;
+
+/// The items that were skipped while importing a Consul archive, keyed by the kind of item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeftOut(BTreeMap<String, u64>);
+pub struct LeftOut(BTreeMap<String, Skipped>);
+
+/// The skipped items of one kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Skipped {
+    count: u64,
+    objects: BTreeSet<String>,
+}
 
 impl LeftOut {
     /// Returns whether nothing was left out.
@@ -57,19 +71,48 @@ impl LeftOut {
 
     /// Returns each kind of item with its count.
     pub fn counts(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.0.iter().map(|(what, count)| (what.as_str(), *count))
+        self.0.iter().map(|(what, skipped)| (what.as_str(), skipped.count))
+    }
+
+    /// Returns the objects that lose an item of the kind `what`, such as `policy "web"`. A token is named by its
+    /// accessor, never by its secret. Kinds that belong to no imported object, such as config entries, have no names.
+    pub fn objects(&self, what: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.0.get(what).into_iter().flat_map(|skipped| &skipped.objects).map(String::as_str)
     }
 
     fn count(&mut self, what: &str) {
-        *self.0.entry(what.to_owned()).or_default() += 1;
+        self.0.entry(what.to_owned()).or_default().count += 1;
+    }
+
+    /// Counts an item, and records the object that loses it.
+    fn name(&mut self, what: &str, object: String) {
+        let skipped = self.0.entry(what.to_owned()).or_default();
+        skipped.count += 1;
+        skipped.objects.insert(object);
     }
 }
 
 impl fmt::Display for LeftOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<_> = self.0.iter().map(|(what, number)| format!("{what} ({number})")).collect();
-        f.write_str(&all.join(", "))
+        let describe = |(what, Skipped { count, objects }): (&String, &Skipped)| {
+            let mut shown: Vec<_> = objects.iter().take(MAX_SHOWN_OBJECTS).map(String::as_str).collect();
+            if objects.len() > shown.len() {
+                shown.push("and more");
+            }
+            if shown.is_empty() {
+                format!("{what} ({count})")
+            } else {
+                format!("{what} ({count}: {})", shown.join("; "))
+            }
+        };
+        f.write_str(&self.0.iter().map(describe).collect::<Vec<_>>().join(", "))
     }
+}
+
+/// Names a token in a report, by its accessor and its description.
+fn token_name(accessor: Uuid, description: &str) -> String {
+    let description: String = description.chars().take(64).collect();
+    if description.is_empty() { format!("token {accessor}") } else { format!("token {accessor} {description:?}") }
 }
 
 /// Returns whether an archive is in Consul's format. A result of `false` does not imply a Lictor archive: the input may be corrupt.

@@ -180,18 +180,20 @@ impl Reader {
             ("service mesh proxy settings", !service.kind.is_empty()),
             ("Connect-native service settings", service.connect.is_some_and(|connect| connect.native)),
             ("Unix socket paths of services", !service.socket_path.is_empty()),
+            ("additional ports of services", service.ports.len() > 1),
         ] {
             if is_there {
-                self.left_out.count(what);
+                self.left_out.name(what, format!("service {:?}", service.service));
             }
         }
+        let default_port = service.ports.iter().find(|port| port.default).filter(|_| service.port == 0);
         catalog::Service {
             node: node.to_owned(),
             id: service.id,
             name: service.service,
             tags: service.tags,
             address: service.address,
-            port: service.port,
+            port: default_port.map_or(service.port, |default| default.port),
             enable_tag_override: service.enable_tag_override,
             meta: service.meta,
             create_index: Index(service.create_index),
@@ -308,10 +310,12 @@ impl Reader {
         if self.leaves_out(&namespace, &partition) {
             return Ok(());
         }
+        let label =
+            if query.name.is_empty() { format!("query of {service:?}") } else { format!("query {:?}", query.name) };
         if !peer.is_empty() || !sameness_group.is_empty() {
             // Skip the query. Without its cluster peer or sameness group, it would wrongly return services of the local
             // cluster.
-            self.left_out.count("prepared queries that target cluster peers");
+            self.left_out.name("prepared queries that target cluster peers", label);
             return Ok(());
         }
         let mut datacenters = failover.datacenters;
@@ -319,7 +323,8 @@ impl Reader {
             if target.peer.is_empty() && !is_non_default(&target.namespace, &target.partition) {
                 datacenters.get_or_insert_default().push(target.datacenter);
             } else {
-                self.left_out.count("failover targets in cluster peers or other namespaces or partitions");
+                self.left_out
+                    .name("failover targets in cluster peers or other namespaces or partitions", label.clone());
             }
         }
         let failover = prepared::Failover { nearest_n: failover.nearest_n, datacenters };

@@ -85,6 +85,7 @@ records! {
         tags: Option<Vec<String>>,
         address: String,
         port: i64,
+        ports: Vec<ServicePort>,
         enable_tag_override: bool,
         meta: BTreeMap<String, String>,
         weights: Option<Weights>,
@@ -96,6 +97,7 @@ records! {
         create_index: u64,
         modify_index: u64,
     }
+    ServicePort { port: i64, default: bool, }
     Weights { passing: i64, warning: i64, }
     ServiceAddress { address: String, port: i64, }
     Connect { native: bool, }

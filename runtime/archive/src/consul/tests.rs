@@ -1,7 +1,7 @@
 //! Tests of importing and exporting Consul archives, including round trips.
 
 use bytes::Bytes;
-use lictor_core::api::acl::{Kind, Token};
+use lictor_core::api::acl::{Kind, Token, TokenDetails};
 use lictor_core::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use lictor_core::api::kv::Entry;
 use lictor_core::api::operator::Autopilot;
@@ -86,10 +86,9 @@ fn contents() -> Contents {
     let token = Token {
         id: "secret".into(),
         name: "reader".into(),
-        kind: Kind::Client,
-        rules: "key \"a\" { policy = \"read\" }".into(),
         create_index: at,
         modify_index: at,
+        details: Some(Box::new(TokenDetails { accessor: Uuid::from_u128(0x700), ..TokenDetails::default() })),
         ..Token::default()
     };
     Contents {
@@ -200,6 +199,8 @@ fn modern_tokens_keep_their_permissions_in_a_round_trip() {
             json!({ "TemplatedPolicies": [template("builtin/node", json!({ "name": "n" })), template("builtin/dns", json!(null))] }),
         ),
         token("gateway", json!({ "TemplatedPolicies": [template("builtin/api-gateway", json!({ "name": "g" }))] })),
+        token("nomad", json!({ "TemplatedPolicies": [template("builtin/nomad-client", json!(null))] })),
+        policy(13, "identity_prefix \"\" { policy = \"write\" }"),
         policy(11, "key_prefix \"secret/\" { policy = \"read\" } acl = \"read\""),
         policy(12, "key \"one\" { policy = \"write\" }"),
         indexed(records::ROLE, json!({ "ID": id(21), "Name": "r", "Policies": [{ "ID": id(12) }] })),
@@ -207,7 +208,10 @@ fn modern_tokens_keep_their_permissions_in_a_round_trip() {
         (16, json!({ "Key": "acl-token-bootstrap", "Value": 9 })),
     ]);
     let (read, left_out) = read_back(&saved).unwrap();
-    assert_eq!(left_out.to_string(), "config entries (1), templated ACL policies (1)");
+    let gateway = read.tokens.iter().find(|token| token.id == "gateway").unwrap().accessor();
+    let expected =
+        format!("config entries (1), templated ACL policies (1: token {gateway} with \"builtin/api-gateway\")");
+    assert_eq!(left_out.to_string(), expected);
     for contents in [read_back(&archive(&read)).unwrap().0, read] {
         use lictor_core::acl::Access;
 
@@ -221,6 +225,7 @@ fn modern_tokens_keep_their_permissions_in_a_round_trip() {
         assert!(of("by-role").may_write_key(b"one") && of("by-role").may_write_service("web"));
         assert!(of("older").may_read_key(b"ab") && !of("older").may_read_key(b"b"), "Consul ignores key_prefix there");
         assert_eq!(["reader", "older"].map(|secret| of(secret).acl_access()), [Access::Read, Access::Deny]);
+        assert!(of("nomad").may_write_service("any") && !of("nomad").may_write_key(b"any"));
         assert!(of("web").may_write_service("web") && of("dns").may_read_query("q"));
         assert_eq!(store.token("brief").unwrap().expires().map(|time| time.as_secs()), Some(9));
         assert_eq!(store.reset_index(), Index(9));
@@ -250,7 +255,11 @@ fn jwt_methods_are_imported_and_other_methods_are_counted() {
         indexed(27, json!({ "Name": "pods", "Type": "kubernetes", "Config": null })),
     ]))
     .unwrap();
-    let expected = "ACL auth methods of types other than jwt (1), ACL binding rules of unsupported auth methods (1)";
+    let expected = format!(
+        "ACL auth methods of types other than jwt (1: auth method \"pods\"), ACL binding rules of unsupported auth \
+         methods (1: binding rule {} of \"pods\")",
+        id(8)
+    );
     assert_eq!(left_out.to_string(), expected);
     let ([method], [rule], [token]) = (&read.auth_methods[..], &read.binding_rules[..], &read.tokens[..]) else {
         panic!("{read:?}");
@@ -328,7 +337,55 @@ fn peer_and_namespace_records_are_counted_and_skipped() {
                     imported from cluster peers (1), prepared queries that target cluster peers (1), records in \
                     non-default namespaces or partitions (2), records of type 99 (1), service mesh virtual IPs (1), \
                     services imported from cluster peers (1)";
-    assert_eq!(left_out.to_string(), expected);
+    let counts: Vec<_> = left_out.counts().map(|(what, count)| format!("{what} ({count})")).collect();
+    assert_eq!(counts.join(", "), expected);
+}
+
+#[test]
+fn service_with_several_ports_keeps_its_default_port() {
+    use serde_json::json;
+
+    let ports = json!([{ "Name": "metrics", "Port": 9090 }, { "Name": "http", "Port": 8080, "Default": true }]);
+    let service = json!({ "ID": "web1", "Service": "web", "Ports": ports });
+    let (read, left_out) = read_back(&archive_of(&[indexed(0, json!({ "Node": "n", "Service": service }))])).unwrap();
+    assert_eq!(read.services[0].port, 8080);
+    assert_eq!(left_out.objects("additional ports of services").collect::<Vec<_>>(), ["service \"web\""]);
+}
+
+#[test]
+fn export_replaces_legacy_tokens_and_names_what_consul_cannot_express() {
+    let token = |number: u64, kind, rules: &str| Token {
+        id: format!("s{number}"),
+        name: format!("t{number}"),
+        kind,
+        rules: rules.to_owned(),
+        create_index: Index(number),
+        modify_index: Index(number),
+        ..Token::default()
+    };
+    let foreign = TokenDetails { local_to: Some("dc2".to_owned()), ..TokenDetails::default() };
+    let tokens = vec![
+        token(1, Kind::Management, ""),
+        token(2, Kind::Client, r#"key "a" { policy = "read" }"#),
+        token(3, Kind::Client, r#"exec = "write""#),
+        token(4, Kind::Client, "{{"),
+        Token { details: Some(Box::new(foreign)), ..token(5, Kind::Management, "") },
+    ];
+    let contents = Contents { tokens, ..contents() };
+
+    let warnings = export_warnings(&contents, "dc1");
+    assert_eq!(warnings.len(), 3, "{warnings:?}");
+    assert!(warnings.iter().zip(["t3", "t4", "t5"]).all(|(warning, name)| warning.contains(name)), "{warnings:?}");
+    assert!(exported_tokens::records(&contents, "dc1").iter().all(|(kind, _)| *kind != records::TOKEN_V1));
+
+    let mut written = Vec::new();
+    write_for(&contents, Term(3), "dc1", &std::env::temp_dir(), &mut written).unwrap();
+    let read = read_back(&written).unwrap().0;
+    assert!(read.tokens.iter().all(|token| token.kind == Kind::Client && token.rules.is_empty()));
+    let store = read.into_store().unwrap();
+    let of = |secret, allows| store.authority(Some(secret), allows).unwrap();
+    assert!(of("s1", false).may_manage() && !of("s4", true).may_read_key(b"a") && store.token("s5").is_none());
+    assert!(of("s2", false).may_read_key(b"ab") && !of("s2", false).may_read_key(b"b"));
 }
 
 #[test]
@@ -360,14 +417,11 @@ fn legacy_rules_keep_the_syntax_of_the_archives_writer() {
 
     let rules = r#"key_prefix "a" { policy = "deny" }"#;
     let syntax_in = |archive: &[u8]| read_back(archive).unwrap().0.tokens[0].syntax;
-    let mut own = contents();
-    (own.tokens[0].rules, own.tokens[0].syntax) = (rules.to_owned(), Syntax::TOKEN);
-    assert_eq!(syntax_in(&archive(&own)), Syntax::TOKEN);
-
-    let node = serde_json::json!({ "Datacenter": "dc1", "Node": "n", "Address": "10.0.0.1", "Token": "" });
     let token = serde_json::json!({ "ID": "secret", "Type": "client", "Rules": rules });
-    let by_consul = archive_of(&[indexed(records::REGISTER, node), indexed(records::TOKEN_V1, token)]);
-    assert_eq!(syntax_in(&by_consul), Syntax::CONSUL_TOKEN);
+    let with_node = |node| archive_of(&[indexed(records::REGISTER, node), indexed(records::TOKEN_V1, token.clone())]);
+
+    assert_eq!(syntax_in(&with_node(serde_json::json!({ "Node": "n" }))), Syntax::TOKEN);
+    assert_eq!(syntax_in(&with_node(serde_json::json!({ "Node": "n", "Token": "" }))), Syntax::CONSUL_TOKEN);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Writes the records of Consul's state in the format of Consul 0.7. All Consul releases up to 1.10 can restore this
-//! format. An archive with policies or roles needs a Consul release that supports them.
+//! Writes the records of Consul's state. An archive with ACL records needs Consul 1.4 or later. Any other archive needs
+//! Consul 0.7 or later.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -123,6 +123,7 @@ pub fn write(contents: &Contents, term: Term, directory: &Path, out: impl Write)
 }
 
 /// Writes an archive like [`write()`], and also stores `datacenter` in each node record for compatibility with Consul.
+/// [`export_warnings`](super::export_warnings) names the tokens that Consul cannot express.
 ///
 /// # Errors
 /// Fails on an I/O error in the temporary file or in `out`.
@@ -209,7 +210,9 @@ fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) ->
             ]),
         )?;
     }
-    super::tokens::records(contents).into_iter().try_for_each(|(kind, value)| record(kind, value))?;
+    super::exported_tokens::records(contents, datacenter)
+        .into_iter()
+        .try_for_each(|(kind, value)| record(kind, value))?;
     super::auth::write_records(contents, &mut record)?;
     for entry in &contents.entries {
         record(

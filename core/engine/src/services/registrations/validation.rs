@@ -207,6 +207,8 @@ impl Keys {
                 let near = nearest(&plain, self.known.iter().copied());
                 let suggestion = near.map(|near| format!(", did you mean {near}?")).unwrap_or_default();
                 format!("unknown key {key} of the {object}{suggestion}")
+            } else if plain == "ports" {
+                format!("the {object}'s field `{key}` has no effect, except that its default entry sets the port")
             } else {
                 format!("the {object}'s field `{key}` has no effect in this release")
             };
