@@ -23,6 +23,9 @@ pub(crate) struct Args {
     /// Remove the member from the member list immediately.
     #[arg(long)]
     prune: bool,
+    /// Remove a server from the WAN pool only. Its name there is NODE.DATACENTER.
+    #[arg(long)]
+    wan: bool,
     /// Node name of the member.
     node: Vec<String>,
 }
@@ -38,7 +41,11 @@ fn force_leave(args: Args) -> Result<(), CommandError> {
     let failed = |error: Error| CommandError(error.message("force leaving"));
     let client = Client::of_agent(args.client).map_err(failed)?;
     let before = hint::is_shown().then(|| status_of(&client, node));
-    client.call(|api| api.agent().force_leave(node, args.prune)).map_err(failed)?;
+    if args.wan {
+        client.call(|api| api.agent().force_leave_wan(node, args.prune)).map_err(failed)?;
+    } else {
+        client.call(|api| api.agent().force_leave(node, args.prune)).map_err(failed)?;
+    }
     match before {
         Some(Ok(None)) => hint::hint(format_args!("\"lictor members\" lists no member named {node:?}.")),
         Some(Ok(Some("alive"))) => {

@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// Show all tags of each member.
     #[arg(long)]
     detailed: bool,
+    /// Filter expression that members must match, such as 'Tags.role == "consul"'.
+    #[arg(long, value_name = "expression", default_value = "")]
+    filter: String,
     /// Regular expression to filter on the status: alive, leaving, left or failed.
     #[arg(long, value_name = "regexp", default_value = ".*")]
     status: String,
@@ -76,7 +79,10 @@ fn list(args: Args) -> Result<ExitCode, CommandError> {
     let all_tags = args.versions || args.wan && args.detailed || shows_own_build || args.format.is_json();
     let failed = |error: Error| CommandError(error.message("retrieving members"));
     let client = Client::of_agent(args.client).map_err(failed)?;
-    let query = client.api().agent().members(if args.wan { Pool::Wan } else { Pool::Lan });
+    let mut query = client.api().agent().members(if args.wan { Pool::Wan } else { Pool::Lan });
+    if !args.filter.is_empty() {
+        query = query.filter(&args.filter);
+    }
     let mut all = client.call(|_| if all_tags { query.all_tags() } else { query }).map_err(failed)?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
     let members: Vec<_> = all.iter().filter(|member| status.is_match(member.status_name())).collect();
@@ -94,12 +100,15 @@ fn list(args: Args) -> Result<ExitCode, CommandError> {
         // Skip the note about protocol versions for the WAN pool, because each datacenter has its own active version.
         if args.versions
             && !args.wan
+            && args.filter.is_empty()
             && let Some(reason) = protocol_in_force(&client).and_then(|in_force| versions::held_back(&all, in_force))
         {
             say!("\n{reason}");
         }
     }
-    if all.is_empty() {
+    if all.is_empty() && !args.filter.is_empty() {
+        hint::hint(format_args!("No member matches the filter {:?}.", args.filter));
+    } else if all.is_empty() {
         hint::hint(format_args!("There are no members. {}", hint::HIDDEN_BY_ACLS));
     } else if members.is_empty() {
         hint::hint(format_args!("No member has a status that matches {:?}.", args.status));

@@ -8,7 +8,8 @@ use api_client::http::Method;
 use api_client::watch::Subject;
 use api_client::{Indexed, Response};
 use clap::ArgAction;
-use lictor_agent::watch::{Handler, SubjectOptions, next_change};
+use hyper::StatusCode;
+use lictor_agent::watch::{Handler, SubjectOptions, check_filter, filtered_watch, next_change};
 use lictor_runtime::guard::Guard;
 
 use crate::client::{self, Client, Error, Options};
@@ -39,6 +40,9 @@ pub(crate) struct Args {
     /// Resume after this cursor. With -format=json, each update includes its cursor. Requires -changes.
     #[arg(long, value_name = "cursor")]
     cursor: Option<String>,
+    /// Filter expression that results must match. Requires -type=services, nodes, service or checks.
+    #[arg(long, value_name = "expression", default_value = "")]
+    filter: String,
     /// Output format: json or pretty. The pretty format requires -changes. [default: pretty with -changes, otherwise
     /// json]
     #[arg(long, value_name = "format", value_parser = ["pretty", "json"])]
@@ -96,6 +100,7 @@ fn until_signal(watch: impl Future<Output = Result<(), CommandError>>) -> Result
 fn follow_changes(args: Args) -> Result<(), CommandError> {
     let unused = [
         ("-type", !args.r#type.is_empty()),
+        ("-filter", !args.filter.is_empty()),
         ("-name", !args.name.is_empty()),
         ("-passingonly", !args.passingonly.is_empty()),
         ("-shell", args.shell.is_some()),
@@ -119,6 +124,7 @@ fn follow_changes(args: Args) -> Result<(), CommandError> {
 struct Watch {
     client: Client,
     subject: Subject,
+    filter: String,
     handler: Option<Handler>,
 }
 
@@ -131,7 +137,7 @@ fn plan(args: Args) -> Result<Watch, CommandError> {
         return Err(CommandError::error("-cursor and -format=pretty require -changes"));
     }
     let last = |mut values: Vec<String>| values.pop().unwrap_or_default();
-    let Args { client, key, name, passingonly, prefix, service, shell, state, tag, r#type, command, .. } = args;
+    let Args { client, filter, key, name, passingonly, prefix, service, shell, state, tag, r#type, command, .. } = args;
     if r#type.is_empty() {
         return Err(help::after("Watch type must be specified", &["watch"]));
     }
@@ -146,9 +152,10 @@ fn plan(args: Args) -> Result<Watch, CommandError> {
         tags: tag,
     };
     let subject = words.into_subject(&r#type).map_err(CommandError)?;
+    check_filter(&subject, &filter).map_err(CommandError)?;
     let client = Client::new(client).map_err(|error| failed(&error))?;
     let handler = (!command.is_empty()).then(|| Handler::new(command, shell.unwrap_or(true)));
-    Ok(Watch { client, subject, handler })
+    Ok(Watch { client, subject, filter, handler })
 }
 
 impl Watch {
@@ -157,8 +164,16 @@ impl Watch {
         // Fail if the agent is unreachable at startup. Later failures are retried.
         let probe = client.request(Method::GET, "agent/self").send().await.and_then(Response::ok);
         probe.map_err(|error| failed(&error.into()))?;
+        if !self.filter.is_empty() {
+            // A retry cannot fix a malformed expression.
+            let first = client.query_json(&self.subject).filter(&self.filter).await.map_err(Error::from);
+            if let Err(error @ Error::Status { status: StatusCode::BAD_REQUEST, .. }) = first {
+                return Err(failed(&error));
+            }
+        }
+
         let guard = Guard::of_this_program().map_err(|error| CommandError(format!("Error watching: {error}")))?;
-        let mut watch = client.watch_json(&self.subject);
+        let mut watch = filtered_watch(client, &self.subject, &self.filter);
         loop {
             let change = next_change(&mut watch, &self.subject, |why| complain!("{why}")).await;
             let Indexed { value: json, index, .. } = change.map_err(CommandError)?;

@@ -226,6 +226,7 @@ impl Instance {
         let total = http_connections(!options.recursors.is_empty());
         self.running.dns.set_options(options);
         self.running.dns.set_caching(plan.dns.caching);
+        self.running.dns.set_soa(plan.dns.soa);
         self.running.commands.follow(plan);
         let limit = |given: Option<usize>| given.filter(|most| *most > 0);
         self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));

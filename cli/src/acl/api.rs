@@ -3,6 +3,7 @@
 pub(super) use api_client::endpoints::acl::Kind;
 use api_client::endpoints::acl::{Acl, Record};
 use serde::Serialize;
+use serde_json::Value;
 use serde_json::ser::{PrettyFormatter, Serializer};
 
 use super::{Outcome, print};
@@ -115,6 +116,11 @@ impl Api {
         self.call(&format!("Error reading {} {id:?}", self.kind.name()), |acl| acl.get(self.kind, id))
     }
 
+    /// Returns the response of `/v1/agent/self`, or null if it cannot be read.
+    pub(super) fn agent_info(&self) -> Value {
+        self.client.call(|api| api.query("agent/self")).unwrap_or_default()
+    }
+
     pub(super) fn read(&self, id: &str) -> Outcome {
         self.fetch(id).map(|record| self.format_record(&record))
     }
@@ -172,6 +178,7 @@ impl Api {
             (_, "") => Err(CommandError(format!("The {} ID must not be empty", kind.name()))),
             (Kind::Token, "anonymous") => Ok(lictor_core::api::acl::ANONYMOUS_ACCESSOR.to_string()),
             (Kind::Policy, "global-management") => Ok(lictor_core::api::acl::GLOBAL_MANAGEMENT.to_string()),
+            (Kind::Policy, "builtin/global-read-only") => Ok(lictor_core::api::acl::GLOBAL_READ_ONLY.to_string()),
             (_, id) if id.len() == ID_CHARS => Ok(id.to_owned()),
             _ => self.id_where(kind, beginning, |record| id_of(record).starts_with(beginning)),
         }

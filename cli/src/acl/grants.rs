@@ -39,18 +39,21 @@ impl Grants {
     pub(super) fn add_to(self, api: &Api, record: &mut Record) -> Result<(), CommandError> {
         record.description = self.description.or(record.description.take());
         record.policies.extend(links(api, Kind::Policy, &self.policy_id, &self.policy_name)?);
-        record.service_identities.extend(self.service_identity.iter().map(|given| match given.split_once(':') {
-            Some((name, datacenters)) => {
-                ServiceIdentity::new(name, datacenters.split(',').map(str::to_owned).collect())
-            }
-            None => ServiceIdentity::new(given, Vec::new()),
-        }));
+        record.service_identities.extend(self.service_identity.iter().map(|given| service_identity(given)));
         record.node_identities.extend(self.node_identity);
         Ok(())
     }
 }
 
-fn node_identity(given: &str) -> Result<NodeIdentity, &'static str> {
+/// Parses `NAME` or `NAME:DC1,DC2`.
+pub(super) fn service_identity(given: &str) -> ServiceIdentity {
+    match given.split_once(':') {
+        Some((name, datacenters)) => ServiceIdentity::new(name, datacenters.split(',').map(str::to_owned).collect()),
+        None => ServiceIdentity::new(given, Vec::new()),
+    }
+}
+
+pub(super) fn node_identity(given: &str) -> Result<NodeIdentity, &'static str> {
     let (name, datacenter) = given.split_once(':').ok_or("a node identity must have the form NAME:DATACENTER")?;
     Ok(NodeIdentity::new(name, datacenter))
 }

@@ -3,6 +3,7 @@
 mod api;
 mod auth_method;
 mod binding_rule;
+mod expanded;
 mod grants;
 mod policy;
 mod print;

@@ -1,10 +1,10 @@
 //! The `lictor acl token` subcommands, which create, clone, read, update, delete and list tokens.
 
-use api_client::endpoints::acl::Record;
+use api_client::endpoints::acl::{NodeIdentity, Record};
 
-use super::Outcome;
 use super::api::{Api, Common, Kind};
-use super::grants::{Grants, links};
+use super::grants::{Grants, links, node_identity, service_identity};
+use super::{Outcome, expanded};
 use crate::error::CommandError;
 
 #[derive(Debug, clap::Subcommand)]
@@ -32,7 +32,7 @@ pub(super) enum Commands {
         /// Make the token valid only in this datacenter.
         #[arg(long)]
         local: bool,
-        /// Time after which the token expires, from 1m to 24h. [default: never]
+        /// Time after which the token expires, at least 1m. [default: never]
         #[arg(long, value_name = "duration")]
         expires_ttl: Option<String>,
     },
@@ -47,6 +47,9 @@ pub(super) enum Commands {
         /// Show the token that this command uses to authenticate.
         #[arg(long = "self")]
         own: bool,
+        /// Also show the token's policies with their rules, its roles, and the agent's default policy.
+        #[arg(long)]
+        expanded: bool,
     },
     /// Updates a token. By default, the given policies, roles and identities replace all existing ones
     Update {
@@ -54,6 +57,8 @@ pub(super) enum Commands {
         token: Existing,
         #[command(flatten)]
         rights: Rights,
+        #[command(flatten)]
+        appended: Box<Appended>,
         /// Keep the token's existing policies.
         #[arg(long)]
         merge_policies: bool,
@@ -115,6 +120,39 @@ impl Rights {
     }
 }
 
+/// Options that add permissions to a token without replacing any.
+#[derive(Debug, clap::Args)]
+pub(super) struct Appended {
+    /// ID of a policy to add to the existing ones. Can be specified multiple times.
+    #[arg(long = "append-policy-id", value_name = "id")]
+    policy_ids: Vec<String>,
+    /// Name of a policy to add to the existing ones. Can be specified multiple times.
+    #[arg(long = "append-policy-name", value_name = "name")]
+    policy_names: Vec<String>,
+    /// ID of a role to add to the existing ones. Can be specified multiple times.
+    #[arg(long = "append-role-id", value_name = "id")]
+    role_ids: Vec<String>,
+    /// Name of a role to add to the existing ones. Can be specified multiple times.
+    #[arg(long = "append-role-name", value_name = "name")]
+    role_names: Vec<String>,
+    /// Service identity to add to the existing ones: NAME or NAME:DC1,DC2. Can be specified multiple times.
+    #[arg(long = "append-service-identity", value_name = "service")]
+    services: Vec<String>,
+    /// Node identity to add to the existing ones: NAME:DATACENTER. Can be specified multiple times.
+    #[arg(long = "append-node-identity", value_name = "node", value_parser = node_identity)]
+    nodes: Vec<NodeIdentity>,
+}
+
+impl Appended {
+    fn add_to(self, api: &Api, token: &mut Record) -> Result<(), CommandError> {
+        token.policies.extend(links(api, Kind::Policy, &self.policy_ids, &self.policy_names)?);
+        token.roles.extend(links(api, Kind::Role, &self.role_ids, &self.role_names)?);
+        token.service_identities.extend(self.services.iter().map(|given| service_identity(given)));
+        token.node_identities.extend(self.nodes);
+        Ok(())
+    }
+}
+
 pub(super) fn run(command: Commands) -> Outcome {
     match command {
         Commands::Clone { token, description } => {
@@ -137,11 +175,15 @@ pub(super) fn run(command: Commands) -> Outcome {
         }
         Commands::Delete(token) => token.find().and_then(|(api, id)| api.delete(&id)),
         Commands::List(common) => Api::new(common, Kind::Token)?.list(),
-        Commands::Read { token, own: true } => Api::new(token.common, Kind::Token)?.read("self"),
-        Commands::Read { token, own: false } => token.find().and_then(|(api, id)| api.read(&id)),
+        Commands::Read { token, own, expanded } => {
+            let (api, id) =
+                if own { (Api::new(token.common, Kind::Token)?, "self".to_owned()) } else { token.find()? };
+            if expanded { expanded::read(&api, &id) } else { api.read(&id) }
+        }
         Commands::Update {
             token,
             rights,
+            appended,
             merge_policies,
             merge_roles,
             merge_service_identities,
@@ -158,11 +200,15 @@ pub(super) fn run(command: Commands) -> Outcome {
                 ));
             }
             if !rights.is_empty() {
-                token.policies.retain(|_| merge_policies);
-                token.roles.retain(|_| merge_roles);
-                token.service_identities.retain(|_| merge_service_identities);
-                token.node_identities.retain(|_| merge_node_identities);
+                let keeps_policies =
+                    merge_policies || !appended.policy_ids.is_empty() || !appended.policy_names.is_empty();
+                let keeps_roles = merge_roles || !appended.role_ids.is_empty() || !appended.role_names.is_empty();
+                token.policies.retain(|_| keeps_policies);
+                token.roles.retain(|_| keeps_roles);
+                token.service_identities.retain(|_| merge_service_identities || !appended.services.is_empty());
+                token.node_identities.retain(|_| merge_node_identities || !appended.nodes.is_empty());
             }
+            appended.add_to(&api, &mut token)?;
             api.update(&id, &rights.apply_to(&api, token)?)
         }
     }

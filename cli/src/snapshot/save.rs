@@ -8,10 +8,14 @@ use std::process::ExitCode;
 
 use lictor_http::archive;
 use lictor_runtime::NewFile;
+use serde_json::Value;
 
 use super::{decode, file_error, only_file};
 use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
+
+/// The values of `-append-filename`, in the order in which they appear in the file name.
+const NAME_PARTS: [&str; 4] = ["version", "dc", "node", "status"];
 
 /// Saves a snapshot of the cluster's state
 #[derive(Debug, clap::Args)]
@@ -27,8 +31,12 @@ use crate::error::{self, CommandError};
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Format of the file: lictor, or consul for a snapshot that Consul 0.7 to 1.10 can restore. A snapshot
-    /// of a Consul cluster is always saved in Consul's format.
+    /// Facts about the agent to add to the file name, before its extension: a comma-separated list of version, dc,
+    /// node and status (leader or follower).
+    #[arg(long, value_name = "list", value_delimiter = ',', value_parser = NAME_PARTS)]
+    append_filename: Vec<String>,
+    /// Format of the file: lictor, or consul for a snapshot that Consul can restore. A snapshot of a Consul cluster is
+    /// always saved in Consul's format.
     #[arg(long, value_name = "format", default_value = "lictor")]
     format: String,
     /// Snapshot file, or - for standard output.
@@ -45,20 +53,56 @@ fn save(args: Args) -> Result<(), CommandError> {
         "consul" => true,
         other => return Err(CommandError(format!("Unknown format {other:?}: use lictor or consul"))),
     };
-    let name = only_file(args.file)?;
+    let mut name = only_file(args.file)?;
+    let client = Client::new(args.client).map_err(|error| not_saved(&error))?;
+    if name == "-" && !args.append_filename.is_empty() {
+        return Err(CommandError::error("-append-filename needs a file name instead of -"));
+    }
     if name == "-" {
-        return save_to_stdout(args.client, is_for_consul);
+        return save_to_stdout(&client, is_for_consul);
+    }
+
+    if !args.append_filename.is_empty() {
+        let agent: Value = client.call(|api| api.query("agent/self")).map_err(|error| not_saved(&error))?;
+        name = with_parts(&name, &args.append_filename, &agent);
     }
     let name = target(&name)?;
-    let (partial, meta) = download(args.client, &name, is_for_consul)?;
+    let (partial, meta) = download(&client, &name, is_for_consul)?;
     partial.0.commit().map_err(|error| CommandError(format!("Error writing snapshot file: {error}")))?;
     say!("Saved and verified snapshot to index {}", meta.index);
     Ok(())
 }
 
+fn not_saved(error: &Error) -> CommandError {
+    CommandError(format!("Error saving snapshot: {error}"))
+}
+
+/// Inserts the `wanted` facts from the response of `/v1/agent/self` before the extension of a file name.
+fn with_parts(name: &OsStr, wanted: &[String], agent: &Value) -> OsString {
+    let path = Path::new(name);
+    let config = |key: &str| agent["Config"][key].as_str().unwrap_or_default().replace('/', "_");
+    let mut extended = path.with_extension("").into_os_string();
+    for part in NAME_PARTS.into_iter().filter(|part| wanted.iter().any(|given| given == part)) {
+        extended.push("-");
+        extended.push(match part {
+            "version" => config("Version"),
+            "dc" => config("Datacenter"),
+            "node" => config("NodeName"),
+            _ if agent["Stats"]["consul"]["leader"] == "true" => "leader".to_owned(),
+            _ => "follower".to_owned(),
+        });
+    }
+
+    if let Some(extension) = path.extension() {
+        extended.push(".");
+        extended.push(extension);
+    }
+    extended
+}
+
 /// Writes a snapshot to standard output. The snapshot is first stored in a temporary file, so that it can be verified
 /// before it is written.
-fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandError> {
+fn save_to_stdout(client: &Client, is_for_consul: bool) -> Result<(), CommandError> {
     let failed = |why: String| CommandError(format!("Error writing snapshot to standard output: {why}"));
     if io::stdout().is_terminal() {
         return Err(failed(
@@ -67,7 +111,7 @@ fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandEr
     }
     let directory =
         tempfile::tempdir().map_err(|error| failed(format!("{error}. Set TMPDIR to a writable directory")))?;
-    let (partial, meta) = download(options, directory.path().join("snapshot").as_os_str(), is_for_consul)?;
+    let (partial, meta) = download(client, directory.path().join("snapshot").as_os_str(), is_for_consul)?;
     // Remove the directory early, so that nothing is left behind if the command is killed while it waits for the reader
     // of its output. The open file stays readable.
     drop(directory);
@@ -80,15 +124,13 @@ fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandEr
 }
 
 /// Downloads a snapshot to a temporary file next to `name`, and verifies it.
-fn download(options: Options, name: &OsStr, is_for_consul: bool) -> Result<(PartialFile, archive::Meta), CommandError> {
-    let failed = |error: Error| CommandError(format!("Error saving snapshot: {error}"));
+fn download(client: &Client, name: &OsStr, is_for_consul: bool) -> Result<(PartialFile, archive::Meta), CommandError> {
     let mut partial = PartialFile::create_beside(name)?;
-    let client = Client::new(options).map_err(failed)?;
     let download = async { client::copy(client.api().operator().save_snapshot().await?, &mut partial.0.file()).await };
-    client::runtime().and_then(|runtime| runtime.block_on(download)).map_err(failed)?;
+    client::runtime().and_then(|runtime| runtime.block_on(download)).map_err(|error| not_saved(&error))?;
     let meta = partial.verify().map_err(|error| CommandError(format!("Error verifying snapshot file: {error}")))?;
     if is_for_consul && !partial.is_from_consul() {
-        let datacenter = client.datacenter().map_or_else(|| own_datacenter(&client), str::to_owned);
+        let datacenter = client.datacenter().map_or_else(|| own_datacenter(client), str::to_owned);
         partial = partial.for_consul(name, &datacenter)?;
     }
     Ok((partial, meta))
@@ -155,6 +197,9 @@ impl PartialFile {
             );
         }
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);
+        for warning in archive::consul::export_warnings(&contents, datacenter) {
+            complain!("Warning: {warning}.");
+        }
         archive::consul::write_for(
             &contents,
             term,
@@ -181,6 +226,17 @@ mod tests {
         let refused = |name: &str| target(OsStr::new(name)).unwrap_err().0;
         assert_eq!(refused("/dev/null"), "Error creating snapshot file: open /dev/null: is not a regular file");
         assert_eq!(refused("/"), "Error creating snapshot file: open /: is a directory");
+    }
+
+    #[test]
+    fn facts_about_the_agent_precede_the_extension() {
+        let config = serde_json::json!({ "Version": "1.10.0", "Datacenter": "east", "NodeName": "s1" });
+        let agent = serde_json::json!({ "Config": config, "Stats": { "consul": { "leader": "true" } } });
+        let named = |name: &str, parts: &[&str]| {
+            with_parts(OsStr::new(name), &parts.iter().map(|part| (*part).to_owned()).collect::<Vec<_>>(), &agent)
+        };
+        assert_eq!(named("a.d/b.snap", &["status", "node", "dc", "version"]), "a.d/b-1.10.0-east-s1-leader.snap");
+        assert_eq!(named("a.d/b", &["dc"]), "a.d/b-east");
     }
 
     #[test]

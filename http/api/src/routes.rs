@@ -146,7 +146,7 @@ pub(crate) static SUBJECTS: Table = &[
              if it has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",
             "Makes this agent join a cluster. `<address>` is the address of any agent in that cluster."),
-        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write` if `acl.enabled` is `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
+        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune wan", "`operator:write` if `acl.enabled` is `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
             "Marks a failed agent as having left, which removes its node from the catalog."),
         row("PUT", "agent/leave", agent::leave, "", "`agent:write`†", "guide/operating.md#stopping-an-agent",
             "Makes this agent leave the cluster gracefully and stop."),

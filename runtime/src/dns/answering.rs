@@ -71,7 +71,7 @@ impl Resolver {
                     return (class, self.ask_recursors(bytes, request, *transport).await);
                 }
                 Lookup::Answer(answer) | Lookup::Elsewhere(answer) => {
-                    return (class, request.answered(&answer, &self.options.load(), *transport));
+                    return (class, self.encode(&answer, asked));
                 }
                 Lookup::Ask(query) => {
                     let query = query.up_to(request.most_records(&self.options.load(), *transport));
@@ -82,7 +82,7 @@ impl Resolver {
                         Some(Next::Lookup(lookup)) => lookup,
                         Some(Next::Follow(following, questions)) => {
                             let answer = self.follow(*following, questions, asked).await;
-                            return (class, request.answered(&answer, &self.options.load(), *transport));
+                            return (class, self.encode(&answer, asked));
                         }
                         None => return (class, request.failed()),
                     }
@@ -203,7 +203,11 @@ impl Resolver {
         if !questions.is_empty() {
             return Next::Follow(Box::new(following), questions);
         }
-        Next::Response(asked.request.answered(&following.into_answer(), &self.options.load(), asked.transport))
+        Next::Response(self.encode(&following.into_answer(), asked))
+    }
+
+    fn encode(&self, answer: &Answer, asked: &Asked) -> Vec<u8> {
+        asked.request.answered_with(answer, &self.options.load(), **self.soa.load(), asked.transport)
     }
 
     /// Returns a non-cryptographic random number generator, used mainly to shuffle answer records.

@@ -10,7 +10,7 @@ use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncodab
 use lictor_core::dns::{Answer, Code, Data, Kind, Question, Record};
 
 use super::Options;
-use super::writer::{HEADER_BYTES, MIN_RECORD_BYTES, Section, Writer};
+use super::writer::{HEADER_BYTES, MIN_RECORD_BYTES, Section, Soa, Writer};
 
 /// The maximum size of a received or sent UDP message, regardless of the size that the client advertises.
 pub const MAX_UDP_BYTES: usize = 8192;
@@ -183,6 +183,11 @@ impl Request {
 
     /// Encodes `answer` as a response, truncated to the client's limits.
     pub fn answered(&self, answer: &Answer, options: &Options, transport: Transport) -> Vec<u8> {
+        self.answered_with(answer, options, Soa::default(), transport)
+    }
+
+    /// Encodes `answer` like [`answered`](Self::answered), with the given timers in any SOA record.
+    pub(super) fn answered_with(&self, answer: &Answer, options: &Options, soa: Soa, transport: Transport) -> Vec<u8> {
         let code = match answer.code {
             Code::Found => ResponseCode::NoError,
             Code::NoSuchName => ResponseCode::NXDomain,
@@ -195,7 +200,7 @@ impl Request {
         response.metadata.recursion_available = is_ours && !options.recursors.is_empty();
         let edns = response.edns.take().map(|edns| bytes_of(&WireRecord::from(&edns))).unwrap_or_default();
         let (asked, max_bytes) = (self.name(), self.max_bytes(transport));
-        let mut writer = Writer::new(bytes_of(&response), &asked, options.writes_out_names);
+        let mut writer = Writer::new(bytes_of(&response), &asked, options.writes_out_names, soa);
 
         let answers: Vec<&Record> = answer.answers.iter().filter(|record| writer.can_write(record)).collect();
         let authority: Vec<&Record> = answer.authority.iter().filter(|record| writer.can_write(record)).collect();

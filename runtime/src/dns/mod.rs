@@ -51,6 +51,7 @@ use datagrams::Datagrams;
 use message::Transport;
 use recursion::Recursing;
 use slots::Slots;
+pub use writer::Soa;
 
 /// The maximum number of threads that serve the sockets. Most queries take only microseconds.
 const MAX_THREADS: usize = 4;
@@ -160,6 +161,7 @@ pub struct Server {
     counts: Arc<Counts>,
     options: Arc<ArcSwap<Options>>,
     caching: Arc<ArcSwap<Option<dns::Caching>>>,
+    soa: Arc<ArcSwap<Soa>>,
     /// The local addresses of the server's sockets.
     own: Vec<SocketAddr>,
     /// The sender for every task's [`Draining`].
@@ -192,9 +194,10 @@ impl Server {
         let options = Arc::new(ArcSwap::from_pointee(without_own_recursors(options, &own)));
         let counts = Arc::<Counts>::default();
         let caching = Arc::default();
+        let soa = Arc::default();
         let draining = watch::Sender::new(());
         if sockets.is_empty() {
-            return Ok(Self { threads: None, counts, options, caching, own, draining });
+            return Ok(Self { threads: None, counts, options, caching, soa, own, draining });
         }
         let processors = available_parallelism().map_or(1, usize::from);
         let threads = Builder::new_multi_thread()
@@ -206,6 +209,7 @@ impl Server {
             counts: Arc::clone(&counts),
             options: Arc::clone(&options),
             caching: Arc::clone(&caching),
+            soa: Arc::clone(&soa),
             handle,
             seed: AtomicU64::new(random_seed()),
             // Expensive queries may use at most half of the CPUs, so that other work is not starved.
@@ -214,7 +218,7 @@ impl Server {
             recursing: Recursing::new(Share::Recursors.size()),
             started: Instant::now(),
         });
-        let server = Self { threads: Some(threads), counts, options, caching, own, draining };
+        let server = Self { threads: Some(threads), counts, options, caching, soa, own, draining };
         let within = server.threads.as_ref().map(Runtime::enter);
         let connections = Share::Dns.size().max(sockets.len());
         let table = ConnectionTable::new(connections, None);
@@ -243,6 +247,11 @@ impl Server {
     /// Sets whether lookups that need another agent use this agent's cache. By default, they do not.
     pub fn set_caching(&self, caching: Option<dns::Caching>) {
         self.caching.store(Arc::new(caching));
+    }
+
+    /// Sets the timers of the zone's SOA record.
+    pub fn set_soa(&self, soa: Soa) {
+        self.soa.store(Arc::new(soa));
     }
 
     /// Returns the server's live query counters.
@@ -309,6 +318,7 @@ struct Resolver {
     counts: Arc<Counts>,
     options: Arc<ArcSwap<Options>>,
     caching: Arc<ArcSwap<Option<dns::Caching>>>,
+    soa: Arc<ArcSwap<Soa>>,
     handle: Handle,
     /// The seed for shuffling the records of the next answer.
     seed: AtomicU64,

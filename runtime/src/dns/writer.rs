@@ -25,8 +25,25 @@ pub(super) const MIN_RECORD_BYTES: usize = 2 + FIXED_BYTES + 4;
 /// The maximum length of one string in a TXT record.
 const TEXT_BYTES: usize = 255;
 
-/// The SOA timers in seconds: refresh, retry, expire and the TTL for negative caching.
-const ZONE_TIMES: [u32; 4] = [3600, 600, 86_400, 0];
+/// The timers of the zone's SOA record, in seconds (`dns_config.soa`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Soa {
+    /// The interval at which a secondary server checks the zone for changes.
+    pub refresh: u32,
+    /// The interval at which a secondary server retries a failed check.
+    pub retry: u32,
+    /// The time after which a secondary server stops answering if all checks fail.
+    pub expire: u32,
+    /// The time for which a resolver may cache a negative answer.
+    pub min_ttl: u32,
+}
+
+impl Default for Soa {
+    fn default() -> Self {
+        Self { refresh: 3600, retry: 600, expire: 86_400, min_ttl: 0 }
+    }
+}
 
 /// A section of a DNS message. The header has four record counts, and the discriminant selects the count for this
 /// section.
@@ -49,6 +66,7 @@ pub(super) struct Writer<'a> {
     order: Vec<&'a str>,
     /// The number of entries in the question, answer, authority and additional sections.
     counts: [u16; 4],
+    soa: Soa,
 }
 
 /// A checkpoint to which the message can be rolled back.
@@ -62,9 +80,9 @@ pub(super) struct End {
 impl<'a> Writer<'a> {
     /// Creates a writer that appends to `bytes`. The message in `bytes` must end with the question, and `asked` is the
     /// queried name.
-    pub(super) fn new(bytes: Vec<u8>, asked: &'a str, writes_out_names: bool) -> Self {
+    pub(super) fn new(bytes: Vec<u8>, asked: &'a str, writes_out_names: bool, soa: Soa) -> Self {
         let known = (!writes_out_names).then(HashMap::new);
-        let mut writer = Self { bytes, asked, known, order: Vec::new(), counts: [1, 0, 0, 0] };
+        let mut writer = Self { bytes, asked, known, order: Vec::new(), counts: [1, 0, 0, 0], soa };
         // On the wire, a length byte replaces each dot, so the offsets in the text match the encoded offsets.
         let ends = asked.match_indices('.').map(|(dot, _)| dot + 1);
         for at in std::iter::once(0).chain(ends).filter(|_| is_valid(asked)) {
@@ -149,7 +167,9 @@ impl<'a> Writer<'a> {
         };
         self.number(kind);
         self.number(1);
-        self.bytes.extend(record.ttl.to_be_bytes());
+        // A resolver caches a negative answer for the smaller of the SOA record's TTL and its minimum (RFC 2308).
+        let ttl = if matches!(record.data, Data::Soa(_)) { record.ttl.max(self.soa.min_ttl) } else { record.ttl };
+        self.bytes.extend(ttl.to_be_bytes());
         let length_at = self.bytes.len();
         self.number(0);
         match &record.data {
@@ -172,7 +192,8 @@ impl<'a> Writer<'a> {
                     self.name(&record.name);
                 }
                 self.bytes.extend(serial.to_be_bytes());
-                self.bytes.extend(ZONE_TIMES.iter().flat_map(|time| time.to_be_bytes()));
+                let Soa { refresh, retry, expire, min_ttl } = self.soa;
+                self.bytes.extend([refresh, retry, expire, min_ttl].into_iter().flat_map(u32::to_be_bytes));
             }
         }
         // A record whose length overflows 16 bits exceeds every message size limit, so it is never sent.

@@ -299,6 +299,32 @@ fn tokens_survive_a_restart_and_are_included_in_snapshots() {
 }
 
 #[test]
+fn read_only_token_gains_a_policy_and_shows_its_rules() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = start_single_server(directory.path(), ROOT);
+    let acl = |words: &str| {
+        let output = run(&agent, ROOT, &words.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{words}: {}", said(&output));
+        said(&output)
+    };
+
+    let created = acl("acl token create -format=json -expires-ttl=8760h -policy-name=builtin/global-read-only");
+    let created: Value = serde_json::from_str(&created).unwrap();
+    let accessor = created["AccessorID"].as_str().unwrap();
+    let secret = created["SecretID"].as_str().unwrap();
+    assert_eq!(ask(&agent, secret, "GET", "/v1/kv/a", "").status, 404);
+    refused(&agent, secret, "PUT", "/v1/kv/a");
+
+    acl(r#"acl policy create -name=team/app -rules={"key":{"a":{"policy":"write"}}}"#);
+    acl(&format!("acl token update -id={accessor} -append-policy-name=team/app"));
+    assert_eq!(ask(&agent, secret, "PUT", "/v1/kv/a", "").status, 200);
+    let shown = acl(&format!("acl token read -expanded -id={accessor}"));
+    for part in ["Policy Name: builtin/global-read-only", "Policy Name: team/app", "key_prefix", "Default Policy: "] {
+        assert!(shown.contains(part), "{part}: {shown}");
+    }
+}
+
+#[test]
 fn without_access_control_there_are_no_tokens() {
     let agent = Agent::dev();
     agent.wait_for_leader();

@@ -484,3 +484,17 @@ fn dnsmasq_forwards_queries_to_the_agent() {
     assert_eq!(through("_web._tcp.service.consul SRV"), "1 1 8001 web-1.node.dc1.consul.\n");
     assert!(dig_at(&port, "nosuch.service.consul").contains("NXDOMAIN"));
 }
+
+#[test]
+fn negative_answers_have_the_configured_soa() {
+    if !require_program("dig") {
+        return;
+    }
+    let agent = Agent::start(&["-dev", "-dns-port=0", "-hcl=dns_config { soa { min_ttl = 42 retry = 7 } }"]);
+    agent.wait_for_leader();
+
+    let answer = dig(&agent, "+noall +authority nosuch.service.consul");
+    let fields: Vec<_> = answer.split_whitespace().collect();
+    assert_eq!(fields[1], "42", "{answer}");
+    assert_eq!(fields[7..], ["3600", "7", "86400", "42"], "{answer}");
+}

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 
 use lictor_core::dns;
 use lictor_core::duration::parse_positive;
-use lictor_runtime::dns::Options;
+use lictor_runtime::dns::{Options, Soa};
 
 use super::addresses::{Address, api_addresses, parse_ip};
 use crate::settings::PartialConfig;
@@ -22,6 +22,7 @@ pub(crate) struct Plan {
     pub(crate) is_required: bool,
     pub(crate) options: Options,
     pub(crate) caching: Option<dns::Caching>,
+    pub(crate) soa: Soa,
 }
 
 /// Validates the DNS settings. `client_addr` may list several addresses. This function may block, because it resolves
@@ -66,7 +67,16 @@ pub(crate) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, data
         recursors: config.recursors.iter().flatten().map(|text| recursor(text)).collect::<Result<_, _>>()?,
         recursor_timeout: config.dns_recursor_timeout()?,
     };
-    Ok(Plan { addresses, is_required: config.dns_port.is_some(), options, caching })
+    Ok(Plan { addresses, is_required: config.dns_port.is_some(), options, caching, soa: soa(config)? })
+}
+
+fn soa(config: &PartialConfig) -> Result<Soa, String> {
+    let mut soa = Soa::default();
+    soa.refresh = config.dns_soa_refresh()?;
+    soa.retry = config.dns_soa_retry()?;
+    soa.expire = config.dns_soa_expire()?;
+    soa.min_ttl = config.dns_soa_min_ttl()?;
+    Ok(soa)
 }
 
 /// Parses the address or host name of a recursor, with an optional port. A host name resolves to its first address,

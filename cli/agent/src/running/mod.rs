@@ -156,6 +156,7 @@ impl Running {
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
         dns.set_caching(plan.dns.caching);
+        dns.set_soa(plan.dns.soa);
         let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));

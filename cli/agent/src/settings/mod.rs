@@ -291,6 +291,14 @@ settings! {
         dns_enable_truncate as "dns_config.enable_truncate": bool = false, on reload;
         /// Disables name compression in responses, for clients that do not support it.
         dns_disable_compression as "dns_config.disable_compression": bool = false, on reload;
+        /// Seconds for which a resolver may cache that a name or record does not exist.
+        dns_soa_min_ttl as "dns_config.soa.min_ttl": u32 = 0, on reload;
+        /// Refresh interval in the SOA record, in seconds.
+        dns_soa_refresh as "dns_config.soa.refresh": u32 = 3600, on reload;
+        /// Retry interval in the SOA record, in seconds.
+        dns_soa_retry as "dns_config.soa.retry": u32 = 600, on reload;
+        /// Expiry time in the SOA record, in seconds.
+        dns_soa_expire as "dns_config.soa.expire": u32 = 86_400, on reload;
     }
     "Services, checks and sessions" {
         /// Services that run on this node, with their health checks.

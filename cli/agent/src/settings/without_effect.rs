@@ -23,7 +23,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "connect", "default_intention_policy", "addresses.grpc", "addresses.grpc_tls", "config_entries", "enable_central_service_config",
         "locality", "peering", "ports.expose_max_port", "ports.expose_min_port", "ports.grpc", "ports.grpc_tls", "ports.proxy_max_port",
         "ports.proxy_min_port", "ports.sidecar_max_port", "ports.sidecar_min_port", "primary_gateways", "primary_gateways_interval",
-        "tls.grpc", "xds",
+        "performance.enable_xds_load_balancing", "tls.grpc", "xds",
     ], &["grpc-port=", "grpc-tls-port=", "primary-gateway="]),
     because("the web UI is built in, and its path is always /ui/", &[
         "ui_config.content_path", "ui_config.dir", "ui_content_path", "ui_dir",
@@ -91,14 +91,14 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &["default-query-time=", "max-query-time="]),
     because("the DNS interface does not support these features", &[
         "dns_config.a_record_limit", "dns_config.enable_additional_node_meta_txt",
-        "dns_config.prefer_namespace", "dns_config.recursor_strategy", "dns_config.soa",
+        "dns_config.prefer_namespace", "dns_config.recursor_strategy",
     ], &[]),
     because("these limits are not configurable", &[
         "http_config.max_header_bytes", "limits.https_handshake_timeout", "limits.rpc_client_timeout",
         "limits.rpc_handshake_timeout", "performance.grpc_keepalive_interval",
         "performance.grpc_keepalive_timeout", "performance.rpc_hold_timeout",
     ], &[]),
-    because("the command-line tools connect to the agent over HTTP", &["addresses.rpc", "ports.rpc", "rpc"], &[]),
+    because("the command-line tools connect to the agent over HTTP", &["addresses.rpc", "ports.rpc"], &[]),
     because("the agent always reaps child processes when it runs as PID 1 in a container", &["reap"], &[]),
     because("Lictor sends no usage data or update checks, and needs no license", &[
         "cloud", "disable_anonymous_signature", "disable_update_check", "license_path", "reporting",
@@ -111,7 +111,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &["atlas=", "atlas-endpoint=", "atlas-join", "atlas-token="]),
     because("these settings configure parts of Consul that Lictor does not have", &[
         "cache", "disable_http_unprintable_char_filter", "disable_kv_key_validation", "enable_debug",
-        "experiments", "raft_boltdb", "raft_logstore", "raft_protocol", "rpc_streaming", "use_streaming_backend",
+        "experiments", "raft_boltdb", "raft_logstore", "raft_protocol", "rpc", "rpc_streaming", "use_streaming_backend",
     ], &["raft-protocol="]),
     because("only Consul's own tests use these settings", &[
         "ae_interval", "build_date", "check_deregister_interval_min", "consul", "license_poll_base_time", "license_poll_max_time",

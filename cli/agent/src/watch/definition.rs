@@ -8,6 +8,7 @@ use lictor_core::check_run::CheckKind;
 use lictor_core::duration;
 use serde_json::{Map, Value};
 
+use super::check_filter;
 use super::subject::SubjectOptions;
 
 /// The default timeout of an HTTP handler.
@@ -17,6 +18,8 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Definition {
     pub(crate) subject: Subject,
+    /// The filter expression, or an empty string.
+    pub(crate) filter: String,
     pub(crate) datacenter: String,
     pub(crate) token: Option<String>,
     pub(crate) is_stale: bool,
@@ -53,6 +56,7 @@ fn definition(object: &Map<String, Value>) -> Result<Definition, String> {
     let known = [
         "args",
         "datacenter",
+        "filter",
         "handler",
         "handler_type",
         "http_handler_config",
@@ -84,8 +88,13 @@ fn definition(object: &Map<String, Value>) -> Result<Definition, String> {
         state: fields.text("state")?,
         tags: fields.texts("tag")?,
     };
+    let subject = options.into_subject(&kind)?;
+    let filter = fields.text("filter")?;
+    check_filter(&subject, &filter)?;
+
     Ok(Definition {
-        subject: options.into_subject(&kind)?,
+        subject,
+        filter,
         datacenter: fields.text("datacenter")?,
         token: Some(fields.text("token")?).filter(|token| !token.is_empty()),
         is_stale: fields.text("stale")? == "true",
@@ -208,6 +217,9 @@ mod tests {
         ] {
             assert_eq!(parse(&json!([watch])).unwrap_err(), format!("'watches[0]': {why}"));
         }
+        let filtered = |kind: &str| parse(&json!([{ "type": kind, "filter": "Node == a", "handler": "x" }]));
+        assert_eq!(filtered("nodes").unwrap()[0].filter, "Node == a");
+        assert!(filtered("event").unwrap_err().contains("Invalid parameters: [filter]"));
         assert!(parse(&json!({})).unwrap_err().contains("a list of objects"));
     }
 }

@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::definition::{Definition, HandlerKind};
 use super::handler::Handler;
-use super::next_change;
+use super::{filtered_watch, next_change};
 
 /// The running watches. Dropping the set kills their handlers.
 pub(crate) struct WatchSet {
@@ -73,10 +73,10 @@ async fn run(
     delivered: Arc<AtomicU64>,
     mut is_removed: oneshot::Receiver<Infallible>,
 ) {
-    let Definition { subject, datacenter, token, is_stale, handler } = definition;
+    let Definition { subject, filter, datacenter, token, is_stale, handler } = definition;
     let kind = subject.kind();
     let client = client.with_token(token.unwrap_or_default()).with_datacenter(datacenter).with_stale_reads(is_stale);
-    let mut watch = client.watch_json(&subject);
+    let mut watch = filtered_watch(&client, &subject, &filter);
     watch.skip_events_until(delivered.load(Ordering::Relaxed));
     loop {
         let change = tokio::select! {

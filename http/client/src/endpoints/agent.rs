@@ -128,6 +128,12 @@ impl Agent<'_> {
         (if prune { request.param("prune", "") } else { request }).done().await
     }
 
+    /// Works like [`force_leave`](Self::force_leave) for a member of the WAN pool, whose name is `NODE.DATACENTER`.
+    pub async fn force_leave_wan(self, member: &str, prune: bool) -> Result<()> {
+        let request = self.0.put(format!("agent/force-leave/{member}")).param("wan", "1");
+        (if prune { request.param("prune", "") } else { request }).done().await
+    }
+
     /// Reloads the agent's configuration files.
     pub async fn reload(self) -> Result<Reloaded> {
         let body = self.0.put("agent/reload").send().await?.ok()?;

@@ -54,7 +54,13 @@ fn wan(form: Form<'_>) -> bool {
 }
 
 pub(crate) fn force_leave(form: Form<'_>) -> Parsing {
-    form.call_here(Request::ForceLeave { node: text(form.name), prune: form.params.has("prune") }, Shape::Empty)
+    let node = text(form.name);
+    // A bare node name would also select a member of the LAN pool.
+    if wan(form) && !node.contains('.') {
+        let why = format!("{node:?} is not the name of a WAN member: add its datacenter, as in \"server1.dc2\"");
+        return Err(Refusal::new(StatusCode::BAD_REQUEST, why).into());
+    }
+    form.call_here(Request::ForceLeave { node, prune: form.params.has("prune") }, Shape::Empty)
 }
 
 pub(crate) fn leave(form: Form<'_>) -> Parsing {
