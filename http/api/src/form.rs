@@ -72,6 +72,12 @@ impl Route {
         }
     }
 
+    /// Returns whether this route lists the query parameter `name`.
+    pub(crate) fn takes(&self, name: &str) -> bool {
+        let is_read_option = matches!(name, "dc" | "stale" | "consistent" | "index" | "wait");
+        self.params.split(' ').any(|param| param == name || is_read_option && param == "reads")
+    }
+
     /// Returns the methods of all routes with this path, for the `Allow` header.
     pub(crate) fn allowed(&self, table: Table) -> String {
         let of_path = table.iter().flat_map(|(_, routes)| *routes).filter(|route| route.path == self.path);

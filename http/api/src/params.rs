@@ -40,6 +40,10 @@ impl<'q> Params<'q> {
         self.first(name).is_some()
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.pairs.is_empty()
+    }
+
     /// Returns the first value of a parameter.
     pub fn first(&self, name: &str) -> Option<&[u8]> {
         self.pairs.iter().find(|(n, _)| **n == *name.as_bytes()).map(|(_, value)| &**value)
@@ -93,9 +97,12 @@ impl<'q> Params<'q> {
     }
 
     /// Returns the target datacenter in lowercase, or `None` for the agent's datacenter. Datacenter names are always
-    /// lowercase.
+    /// lowercase. `?dc` takes precedence over its alias `?datacenter`.
     pub fn datacenter(&self) -> Option<String> {
-        self.text("dc").map(|name| name.to_ascii_lowercase())
+        if self.pairs.is_empty() {
+            return None;
+        }
+        self.text("dc").or_else(|| self.text("datacenter")).map(|name| name.to_ascii_lowercase())
     }
 
     /// Returns the ACL token. A token in the query takes precedence over a token in the header.
@@ -274,6 +281,14 @@ mod tests {
         assert_eq!(params.exclusive(&["cas", "recurse"]), Ok(()));
         let (status, text) = refusal(params.exclusive(&["cas", "acquire", "release"]));
         assert_eq!((status, &*text), (400, "Conflicting flags: acquire=a+b&cas=0&pretty=&release=b"));
+    }
+
+    #[test]
+    fn dc_takes_precedence_over_datacenter() {
+        let datacenter = |query: &str| Params::parse(query).datacenter();
+        assert_eq!(datacenter("datacenter=B&dc=a").as_deref(), Some("a"));
+        assert_eq!(datacenter("datacenter=B&dc=").as_deref(), Some("b"));
+        assert_eq!(datacenter("datacenter="), None);
     }
 
     #[test]

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use http::HeaderMap;
-use lictor_core::api::filter::{self, Criteria};
+use lictor_core::api::filter::Criteria;
 use lictor_core::api::{Request, cached, catalog, coordinate, health, prepared, refined};
 use lictor_core::duration;
 
 use crate::cache_headers;
-use crate::form::text;
+use crate::form::{Route, text};
 use crate::go_json::go_boolean;
 use crate::params::Params;
 use crate::response::Refusal;
@@ -21,12 +21,13 @@ pub(crate) fn reports_consistency(request: &Request, params: &Params<'_>) -> boo
 }
 
 /// Adds the filter, staleness limit and caching options that the client asked for to `request`. `name` is the name at
-/// the end of the URL path, if the route has one.
+/// the end of the URL path.
 pub(crate) fn wrap(
     mut request: Request,
+    route: &Route,
+    name: &[u8],
     params: &Params<'_>,
     headers: &HeaderMap,
-    name: Option<&[u8]>,
 ) -> Result<Request, Refusal> {
     let (mut is_cached, mut max_stale) = (false, None);
     if reports_consistency(&request, params) {
@@ -36,7 +37,7 @@ pub(crate) fn wrap(
         is_cached = params.has("cached") && cached::applies_to(&request);
         max_stale = parse_max_stale(params)?.filter(|_| !is_cached && request.read_options().is_some());
     }
-    let criteria = criteria(&request, params, name);
+    let criteria = criteria(&request, route, name, params);
     let is_filtered = criteria != Criteria::default();
     if is_filtered || max_stale.is_some() {
         let mut refined = refined::Request::new(request);
@@ -55,10 +56,11 @@ pub(crate) fn wrap(
 }
 
 /// Parses the criteria for filtering the response's records.
-fn criteria(request: &Request, params: &Params<'_>, name: Option<&[u8]>) -> Criteria {
+fn criteria(request: &Request, route: &Route, name: &[u8], params: &Params<'_>) -> Criteria {
     let mut criteria = Criteria::default();
-    if filter::supports_expressions(request) {
-        criteria.expression = params.first("filter").map(text).unwrap_or_default();
+    // A route without a filter may share its request type with a route that has one.
+    if let Some(expression) = params.first("filter").filter(|_| route.takes("filter")) {
+        criteria.expression = text(expression);
     }
     match request {
         // The first tag is part of the request itself.
@@ -71,7 +73,7 @@ fn criteria(request: &Request, params: &Params<'_>, name: Option<&[u8]>) -> Crit
         }
         Request::Coordinate(coordinate::Request::Nodes { .. }) => {
             criteria.selects_nothing = params.text("segment").is_some();
-            criteria.node = name.map(text);
+            criteria.node = (!route.name.is_empty()).then(|| text(name));
         }
         _ => {}
     }

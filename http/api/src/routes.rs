@@ -74,8 +74,9 @@ pub(crate) static SUBJECTS: Table = &[
              checks."),
     ]),
     ("Catalog", &[
-        row("GET", "catalog/services", catalog::services, "reads cached node-meta", "`service:read`", "guide/services.md",
-            "Returns the names of all services, with their tags."),
+        row("GET", "catalog/services", catalog::services, "reads cached node-meta filter", "`service:read`. Selecting instances also needs `node:read`†.", "guide/services.md",
+            "Returns the names of all services, with their tags. `?filter` selects instances by the fields of \
+             `/v1/catalog/service`."),
         row("GET", "catalog/service/<name>", catalog::instances_of, "reads cached tag near node-meta filter", "`service:read` and `node:read`†", "guide/services.md",
             "Lists the instances of a service, regardless of their health."),
         row("GET", "catalog/nodes", catalog::all_nodes, "reads near node-meta filter", "`node:read`†", "guide/services.md#members-become-nodes",
@@ -277,7 +278,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "operator/autopilot/health", operator::health, "dc", "`operator:read`", "guide/operating.md#autopilot",
             "Reports which servers are healthy and how many server failures the cluster can tolerate. The HTTP status \
              is 429 if any server is unhealthy."),
-        row("GET", "operator/keyring", keyring::parse, "", "`keyring:read`", "guide/security.md#replacing-a-key",
+        row("GET", "operator/keyring", keyring::parse, "local-only", "`keyring:read`", "guide/security.md#replacing-a-key",
             "Lists the gossip encryption keys, each with the number of nodes that have it."),
         row("POST", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
             "Installs a gossip encryption key on all nodes. Body: `{\"Key\": \"3lg9DxVfKNzI8O+IQ5Ek+Q==\"}`."),
@@ -387,11 +388,11 @@ pub(crate) static SUBJECTS: Table = &[
             "Returns the status of token replication."),
     ]),
     ("Unsupported features", &[
-        row("GET", "health/connect/<name>", mesh::mesh_health, "reads", "", "guide/consul.md#missing",
+        row("GET", "health/connect/<name>", mesh::mesh_health, "reads filter", "", "guide/consul.md#missing",
             "Returns an empty list, because Lictor has no service mesh."),
-        row("GET", "catalog/connect/<name>", mesh::mesh_instances, "reads", "", "guide/consul.md#missing",
+        row("GET", "catalog/connect/<name>", mesh::mesh_instances, "reads filter", "", "guide/consul.md#missing",
             "Returns an empty list, because Lictor has no service mesh."),
-        row("GET", "health/ingress/<name>", mesh::mesh_health, "reads", "", "guide/consul.md#missing",
+        row("GET", "health/ingress/<name>", mesh::mesh_health, "reads filter", "", "guide/consul.md#missing",
             "Returns an empty list, because Lictor has no gateways."),
         row("GET", "catalog/gateway-services/<name>", mesh::mesh_instances, "reads", "", "guide/consul.md#missing",
             "Returns an empty list, because Lictor has no gateways."),

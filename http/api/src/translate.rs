@@ -245,7 +245,7 @@ impl Api {
             _ if head.sender == Sender::Link => forbidden(CROSS_ORIGIN).into_response(),
             Found::Route(route, name) => {
                 let params = Params::parse(head.query());
-                match mesh::check_scope(&params, &head.headers) {
+                match mesh::check_scope(route, &params, &head.headers) {
                     Ok(()) => return Ok(Routed { head, route, name, params, user: LocalUser::Unknown }),
                     Err(refusal) => refusal.into_response(),
                 }
@@ -359,7 +359,7 @@ impl Api {
         let mut shown = String::new();
         if reports_consistency || !matches!(request, api::Request::Kv(_)) {
             shown.clone_from(datacenter.as_ref().unwrap_or(&self.options.datacenter));
-            request = read_params::wrap(request, params, &head.headers, (!route.name.is_empty()).then_some(name))?;
+            request = read_params::wrap(request, route, name, params, &head.headers)?;
         }
         Ok(Question {
             call: Call { datacenter, token, request },
@@ -416,3 +416,5 @@ fn forbidden(why: &'static str) -> Refusal {
 
 #[cfg(test)]
 mod blocked_tests;
+#[cfg(test)]
+mod parameter_tests;

@@ -95,6 +95,8 @@ impl Handler {
             }
             header
         });
+        let translation = (HeaderName::from_static("x-consul-translate-addresses"), HeaderValue::from_static("true"));
+        let headers = headers.chain(options.translates_addresses.then_some(translation));
         let auditor = hooks.audit.clone().map(|sink| Auditor::new(sink, &call));
         let call = auditor.as_ref().map_or(call, Auditor::task_backend);
         let (api_call, ui_call) = match &auditor {

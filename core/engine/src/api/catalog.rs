@@ -201,7 +201,8 @@ pub enum Request {
         /// The consistency mode and blocking options.
         read: ReadOptions,
     },
-    /// Lists the names of all services, each with the tags of all its instances.
+    /// Lists the names of all services, each with the tags of all its instances. A [filter](super::refined::Request)
+    /// selects the instances.
     Services {
         /// Selects an instance only if its node has all of these metadata pairs.
         node_meta: Meta,

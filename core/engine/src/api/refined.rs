@@ -136,6 +136,12 @@ impl Refinement {
         self.filter.is_some()
     }
 
+    /// Returns whether the filter selects service names by their instances. Only a server can apply such a filter, and
+    /// only since protocol 12.
+    pub(crate) fn needs_instances(&self) -> bool {
+        self.filter.as_deref().is_some_and(Filter::needs_instances)
+    }
+
     /// Returns the oldest protocol version in which [`add_filter_to`](Self::add_filter_to) may be used.
     pub(crate) const fn forwarded_since(&self) -> Protocol {
         if self.wants_ties { Protocol::V12 } else { Protocol::V10 }

@@ -178,7 +178,7 @@ impl View {
                 None
             }
             Request::Agent(agent::Request::AgentInfo) => Some(Ok(Response::AgentInfo(Box::new(self.agent_info(now))))),
-            _ => self.read(now, call),
+            _ => self.read(now, call, None),
         }
     }
 
@@ -194,7 +194,11 @@ impl View {
     /// too stale for the read. The engine then queries the leader.
     fn answer_refined(&self, now: Instant, mut call: Call) -> Option<Reply> {
         let refinement = Refinement::take(&mut call, &self.config.datacenter)?;
-        let mut reply = self.answer(now, &call)?;
+        let mut reply = if refinement.needs_instances() {
+            self.read(now, &call, Some(&*refinement))
+        } else {
+            self.answer(now, &call)
+        }?;
         (!refinement.is_too_stale(&mut reply)).then(|| refinement.finish(reply))
     }
 
@@ -219,7 +223,7 @@ impl View {
         }
     }
 
-    fn read(&self, now: Instant, call: &Call) -> Option<Reply> {
+    fn read(&self, now: Instant, call: &Call, refinement: Option<&Refinement>) -> Option<Reply> {
         let read = call.request.read_options()?;
         if !self.has_state && needs_state(&self.config, &call.request) {
             return None;
@@ -262,12 +266,8 @@ impl View {
             request.to_mut().name_this_agent(&self.config.name);
         }
         let fetch = |query: StoreQuery<'_>| self.store.read(query);
-        let reader = Reader {
-            authority: &authority,
-            secret: token.unwrap_or(acl::ANONYMOUS),
-            refinement: None,
-            quota: self.quota(),
-        };
+        let reader =
+            Reader { authority: &authority, secret: token.unwrap_or(acl::ANONYMOUS), refinement, quota: self.quota() };
         match read::evaluate(&self.store, reader, &request, self.read_meta(now), IfUnchanged::Defer, fetch) {
             Evaluation::Answer(Err(Error::Lacks { .. })) => None,
             Evaluation::Answer(reply) => Some(reply),

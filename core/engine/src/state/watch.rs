@@ -111,6 +111,7 @@ impl StreamWatch {
 /// - Each call in `interests` appears in exactly one set. That set is either `local` or a value of `keys`, `prefixes`
 ///   or `topics`.
 /// - Each call in `streams` appears in one set for each item that it watches.
+/// - `any_instance` contains only calls that are in `interests`.
 /// - The sets contain no other calls.
 /// - `keys`, `prefixes` and `topics` contain no empty sets.
 /// - `lengths` holds the number of watched prefixes of each length.
@@ -125,6 +126,8 @@ pub struct Watches {
     streams: BTreeMap<Ticket, StreamWatch>,
     /// The streams that are woken by a change to any service.
     any_service: BTreeSet<Ticket>,
+    /// The queries that are also woken by a change to any instance or its node.
+    any_instance: BTreeSet<Ticket>,
 }
 
 impl Watches {
@@ -133,6 +136,12 @@ impl Watches {
         self.remove(call);
         self.link(call, &interest);
         self.interests.insert(call, interest);
+    }
+
+    /// Like [`add`](Self::add), but a change to any instance or its node also wakes `call`.
+    pub(crate) fn add_with_instances(&mut self, call: Ticket, interest: Interest) {
+        self.add(call, interest);
+        self.any_instance.insert(call);
     }
 
     /// Registers the watch of a change stream for `call`, replacing the call's previous watch.
@@ -176,6 +185,7 @@ impl Watches {
     /// Removes the watch of `call`, if any. Used when the call is answered or its client disconnects.
     pub fn remove(&mut self, call: Ticket) {
         if let Some(interest) = self.interests.remove(&call) {
+            self.any_instance.remove(&call);
             self.unlink(call, interest);
         } else if let Some(watch) = self.streams.remove(&call) {
             self.any_service.remove(&call);
@@ -214,8 +224,10 @@ impl Watches {
         let key = match touch {
             StoreChange::Key(key) => key,
             StoreChange::Topic(topic) => {
-                if let Topic::Catalog(CatalogTopic::Health(_)) = topic {
-                    into.extend(&self.any_service);
+                match topic {
+                    Topic::Catalog(CatalogTopic::Health(_)) => into.extend(&self.any_service),
+                    Topic::Catalog(CatalogTopic::Service(_)) => into.extend(&self.any_instance),
+                    _ => {}
                 }
                 return into.extend(self.topics.get(topic).into_iter().flatten());
             }

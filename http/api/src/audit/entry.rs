@@ -190,7 +190,7 @@ impl Entry {
                 if route.path == ready::PATH && matches!(entry.auth, Auth::Token | Auth::DefaultToken) {
                     entry.auth = Auth::Unresolved;
                 }
-                let takes_datacenter = route.params.split(' ').any(|param| matches!(param, "dc" | "reads"));
+                let takes_datacenter = route.takes("dc");
                 entry.datacenter = params.datacenter().filter(|_| takes_datacenter);
                 entry.objects.extend(objects::in_path(route, name));
                 format!("{method} /v1/{}{}", route.path, route.name)

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::endpoints::operator::decoded;
 use crate::form::{Form, Parsing, Shape};
+use crate::go_json::go_boolean;
 use crate::response::{self, Refusal};
 use crate::types::KeyringJson;
 
@@ -19,7 +20,13 @@ const OUTCOME_UNKNOWN: &str = "rpc error: lost contact with the server; the keyr
 pub(crate) fn parse(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let request = request(form.method, &form.body()?)?;
+    let is_local_only = is_local_only(form)?;
     let shape = match request {
+        Request::List if is_local_only => LOCAL_LIST,
+        _ if is_local_only => {
+            let why = "local-only can only be set for list requests: a keyring change applies to all datacenters";
+            return Err(Refusal::bad_request(why).into());
+        }
         Request::List => Shape::Own(|reply, _| Some(refusal(true, reply.as_ref().err()?).into_response())),
         _ => Shape::Own(|reply, _| match reply {
             Ok(Response::Keyrings(rings)) if results(rings).is_err() => None,
@@ -29,6 +36,23 @@ pub(crate) fn parse(form: Form<'_>) -> Parsing {
     };
     form.call_here(request, shape)
 }
+
+fn is_local_only(form: Form<'_>) -> Result<bool, Refusal> {
+    let Some(value) = form.params.text("local-only") else { return Ok(false) };
+    go_boolean(&value)
+        .ok_or_else(|| Refusal::bad_request(format!("Invalid local-only value {value:?}: use true or false")))
+}
+
+/// The list of this datacenter's LAN pool. The failures of other pools do not fail it.
+const LOCAL_LIST: Shape = Shape::Own(|reply, target| match reply {
+    Ok(Response::Keyrings(rings)) => {
+        let is_local = |ring: &&Ring| !ring.wan && ring.datacenter == target.datacenter;
+        let local: Vec<Ring> = rings.iter().filter(is_local).cloned().collect();
+        Some(results(&local).map_or_else(Refusal::into_response, |rings| response::json(&rings, target)))
+    }
+    Ok(_) => None,
+    Err(error) => Some(refusal(true, error).into_response()),
+});
 
 /// Returns the keyring request that corresponds to an HTTP method. The caller must already have validated the method.
 /// Every method except GET takes a key in the body.

@@ -16,6 +16,7 @@ use serde::{Serialize, Serializer};
 
 use super::acl::json::time;
 use crate::form::{Form, Parsing, Shape, text};
+use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{Base64, EntryJson, NEXT_AFTER, STORE_INDEX, Text};
 
@@ -42,9 +43,8 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
 
     let key = || Key::copy_from_slice(form.name);
     if form.params.has("keys") {
-        let separator = form.params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
         let shape = if form.name.is_empty() { Shape::Own(root_keys) } else { Shape::Json };
-        return form.call(Request::Keys { prefix: key(), separator, read }, shape);
+        return form.call(Request::Keys { prefix: key(), separator: separator(form.params), read }, shape);
     }
     if form.params.has("recurse") {
         return form.call(Request::List { prefix: key(), read }, Shape::Json);
@@ -63,8 +63,7 @@ fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
     let limit = params.first("limit").map_or(MAX_PAGE_KEYS, |limit| text(limit).parse().unwrap_or(0));
 
     let mut page = if params.has("keys") {
-        let separator = params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
-        PageRequest::keys(prefix, separator, limit)
+        PageRequest::keys(prefix, separator(params), limit)
     } else if params.has("recurse") {
         PageRequest::entries(prefix, limit)
     } else {
@@ -76,6 +75,11 @@ fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
     let lists_root_keys = form.name.is_empty() && params.has("keys");
     let shape = if lists_root_keys { Shape::Own(root_keys) } else { Shape::Json };
     form.call(Request::Page { page: Box::new(page), read }, shape)
+}
+
+/// Returns `?separator`. Consul also accepts the misspelling `?seperator`.
+fn separator(params: &Params<'_>) -> Bytes {
+    params.first("separator").or_else(|| params.first("seperator")).map(Bytes::copy_from_slice).unwrap_or_default()
 }
 
 /// Parses a request for one entry with its TTL.

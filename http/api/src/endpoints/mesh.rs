@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, Method, StatusCode};
 use lictor_core::api::catalog::{Filter, Request};
 use lictor_core::api::{Read, ReadOptions, Response, health};
 
-use crate::form::{Form, Parsing, Shape, required, text};
+use crate::form::{Form, Parsing, Route, Shape, required, text};
 use crate::params::Params;
 use crate::response::{self, Refusal};
 
@@ -17,20 +17,44 @@ static SCOPES: [(&str, HeaderName, &str); 2] = [
     ("partition", HeaderName::from_static("x-consul-partition"), "Partitions"),
 ];
 
-/// Rejects a request for a non-default namespace, partition or peer. Such a request is not meant for this cluster's
-/// data and must not affect it.
-pub(crate) fn check_scope(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
-    let is_other = |name: &[u8]| !matches!(name, b"" | b"default");
+/// Rejects a request for a non-default namespace, partition, peer or sameness group. Such a request is not meant for
+/// this cluster's data and must not affect it.
+pub(crate) fn check_scope(route: &Route, params: &Params<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
     for (param, header, what) in &SCOPES {
         if params.first(param).is_some_and(is_other)
             || crate::headers::find(headers, header).is_some_and(|name| is_other(name.as_bytes()))
         {
-            return Err(Refusal::bad_request(format!(
-                "Bad request: Invalid query parameter: {param:?} - {what} are a Consul Enterprise feature"
-            )));
+            return Err(enterprise_only(param, what));
         }
     }
-    if params.text("peer").is_some() { Err(Refusal::bad_request(NO_PEERING)) } else { Ok(()) }
+    if params.is_empty() { Ok(()) } else { check_scope_params(route, params) }
+}
+
+/// Checks the scopes that have no header.
+fn check_scope_params(route: &Route, params: &Params<'_>) -> Result<(), Refusal> {
+    if params.text("peer").is_some() {
+        return Err(Refusal::bad_request(NO_PEERING));
+    }
+    let refused = match route.path {
+        "health/service/" => {
+            let given = ["sg", "sameness-group"].into_iter().find(|param| params.text(param).is_some());
+            given.map(|param| (param, "Sameness groups"))
+        }
+        "acl/tokens" => params.first("authmethod-ns").is_some_and(is_other).then_some(("authmethod-ns", "Namespaces")),
+        _ => None,
+    };
+    refused.map_or(Ok(()), |(param, what)| Err(enterprise_only(param, what)))
+}
+
+/// Returns whether a scope's name differs from that of the default scope.
+fn is_other(name: &[u8]) -> bool {
+    !matches!(name, b"" | b"default")
+}
+
+fn enterprise_only(param: &str, what: &str) -> Refusal {
+    Refusal::bad_request(format!(
+        "Bad request: Invalid query parameter: {param:?} - {what} are a Consul Enterprise feature"
+    ))
 }
 
 pub(crate) fn mesh(_: Form<'_>) -> Parsing {

@@ -223,6 +223,18 @@ impl State {
         found.into_iter()
     }
 
+    /// Returns the instances of all services on the nodes that have `node_meta`. A filter on the list of services
+    /// selects among these instances.
+    #[must_use]
+    pub fn read_instances(&self, node_meta: &Meta) -> QueryResult {
+        let catalog = &self.catalog;
+        let found = catalog.services().filter(|(rows, _)| has_meta(&rows.node, node_meta)).map(instance);
+        let topics = catalog.services().map(|(_, service)| CatalogTopic::Service(Name::of(&service.name)));
+        let changes = topics.chain([CatalogTopic::ServiceNames]).map(|topic| catalog.indexes.get(&topic).copied());
+        let changed = changes.map(|changed| changed.unwrap_or(catalog.floor)).max().unwrap_or(catalog.floor);
+        self.result(changed, changed, Response::Instances(Read::new(found.collect())))
+    }
+
     fn read_catalog(&self, request: &catalog::Request) -> Option<QueryResult> {
         let catalog = &self.catalog;
         Some(match request {

@@ -29,7 +29,7 @@ use crate::kernel::oracle::session::DRIFT_PERCENT;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
-use rows::{Row, normalized, result, rows_of};
+use rows::{Row, instances_for, normalized, result, rows_of};
 
 /// The time that a secondary datacenter may need to resolve a token. A query blocks only afterwards, so until then any
 /// change makes its index outdated.
@@ -86,7 +86,9 @@ fn is_sorted(request: &Request) -> bool {
 /// Returns whether the data that `call` reads on its server is unchanged since `index`. The call's filter is ignored.
 fn is_current(world: &World, call: &OpenCall, index: Index) -> bool {
     own_state(world, call).is_some_and(|state| {
-        let is_unchanged = state.read(call.call.request.unwrapped()).is_some_and(|found| found.changed <= index);
+        let request = &call.call.request;
+        let found = instances_for(state, request).or_else(|| state.read(request.unwrapped()));
+        let is_unchanged = found.is_some_and(|found| found.changed <= index);
         state.protocol >= Protocol::V10 && state.visible_index() >= index && is_unchanged
     })
 }

@@ -1,10 +1,12 @@
 //! The rows of catalog and health lists in one form, and the filters that select them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lictor_core::api::catalog::{Check, Node, Service};
-use lictor_core::api::{ReadMeta, Request, Response};
+use lictor_core::api::catalog::{self, Check, Node, Service};
+use lictor_core::api::{Read, ReadMeta, Request, Response};
 use lictor_core::id::Index;
+use lictor_core::store::QueryResult;
 use lictor_model::State;
 
 /// A row of a list. Parts that the list does not have are empty.
@@ -39,6 +41,23 @@ pub(crate) fn rows_of(response: &Response) -> Option<(Vec<Row>, ReadMeta)> {
     })
 }
 
+/// Returns the instances among which a filtered list of services selects, or `None` for any other request.
+pub(super) fn instances_for(state: &State, request: &Request) -> Option<QueryResult> {
+    let Request::Refined(refined) = request else { return None };
+    let Request::Catalog(catalog::Request::Services { node_meta, .. }) = &refined.request else { return None };
+    refined.criteria().filter(|criteria| !criteria.expression.is_empty()).map(|_| state.read_instances(node_meta))
+}
+
+/// Converts the rows of instances to the rows of a list of services.
+fn names_of(instances: &[Row]) -> Option<Vec<Row>> {
+    let mut names = BTreeMap::<String, BTreeSet<String>>::new();
+    for row in instances {
+        names.entry(row.service.as_ref()?.name.clone()).or_default().extend(row.tags().iter().cloned());
+    }
+    let names = names.into_iter().map(|(name, tags)| (name, Vec::from_iter(tags))).collect();
+    Some(rows_of(&Response::ServiceNames(Read::new(names)))?.0)
+}
+
 /// Returns the result of a request in `state`. Returns `None` if the result is not a list, or if the request's
 /// expression is outside the subset that [`Row::matches`] evaluates.
 pub(super) fn result(state: &State, request: &Request) -> Option<Vec<Row>> {
@@ -47,7 +66,11 @@ pub(super) fn result(state: &State, request: &Request) -> Option<Vec<Row>> {
         Request::Refined(refined) => refined,
         plain => return Some(rows_of(&state.read(plain)?.reply.ok()?)?.0),
     };
-    let rows = result(state, &refined.request)?;
+    let instances = instances_for(state, request);
+    let rows = match &instances {
+        Some(instances) => rows_of(instances.reply.as_ref().ok()?)?.0,
+        None => result(state, &refined.request)?,
+    };
     let Some(criteria) = refined.criteria() else { return Some(rows) };
     let mut selected = Vec::new();
     for row in rows {
@@ -61,7 +84,7 @@ pub(super) fn result(state: &State, request: &Request) -> Option<Vec<Row>> {
             selected.push(row);
         }
     }
-    Some(selected)
+    if instances.is_some() { names_of(&selected) } else { Some(selected) }
 }
 
 /// Removes what can change while a result keeps its index: the modify index of nodes, and the order by distance.

@@ -3,6 +3,7 @@
 use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Meta, Node, Registration, Service};
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::{ReadOptions, Request, health, refined};
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_model::State;
 
@@ -110,7 +111,9 @@ pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::
     let node_meta = if is_foreign { Meta::new() } else { node_meta(rng, 25, 8) };
     let filter = Filter { near: None, node_meta: node_meta.clone() };
     let read = ReadOptions::default();
-    let (request, fields): (Request, _) = match rng.below(12) {
+    // Older servers refuse to filter the list of services.
+    let filters_names = world.hosts.iter().all(|host| host.config.protocol >= Protocol::V12);
+    let (request, fields): (Request, _) = match rng.below(13) {
         0..5 => (health::Request::Service { name, tag, passing: rng.one_in(2), filter, read }.into(), HEALTH),
         5..8 => (catalog::Request::Service { name, tag, filter, read }.into(), INSTANCE),
         8 => (health::Request::Checks { service: name, filter, read }.into(), CHECK),
@@ -119,11 +122,15 @@ pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::
             (health::Request::State { state, filter, read }.into(), CHECK)
         }
         10 => (catalog::Request::Nodes { filter, read }.into(), NODE),
-        _ => (catalog::Request::Services { node_meta, read }.into(), &[][..]),
+        _ => (catalog::Request::Services { node_meta, read }.into(), if filters_names { INSTANCE } else { &[][..] }),
     };
+    let takes_tags = matches!(
+        request,
+        Request::Health(health::Request::Service { .. }) | Request::Catalog(catalog::Request::Service { .. })
+    );
     [100, 30].map(|percent| {
         let mut criteria = Criteria::default();
-        criteria.tags.extend(tags.clone().filter(|_| fields == HEALTH || fields == INSTANCE));
+        criteria.tags.extend(tags.clone().filter(|_| takes_tags));
         criteria.selects_nothing = fields == HEALTH && rng.one_in(20);
         if !fields.is_empty() && rng.percent(percent) {
             criteria.expression = expression(rng, world, fields, 2);

@@ -1,8 +1,9 @@
 //! Tests filters and `max_stale`: when a filtered query wakes, and which server answers a query.
 
 use lictor_core::api::filter::Criteria;
-use lictor_core::api::{Consistency, ReadOptions, Request, Response, cached, catalog, health, refined};
+use lictor_core::api::{Consistency, ReadOptions, Reply, Request, Response, cached, catalog, health, refined};
 use lictor_core::config::DownPolicy;
+use lictor_core::id::Index;
 use lictor_sim::Cluster;
 
 use super::guarded::{CLIENT, READ_ALL, ROOT, blocking, guarded, health_of, instance, nodes_in, register, set_token};
@@ -56,6 +57,63 @@ fn query_wakes_only_when_its_filtered_result_changes() {
     for call in calls {
         assert!(cluster.has_reply(call));
         assert_eq!(nodes_in(&cluster.wait_for_reply(call)).0, ["x1", "x2"]);
+    }
+}
+
+/// Returns a request for the names of the services that have an instance on port 80.
+fn names_on_port_80(read: ReadOptions) -> Request {
+    let mut criteria = Criteria::default();
+    "ServicePort == 80".clone_into(&mut criteria.expression);
+    refined::Request::new(catalog::Request::Services { node_meta: [].into(), read }).with_filter(criteria).into()
+}
+
+fn register_on_port(cluster: &mut Cluster, node: &str, name: &str, port: i64) {
+    let catalog::Request::Register(mut registration) = instance(node, name, name) else { unreachable!() };
+    registration.service.as_mut().unwrap().port = port;
+    cluster.ask_as(1, ROOT, catalog::Request::Register(registration)).unwrap();
+    cluster.run(SECOND);
+}
+
+fn names_in(reply: &Reply) -> (Vec<String>, Index) {
+    match reply {
+        Ok(Response::ServiceNames(read)) => (read.value.keys().cloned().collect(), read.meta.index),
+        Ok(Response::Cached(answer)) => names_in(&Ok(Response::clone(&answer.response))),
+        other => panic!("unexpected: {other:?}"),
+    }
+}
+
+#[test]
+fn filtered_service_list_follows_the_instances_that_the_token_can_read() {
+    let requests: [fn(ReadOptions) -> Request; 3] = [
+        names_on_port_80,
+        |read| names_on_port_80(ReadOptions { consistency: Consistency::Stale, ..read }),
+        |read| cached::Request::new(names_on_port_80(read)).into(),
+    ];
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    set_token(&mut cluster, "t", r#"service "" { policy = "read" } node "x" { policy = "read" }"#);
+    register_on_port(&mut cluster, "x1", "web", 80);
+    register_on_port(&mut cluster, "x1", "db", 1);
+    register_on_port(&mut cluster, "y1", "admin", 80);
+    assert_eq!(names_in(&cluster.ask_as(CLIENT, ROOT, names_on_port_80(ReadOptions::default()))).0, ["admin", "web"]);
+
+    let mut calls = Vec::new();
+    for at in [1, 2, 3, CLIENT] {
+        for request in requests {
+            let (names, index) = names_in(&cluster.ask_as(at, "t", request(ReadOptions::default())));
+            assert_eq!(names, ["web"]);
+            calls.push(cluster.call_as(at, "t", request(blocking(index))));
+        }
+    }
+    cluster.run(SECOND);
+    register_on_port(&mut cluster, "x1", "db", 2);
+    register_on_port(&mut cluster, "y1", "db", 80);
+    assert_eq!(calls.iter().position(|call| cluster.has_reply(*call)), None);
+
+    // A new port changes neither the names nor the tags of the unfiltered list.
+    register_on_port(&mut cluster, "x1", "db", 80);
+    for call in calls {
+        assert!(cluster.has_reply(call));
+        assert_eq!(names_in(&cluster.wait_for_reply(call)).0, ["db", "web"]);
     }
 }
 

@@ -326,8 +326,10 @@ impl Calls {
         if let Some(open) = self.open.get_mut(&ticket) {
             (open.seen, open.is_outdated) = (seen, false);
             open.block_until = Some(until);
-            if let Some(interest) = interest {
-                self.watches.add(ticket, interest);
+            match interest {
+                Some(interest) if open.needs_instances() => self.watches.add_with_instances(ticket, interest),
+                Some(interest) => self.watches.add(ticket, interest),
+                None => {}
             }
             self.enter(ticket, Stage::Blocked, Some(until));
         }

@@ -167,6 +167,11 @@ pub(crate) struct OpenCall {
 }
 
 impl OpenCall {
+    /// Returns whether the call's filter [needs instances](Refinement::needs_instances).
+    pub(crate) fn needs_instances(&self) -> bool {
+        self.refinement.as_deref().is_some_and(Refinement::needs_instances)
+    }
+
     /// Returns whether the call is a write that may have taken effect or may still do so.
     pub(crate) fn may_have_written(&self) -> bool {
         let has_left = matches!(self.stage, Stage::Forwarded(Attempt { is_inquiry: false, .. }) | Stage::Proposed(_));

@@ -97,7 +97,11 @@ impl Agent {
         }
 
         // Finding the needed version encodes the whole call.
-        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
+        let mut needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
+        if open.needs_instances() {
+            // An older server would ignore this filter, and its reply lacks the fields that this agent would need.
+            needed = needed.max(Protocol::V12);
+        }
         if needed > supported && self.cx.protocol_of(to).is_none() {
             // The server may well support the call. Its next message or gossip will tell.
             self.send(to, Body::LeaderQuery);

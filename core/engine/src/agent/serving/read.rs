@@ -74,8 +74,16 @@ impl Agent {
 
         // A queued read is advanced only when its turn has come.
         let has_turn = matches!(open.stage, Stage::Queued(_));
-        // History reads must be deferred here, because they never call `fetch`, which defers the other expensive reads.
-        if (has_turn || matches!(request, Request::History(_))) && self.needs_offloading(request) {
+        let offload_rows = self.cx.config.limits.offload_rows;
+        let long_rows = offload_rows.map_or(LONG_QUERY, |rows| rows.min(LONG_QUERY));
+        // Reads of history and of all instances must be deferred here, because they never call `fetch`, which defers
+        // the other expensive reads.
+        let must_wait = match open.needs_instances() {
+            true if has_turn => offload_rows.is_some_and(|rows| store.has_instances(rows)),
+            true => store.has_instances(long_rows),
+            false => (has_turn || matches!(request, Request::History(_))) && self.needs_offloading(request),
+        };
+        if must_wait {
             if !has_turn {
                 return self.settle_read(ticket, Evaluation::Deferred, until, Some(authority));
             }
@@ -98,7 +106,6 @@ impl Agent {
             return self.offload(ticket, authority, task);
         }
 
-        let long_rows = self.cx.config.limits.offload_rows.map_or(LONG_QUERY, |rows| rows.min(LONG_QUERY));
         let meta = self.read_meta();
         let fetch = |query: StoreQuery<'_>| match query {
             _ if has_turn => self.shared_result.read(store, request, self.calls.has_others_queued()),
@@ -153,10 +160,12 @@ impl Agent {
                 let Some((ticket, read_at)) = waiting else { return self.free_in_background(evaluation) };
 
                 // The call had no watch while the task ran, so it may have missed a change.
-                let query = self.calls.get(ticket).and_then(|open| StoreQuery::of(&open.call.request));
+                let may_have_changed = |open: &OpenCall| match StoreQuery::of(&open.call.request) {
+                    _ if open.needs_instances() => self.store.have_instances_changed(read_at),
+                    query => !is_current && query.is_some_and(|query| self.store.may_have_changed(query, read_at)),
+                };
                 let may_have_missed_change = matches!(evaluation, Evaluation::Block { .. })
-                    && !is_current
-                    && query.is_some_and(|query| self.store.may_have_changed(query, read_at));
+                    && self.calls.get(ticket).is_some_and(may_have_changed);
                 if may_have_missed_change {
                     self.calls.wake_one(ticket);
                 }

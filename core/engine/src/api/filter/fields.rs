@@ -43,6 +43,10 @@ const PROXY: &[Field] = &[
     ("DestinationServiceID", Text),
     ("LocalServiceAddress", Text),
     ("LocalServicePort", Number),
+    ("Mode", Text),
+    ("MeshGateway", Record(&[("Mode", Text)])),
+    ("TransparentProxy", Record(&[("OutboundListenerPort", Number)])),
+    ("Upstreams", List),
 ];
 
 pub(super) const SERVICE: &[Field] = &[

@@ -11,6 +11,7 @@ mod parser;
 mod selector;
 mod value;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::OnceLock;
 
@@ -18,7 +19,7 @@ pub use lictor_base::api::parse_boolean;
 use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Request, Response, agent, catalog, health};
+use super::{Error, Read, Request, Response, agent, catalog, health};
 use crate::rules::pattern;
 use fields::{CHECK, Field, HEALTH, INSTANCE, NODE, SERVICE};
 use parser::{Condition, Operator};
@@ -53,6 +54,8 @@ enum Records {
     Services,
     Health,
     Checks,
+    /// Instances, of which the response lists only the names and tags.
+    NamedInstances,
 }
 
 impl Records {
@@ -61,6 +64,7 @@ impl Records {
         Some(match request {
             Request::Catalog(catalog::Request::Nodes { .. }) => Self::Nodes,
             Request::Catalog(catalog::Request::Service { .. }) => Self::Instances,
+            Request::Catalog(catalog::Request::Services { .. }) => Self::NamedInstances,
             Request::Catalog(catalog::Request::Node { .. }) | Request::Agent(agent::Request::Services) => {
                 Self::Services
             }
@@ -73,7 +77,7 @@ impl Records {
     const fn fields(self) -> &'static [Field] {
         match self {
             Self::Nodes => NODE,
-            Self::Instances => INSTANCE,
+            Self::Instances | Self::NamedInstances => INSTANCE,
             Self::Services => SERVICE,
             Self::Health => HEALTH,
             Self::Checks => CHECK,
@@ -148,6 +152,12 @@ impl Filter {
         Self { criteria, records: Records::of(request), compiled: OnceLock::new() }
     }
 
+    /// Returns whether the filter selects service names by their instances. The store must then supply all instances,
+    /// which [`apply`](Self::apply) reduces to names.
+    pub(crate) fn needs_instances(&self) -> bool {
+        self.records == Some(Records::NamedInstances) && !self.criteria.expression.is_empty()
+    }
+
     /// Validates the expression by compiling it. The result is cached.
     ///
     /// # Errors
@@ -183,6 +193,16 @@ impl Filter {
     /// Fails in the same cases as [`validate`](Self::validate). An empty response always succeeds, even with an invalid
     /// filter.
     pub(crate) fn apply(&self, response: &mut Response, datacenter: &str) -> Result<(), Error> {
+        self.retain(response, datacenter)?;
+        if let Response::Instances(read) = response
+            && self.needs_instances()
+        {
+            *response = Response::ServiceNames(Read { meta: read.meta, value: names_and_tags(&read.value) });
+        }
+        Ok(())
+    }
+
+    fn retain(&self, response: &mut Response, datacenter: &str) -> Result<(), Error> {
         if response.rows() == Some(0) {
             return Ok(());
         }
@@ -216,6 +236,15 @@ impl Filter {
         }
         Ok(())
     }
+}
+
+/// Returns the name of each instance's service, with the sorted tags of the instances that have this name.
+fn names_and_tags(instances: &[catalog::Instance]) -> BTreeMap<String, Vec<String>> {
+    let mut names: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
+    for catalog::Instance { service, .. } in instances {
+        names.entry(&service.name).or_default().extend(service.tags.iter().flatten());
+    }
+    names.into_iter().map(|(name, tags)| (name.clone(), tags.into_iter().cloned().collect())).collect()
 }
 
 /// Parses an expression and type-checks it against `fields`.
@@ -376,6 +405,25 @@ mod tests {
         let mut response = Response::Instances(api::Read::new(all.to_vec()));
         filter.apply(&mut response, "dc1").unwrap();
         assert_eq!(response, Response::Instances(api::Read::new(all[..1].to_vec())));
+    }
+
+    #[test]
+    fn service_list_has_the_tags_of_the_matching_instances() {
+        let request = catalog::Request::Services { node_meta: [].into(), read: api::ReadOptions::default() };
+        let filter =
+            Filter::new(Criteria { expression: "a in ServiceTags".into(), ..Criteria::default() }, &request.into());
+        let names = |instances: Vec<Instance>| {
+            let mut response = Response::Instances(Read::new(instances));
+            // Each agent on the reply's path applies the filter.
+            filter.apply(&mut response, "dc1").unwrap();
+            filter.apply(&mut response, "dc1").unwrap();
+            let Response::ServiceNames(read) = response else { panic!("unexpected: {response:?}") };
+            read.value.into_values().collect::<Vec<_>>()
+        };
+
+        assert_eq!(names([&["c", "a"][..], &["a", "b"], &["d"]].map(instance).into()), [["a", "b", "c"]]);
+        assert!(names(vec![instance(&["d"])]).is_empty());
+        assert!(names(Vec::new()).is_empty());
     }
 
     #[test]

@@ -75,6 +75,23 @@ impl Store {
         self.catalog.names_digest()
     }
 
+    /// Returns the instances of all services on the nodes that have the given metadata.
+    pub(crate) fn read_instances(&self, node_meta: &api::catalog::Meta) -> QueryResult {
+        let changed = self.catalog.instances_changed().max(self.restored_at);
+        let response = api::Response::Instances(api::Read::new(self.catalog.all_instances(node_meta)));
+        QueryResult { index: changed.max(Index(1)), changed, reply: Ok(response) }
+    }
+
+    /// Returns whether the result of [`read_instances`](Self::read_instances) may have changed after `index`.
+    pub(crate) fn have_instances_changed(&self, index: Index) -> bool {
+        self.catalog.instances_changed().max(self.restored_at) > index
+    }
+
+    /// Returns whether [`read_instances`](Self::read_instances) scans at least `rows` rows.
+    pub(crate) fn has_instances(&self, rows: usize) -> bool {
+        self.catalog.has_instances(rows)
+    }
+
     fn changed_at(&self, topic: &Topic) -> Index {
         let changed = match topic {
             Topic::Catalog(topic) => self.catalog.changed_at(topic),

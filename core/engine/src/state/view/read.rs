@@ -58,7 +58,8 @@ pub(crate) enum Evaluation {
 /// Evaluates an authorized read: compares the request's index with the result's index, and filters the result.
 ///
 /// `fetch` reads the store, and is called only if the indexes alone do not determine the outcome. It can return `None`
-/// to defer the read.
+/// to defer the read. If the filter [needs instances](Refinement::needs_instances), `fetch` is not called, and the answer
+/// lists the readable instances until the filter is applied.
 pub(crate) fn evaluate(
     store: &Store,
     Reader { authority, secret, refinement, quota }: Reader<'_>,
@@ -79,9 +80,20 @@ pub(crate) fn evaluate(
     // A filtered result also changes when the caller's rules change.
     let rules_index = authorize::rules_index(store, secret, request);
 
+    let instances_on = match request {
+        Request::Catalog(catalog::Request::Services { node_meta, .. }) => {
+            refinement.is_some_and(Refinement::needs_instances).then_some(node_meta)
+        }
+        _ => None,
+    };
+    let may_have_changed = || match instances_on {
+        Some(_) => store.have_instances_changed(read.index),
+        None => store.may_have_changed(query, read.index),
+    };
+
     // Try to decide from the indexes alone. A caller that sees only a part of the result cannot block before it has a
     // fingerprint to compare later results with.
-    let is_untouched = || rules_index <= read.index && !store.may_have_changed(query, read.index);
+    let is_untouched = || rules_index <= read.index && !may_have_changed();
     let names = || names_version(store, request, rules_index).filter(|_| !is_filtered);
     match if_unchanged {
         IfUnchanged::Defer if is_untouched() => return Evaluation::Deferred,
@@ -97,7 +109,11 @@ pub(crate) fn evaluate(
         _ => {}
     }
 
-    let Some(mut result) = fetch(query) else { return Evaluation::Deferred };
+    let fetched = match instances_on {
+        Some(node_meta) => Some(store.read_instances(node_meta)),
+        None => fetch(query),
+    };
+    let Some(mut result) = fetched else { return Evaluation::Deferred };
     if let Request::Kv(kv::Request::Page { page, .. }) = request
         && !authority.may_manage()
     {

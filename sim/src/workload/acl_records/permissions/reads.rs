@@ -52,10 +52,15 @@ fn of_catalog(rng: &mut Rng, rights: &Rights) -> Probe {
             let (key, value) = *rng.pick(&[("rack", node), ("room", "1")]);
             let found = instances(rights, |on, _| key == "room" || on == node);
             let expected = rows(found.map(|(node, _, name)| format!("{node} {name}")));
-            (
-                catalog::Request::Services { node_meta: [(key.to_owned(), value.to_owned())].into(), read }.into(),
-                expected,
-            )
+            if rng.one_in(2) {
+                let node_meta = [(key.to_owned(), value.to_owned())].into();
+                return (catalog::Request::Services { node_meta, read }.into(), expected);
+            }
+
+            let mut criteria = Criteria::default();
+            criteria.expression = format!("NodeMeta.{key} == {value:?}");
+            let request = refined::Request::new(catalog::Request::Services { node_meta: Meta::new(), read });
+            (request.with_filter(criteria).into(), expected)
         }
         4 => (catalog::Request::Service { name, tag: None, filter, read }.into(), named()),
         5 => (health::Request::Service { name, tag: None, passing: false, filter, read }.into(), named()),

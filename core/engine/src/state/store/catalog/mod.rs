@@ -14,6 +14,7 @@
 
 pub(crate) mod complete;
 mod diff;
+mod instances;
 mod load;
 mod modify_indexes;
 mod names;
