@@ -15,6 +15,7 @@ use crate::gossip::Pool;
 use crate::panic_abort::AbortOnPanic;
 use crate::process::children::Children;
 use crate::resolve::Resolver;
+use crate::source::Source;
 use crate::task_tracker::TaskTracker;
 use crate::tcp::{Peers, Protection, ServerPort, Streams};
 use crate::udp::Datagrams;
@@ -27,7 +28,8 @@ pub(crate) struct GossipIo {
 
 impl GossipIo {
     fn start(udp: UdpSocket, tasks: &TaskTracker, pool: Pool) -> io::Result<Self> {
-        Ok(Self { datagrams: Datagrams::start(udp, tasks, pool)?, streams: Streams::new(tasks.clone(), pool) })
+        let streams = Streams::new(tasks.clone(), pool, Source::new(udp.local_addr()?));
+        Ok(Self { datagrams: Datagrams::start(udp, tasks, pool)?, streams })
     }
 
     /// Sends a packet.
@@ -56,8 +58,10 @@ pub(crate) struct Io {
 }
 
 impl Io {
-    /// Starts all components. The UDP sockets must already be bound.
+    /// Starts all components. The UDP sockets must already be bound. `source` is that of connections to the agents of
+    /// this datacenter, except for gossip.
     pub(crate) fn start(
+        source: Source,
         udp: UdpSocket,
         wan: Option<UdpSocket>,
         protection: Protection,
@@ -65,8 +69,10 @@ impl Io {
         tasks: TaskTracker,
         directory: Option<PathBuf>,
     ) -> io::Result<Self> {
+        let wan_source = wan.as_ref().map(UdpSocket::local_addr).transpose()?.map_or(source, Source::new);
         Ok(Self {
             peers: Peers::new(tasks.runtime().clone(), Share::Outbound.size(), protection)
+                .connecting_from(source, wan_source)
                 .sharing(server_port)
                 .reporting_to(tasks.events().clone()),
             lan: GossipIo::start(udp, &tasks, Pool::Lan)?,

@@ -38,6 +38,7 @@ mod recover;
 mod refusals;
 mod resolve;
 mod runtime;
+mod source;
 pub mod statistics;
 mod takeover;
 mod task_tracker;

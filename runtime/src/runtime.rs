@@ -32,6 +32,7 @@ use crate::inline::SharedDriver;
 use crate::io::Io;
 use crate::panic_abort;
 use crate::random::random_bytes;
+use crate::source::Source;
 use crate::task_tracker::{TaskTracker, TaskTrackerEnd};
 use crate::tcp::{Limits, Listening, Protection, ServerPort};
 use crate::tls::{ClusterKeys, PeerTls};
@@ -170,15 +171,16 @@ impl Runtime {
         let keys = ClusterKeys::new(agent.gossip().encryption().cloned()).map_err(StartError::Gossip)?;
         let handle = Handle::new(shared.clone(), events.clone(), shared_driver.clone());
         if let Some((issued, tls)) = tls.as_ref().and_then(PeerTls::issued).zip(tls.clone()) {
-            tasks.spawn(auto_encrypt::keep_certified(issued, tls, keys.clone(), handle.clone()));
+            tasks.spawn(auto_encrypt::keep_certified(issued, tls, keys.clone(), handle.clone(), Source::new(address)));
         }
         let issuer = tls.as_ref().and_then(|tls| auto_encrypt::Issuer::new(tls, &keys, &handle));
         let protection = Protection { tls, keys, issuer };
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
         let published = shared.clone();
         let server_port = ServerPort::new(Share::Server.size(), move || published.view.load().servers().clone());
-        let io = Io::start(gossip.udp, wan_udp, protection.clone(), server_port.clone(), tasks, path)
-            .map_err(StartError::Gossip)?;
+        let io =
+            Io::start(Source::new(address), gossip.udp, wan_udp, protection.clone(), server_port.clone(), tasks, path)
+                .map_err(StartError::Gossip)?;
         let driver = Driver::new(agent, shared.clone(), link, io);
         let per_address = AddressLimit::new(connections_per_address);
         let listen = |listener, share: Share, pool| {

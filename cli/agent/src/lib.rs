@@ -32,6 +32,7 @@ mod embedded;
 mod inputs;
 mod inspector;
 mod instance;
+mod ipv6_only;
 mod log;
 mod memory_limit;
 mod memory_shares;

@@ -17,6 +17,7 @@ use listenfd::ListenFd;
 use sd_notify::NotifyState;
 use tracing::{info, warn};
 
+use crate::ipv6_only;
 use crate::plan::{Address, Plan};
 
 /// The start of the name under which the agent stores its sockets. Later releases must recognize it.
@@ -102,19 +103,30 @@ impl Inherited {
             }
         }
 
+        // A socket on `::` cannot start or stop serving IPv4.
+        let before: Vec<_> = self.tcp.iter().map(|(address, _)| *address).collect();
+        let was_ipv6_only = |address: SocketAddr| ipv6_only::is_needed(address, before.iter().copied());
+        let has_same_families = |address: SocketAddr| was_ipv6_only(address) == plan.is_ipv6_only(address);
+
         // A DNS address needs both of its sockets.
-        let has_pair = |address: &SocketAddr| holds(&self.tcp, *address) && holds(&self.udp, *address);
+        let has_pair = |address: &SocketAddr| {
+            holds(&self.tcp, *address) && holds(&self.udp, *address) && has_same_families(*address)
+        };
         let dns: Vec<_> = plan.dns.addresses.iter().copied().filter(has_pair).collect();
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        let is_used = |address: SocketAddr| dns.contains(&address) || serves_http(Address::Tcp(address));
+        let is_used = |address: SocketAddr| {
+            dns.contains(&address) || serves_http(Address::Tcp(address)) && has_same_families(address)
+        };
         for (address, listener) in self.tcp.extract_if(.., |(address, _)| !is_used(*address)) {
             info!("agent: closing the previous run's socket on {address}");
             drop(listener);
-            wait_until_free(deadline, || TcpListener::bind(address));
+            let bind = if was_ipv6_only(address) { ipv6_only::tcp } else { TcpListener::bind };
+            wait_until_free(deadline, || bind(address));
         }
         for (address, socket) in self.udp.extract_if(.., |(address, _)| !dns.contains(address)) {
             drop(socket);
-            wait_until_free(deadline, || UdpSocket::bind(address));
+            let bind = if was_ipv6_only(address) { ipv6_only::udp } else { UdpSocket::bind };
+            wait_until_free(deadline, || bind(address));
         }
     }
 

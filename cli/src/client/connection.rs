@@ -34,10 +34,15 @@ impl Target {
         if let Self::Socket(dialer) = self { dialer.host() } else { "localhost" }
     }
 
-    /// Returns the scheme and host of the agent's URLs, for error messages.
+    /// Returns the path that precedes `/v1/`.
+    pub(super) fn path_prefix(&self) -> &str {
+        if let Self::Socket(dialer) = self { dialer.path_prefix() } else { "" }
+    }
+
+    /// Returns the part of the agent's URLs before `/v1/`, for error messages.
     pub(super) fn origin(&self) -> String {
         let scheme = if matches!(self, Self::Socket(dialer) if dialer.is_encrypted()) { "https" } else { "http" };
-        format!("{scheme}://{}", self.host())
+        format!("{scheme}://{}{}", self.host(), self.path_prefix())
     }
 
     /// Returns the network type and address, such as `tcp 127.0.0.1:8500`, for error messages.
@@ -51,7 +56,10 @@ impl Target {
             Self::Socket(dialer) => dialer,
             Self::InProcess(agent) => return Ok(Box::new(dial(agent.connect()).await.map_err(Failure::Dial)?)),
         };
-        let stream = dial(dialer.dial()).await.map_err(Failure::Dial)?;
+        let stream = dial(dialer.dial()).await.map_err(|reason| match dialer.port_hint() {
+            Some(hint) => Failure::Dial(format!("{reason}; {hint}")),
+            None => Failure::Dial(reason),
+        })?;
         match timeout(CONNECT_TIMEOUT, dialer.handshake(stream)).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(Failure::Tls(describe_handshake_error(&error))),

@@ -10,7 +10,7 @@ pub const CONNECTION_OPTIONS: &str = "Connection options";
 /// Options of all commands that connect to an agent.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Agent {
-    /// Address of the agent: host:port, https://host:port or unix:///path. [default: $CONSUL_HTTP_ADDR or
+    /// Address of the agent: host:port, https://host:port[/path] or unix:///path. [default: $CONSUL_HTTP_ADDR or
     /// 127.0.0.1:8500]
     #[arg(long, value_name = "address", help_heading = CONNECTION_OPTIONS)]
     pub(super) http_addr: Option<String>,

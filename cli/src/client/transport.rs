@@ -66,6 +66,7 @@ impl CommandTransport {
             let dialer = Arc::clone(&shared);
             async move { dialer.connect().await.map_err(io::Error::other) }
         });
+        let http = http.with_path_prefix(dialer.target.path_prefix());
         // Do not pool connections: a command may use a new runtime for each request, and a connection closes with its
         // runtime.
         Self { dialer, http: http.max_idle_connections(0) }

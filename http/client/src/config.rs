@@ -14,6 +14,7 @@ const MAX_TOKEN_FILE_BYTES: u64 = 1 << 20;
 #[non_exhaustive]
 pub struct Config {
     /// `CONSUL_HTTP_ADDR`: `host:port`, `http://…`, `https://…` or `unix:///path`. The default is `127.0.0.1:8500`.
+    /// A URL may have a path, which precedes `/v1/`.
     pub address: Option<String>,
     /// `CONSUL_HTTP_TOKEN`: the ACL token.
     pub token: Option<String>,

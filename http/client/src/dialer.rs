@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::{fmt, io};
 
+use http::uri::PathAndQuery;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 #[cfg(feature = "tls")]
@@ -26,6 +27,17 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 pub struct Dialer {
     socket: Socket,
     tls: Option<Tls>,
+    path_prefix: String,
+    port_hint: Option<String>,
+}
+
+/// A parsed address.
+#[derive(Debug)]
+struct Address {
+    socket: Socket,
+    is_encrypted: bool,
+    path_prefix: String,
+    port_hint: Option<String>,
 }
 
 #[derive(Debug)]
@@ -41,8 +53,9 @@ impl Dialer {
     /// # Errors
     /// Fails if the address or a file is invalid, or if the feature `tls` is needed but disabled.
     pub fn new(config: &Config) -> Result<Self> {
-        let (socket, is_encrypted) = parse(config.address.as_deref().unwrap_or(DEFAULT_ADDRESS), config.ssl)?;
-        let plain = Self { socket, tls: None };
+        let Address { socket, is_encrypted, path_prefix, port_hint } =
+            parse(config.address.as_deref().unwrap_or(DEFAULT_ADDRESS), config.ssl)?;
+        let plain = Self { socket, tls: None, path_prefix, port_hint };
         let tls = is_encrypted.then(|| Tls::load(plain.host(), config)).transpose();
         Ok(Self { tls: tls.map_err(|why| Error::Invalid(format!("Error loading TLS settings: {why}")))?, ..plain })
     }
@@ -50,7 +63,7 @@ impl Dialer {
     /// Creates a dialer for `host:port`, without TLS.
     #[must_use]
     pub const fn plain(authority: String) -> Self {
-        Self { socket: Socket::Tcp(authority), tls: None }
+        Self { socket: Socket::Tcp(authority), tls: None, path_prefix: String::new(), port_hint: None }
     }
 
     /// Returns the value of the `Host` header.
@@ -60,6 +73,20 @@ impl Dialer {
             Socket::Tcp(authority) => authority,
             Socket::Unix(_) => "localhost",
         }
+    }
+
+    /// Returns the path of the agent's URL without a trailing slash, such as `/consul`. It precedes `/v1/` in each
+    /// request, and is empty for most addresses.
+    #[must_use]
+    pub fn path_prefix(&self) -> &str {
+        &self.path_prefix
+    }
+
+    /// Returns advice for a failed connection, if the address has no port and may be meant for a proxy on the usual
+    /// port of its scheme.
+    #[must_use]
+    pub fn port_hint(&self) -> Option<&str> {
+        self.port_hint.as_deref()
     }
 
     /// Returns the host and port, or the socket's path.
@@ -147,29 +174,35 @@ impl Tls {
     }
 }
 
-/// Parses an address, and returns the socket and whether to use TLS. As in Consul's client, `CONSUL_HTTP_SSL` enables
-/// TLS even for an `http://` address.
-fn parse(address: &str, ssl: bool) -> Result<(Socket, bool)> {
+/// Parses an address. As in Consul's client, `CONSUL_HTTP_SSL` enables TLS even for an `http://` address.
+fn parse(address: &str, ssl: bool) -> Result<Address> {
     let (is_encrypted, rest) = match address.split_once("://") {
         Some(("unix", "")) => {
             return Err(Error::Invalid(format!(
                 "The agent's address \"{address}\" has no socket path: use unix:///path/to/socket"
             )));
         }
-        Some(("unix", path)) => return Ok((Socket::Unix(path.into()), ssl)),
+        Some(("unix", path)) => {
+            let socket = Socket::Unix(path.into());
+            return Ok(Address { socket, is_encrypted: ssl, path_prefix: String::new(), port_hint: None });
+        }
         Some(("http", rest)) => (ssl, rest),
         Some(("https", rest)) => (true, rest),
         Some((other, _)) => return Err(Error::Invalid(format!("Unknown protocol scheme: {other}"))),
         None => (ssl, address),
     };
-    let authority = rest.trim_end_matches('/');
+    let rest = rest.trim_end_matches('/');
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let refused = |why: &str| Err(Error::Invalid(format!("The agent's address \"{address}\" {why}")));
     let host_end = authority.rfind(']').unwrap_or(0);
     if authority.is_empty() {
         return refused("has no host");
     }
-    if authority.contains(|c: char| c.is_whitespace() || matches!(c, '/' | '?' | '#' | '@' | '\\')) {
-        return refused("must contain only a host and a port");
+    if authority.contains('@') || rest.contains(|c: char| c.is_whitespace() || matches!(c, '?' | '#' | '\\')) {
+        return refused("must contain only a host, a port and a path");
+    }
+    if !path.is_empty() && path.parse::<PathAndQuery>().is_err() {
+        return refused("has an invalid path: percent-encode its special characters");
     }
     if host_end == 0 && authority.matches(':').count() > 1 {
         return refused("needs brackets around its IPv6 address, as in [::1]:8500");
@@ -177,13 +210,20 @@ fn parse(address: &str, ssl: bool) -> Result<(Socket, bool)> {
     if authority[host_end..].split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err()) {
         return refused("has an invalid port");
     }
-    let port = if is_encrypted { DEFAULT_HTTPS_PORT } else { DEFAULT_PORT };
+
+    let (scheme, port, usual_port) =
+        if is_encrypted { ("https", DEFAULT_HTTPS_PORT, 443) } else { ("http", DEFAULT_PORT, 80) };
+    let has_port = authority[host_end..].contains(':');
+    let is_url = is_encrypted || address.contains("://");
+    let port_hint = (is_url && !has_port).then(|| {
+        format!(
+            "the port defaults to {port}: for the usual port of {scheme}, use {scheme}://{authority}:{usual_port}{path}"
+        )
+    });
+
     let authority = if authority.starts_with(':') { format!("127.0.0.1{authority}") } else { authority.to_owned() };
-    let authority = match authority[host_end..].contains(':') {
-        true => authority,
-        false => format!("{authority}:{port}"),
-    };
-    Ok((Socket::Tcp(authority), is_encrypted))
+    let authority = if has_port { authority } else { format!("{authority}:{port}") };
+    Ok(Address { socket: Socket::Tcp(authority), is_encrypted, path_prefix: path.to_owned(), port_hint })
 }
 
 #[cfg(test)]
@@ -193,8 +233,8 @@ mod tests {
     #[test]
     fn addresses_get_a_default_scheme_and_port() {
         let parsed = |address: &str, ssl| match parse(address, ssl).unwrap() {
-            (Socket::Tcp(authority), is_encrypted) => (authority, is_encrypted),
-            (other, is_encrypted) => (format!("{other:?}"), is_encrypted),
+            Address { socket: Socket::Tcp(authority), is_encrypted, .. } => (authority, is_encrypted),
+            Address { socket, is_encrypted, .. } => (format!("{socket:?}"), is_encrypted),
         };
         let tcp = |authority: &str, is_encrypted| (authority.to_owned(), is_encrypted);
         assert_eq!(parsed("10.0.0.1", false), tcp("10.0.0.1:8500", false));
@@ -208,14 +248,44 @@ mod tests {
             ("ftp://x", "Unknown protocol scheme: ftp"),
             ("unix://", "has no socket path"),
             ("http://", "has no host"),
-            ("http://x:8500/consul", "only a host and a port"),
-            ("user@x", "only a host and a port"),
+            ("http:///consul", "has no host"),
+            ("http://x:8500/consul?a", "only a host, a port and a path"),
+            ("http://x/a\u{7}", "an invalid path"),
+            ("user@x", "only a host, a port and a path"),
             ("::1", "needs brackets"),
             ("x:port", "an invalid port"),
             ("x:99999", "an invalid port"),
         ] {
             assert!(parse(address, false).unwrap_err().to_string().contains(why), "{address}");
         }
+    }
+
+    #[test]
+    fn address_may_have_a_path() {
+        for (address, expected) in [
+            ("https://x/consul", "tcp x:8501 /consul"),
+            ("http://[::1]:9/a:1/b@c//", "tcp [::1]:9 /a:1/b@c"),
+            ("x:9/a%20b", "tcp x:9 /a%20b"),
+            ("http://x:9/", "tcp x:9 "),
+            ("unix:///tmp/s", "unix /tmp/s "),
+        ] {
+            let Address { socket, path_prefix, .. } = parse(address, false).unwrap();
+            let dialer = Dialer { socket, tls: None, path_prefix, port_hint: None };
+            assert_eq!(format!("{dialer} {}", dialer.path_prefix()), expected);
+        }
+    }
+
+    #[test]
+    fn url_without_a_port_has_a_hint() {
+        let suggested = |address: &str, ssl| {
+            let hint = parse(address, ssl).unwrap().port_hint?;
+            hint.rsplit(' ').next().map(str::to_owned)
+        };
+        assert_eq!(suggested("https://x/consul", false).as_deref(), Some("https://x:443/consul"));
+        assert_eq!(suggested("[::1]", true).as_deref(), Some("https://[::1]:443"));
+        assert_eq!(suggested("http://x", false).as_deref(), Some("http://x:80"));
+        assert_eq!(suggested("https://x:8501", false), None);
+        assert_eq!(suggested("x", false), None);
     }
 
     #[tokio::test]

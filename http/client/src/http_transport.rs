@@ -37,6 +37,10 @@ pub struct HttpTransport {
     host: Arc<str>,
     /// The host or the socket's path, for error messages.
     peer: Arc<str>,
+    /// The path that precedes `/v1/`.
+    path_prefix: Arc<str>,
+    /// The advice that the error of a failed connection includes.
+    port_hint: Option<Arc<str>>,
     connect: Arc<Connect>,
     pool: Pool,
     clock: Clock,
@@ -73,12 +77,14 @@ impl HttpTransport {
 
     pub(crate) fn with_dialer(dialer: Dialer) -> Self {
         let (host, peer) = (dialer.host().to_owned(), dialer.peer().into());
+        let path_prefix = dialer.path_prefix().into();
+        let port_hint = dialer.port_hint().map(Arc::from);
         let dialer = Arc::new(dialer);
         let transport = Self::with_connector(&host, move || {
             let dialer = Arc::clone(&dialer);
             async move { dialer.handshake(dialer.dial().await?).await }
         });
-        Self { peer, ..transport }
+        Self { peer, path_prefix, port_hint, ..transport }
     }
 
     /// Creates a transport that calls `connect` for each new connection. Use it for another TLS library or an in-process stream.
@@ -108,6 +114,8 @@ impl HttpTransport {
         Self {
             host: host.into(),
             peer: host.into(),
+            path_prefix: "".into(),
+            port_hint: None,
             connect: Arc::new(connect),
             pool: Pool::new(MAX_IDLE),
             clock: Clock::start(),
@@ -119,6 +127,13 @@ impl HttpTransport {
     #[must_use]
     pub fn max_idle_connections(self, limit: usize) -> Self {
         Self { pool: Pool::new(limit), ..self }
+    }
+
+    /// Puts a [path](Dialer::path_prefix) such as `/consul` before that of each request. A transport that was created
+    /// from an address already uses the address's path.
+    #[must_use]
+    pub fn with_path_prefix(self, prefix: &str) -> Self {
+        Self { path_prefix: prefix.trim_end_matches('/').into(), ..self }
     }
 
     fn error(&self, doing: &str, cause: impl Into<BoxError>) -> HttpError {
@@ -134,7 +149,13 @@ impl HttpTransport {
             io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
                 TransportError::rejected(self.error("cannot connect to", error))
             }
-            _ => TransportError::unreachable(self.error("cannot connect to", error)),
+            _ => {
+                let mut error = self.error("cannot connect to", error);
+                if let Some(hint) = &self.port_hint {
+                    error.message = format!("{}; {hint}", error.message);
+                }
+                TransportError::unreachable(error)
+            }
         })
     }
 
@@ -142,7 +163,14 @@ impl HttpTransport {
         TransportError::interrupted(self.error("lost the connection to", error))
     }
 
-    fn add_headers<B>(&self, request: &mut Request<B>) -> Result<(), TransportError> {
+    /// Adds the path prefix and the headers of the connection to a request.
+    fn prepare<B>(&self, request: &mut Request<B>) -> Result<(), TransportError> {
+        if !self.path_prefix.is_empty() {
+            let uri = format!("{}{}", self.path_prefix, request.uri()).parse::<http::Uri>();
+            *request.uri_mut() =
+                uri.map_err(|error| TransportError::rejected(self.error("invalid path for", error)))?;
+        }
+
         let host = HeaderValue::from_str(&self.host);
         let host = host.map_err(|error| TransportError::rejected(self.error("invalid address", error)))?;
         request.headers_mut().insert(HOST, host);
@@ -190,7 +218,7 @@ impl Transport for HttpTransport {
     fn send(&self, mut request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, TransportError>> {
         let outgoing = |body| Full::new(body).map_err(|never| match never {}).boxed_unsync();
         Box::pin(async move {
-            self.add_headers(&mut request)?;
+            self.prepare(&mut request)?;
             if let Some(mut connection) = self.pool.take() {
                 match connection.sender.try_send_request(request.clone().map(outgoing)).await {
                     Ok(response) => return Ok(self.with_body(response, connection)),
@@ -206,7 +234,7 @@ impl Transport for HttpTransport {
 
     fn upload(&self, mut request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, TransportError>> {
         Box::pin(async move {
-            self.add_headers(&mut request)?;
+            self.prepare(&mut request)?;
             let request = request.map(|body| {
                 let frames: std::pin::Pin<Box<dyn futures_util::Stream<Item = _> + Send>> =
                     Box::pin(body.into_stream().map_ok(Frame::data));

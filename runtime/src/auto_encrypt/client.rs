@@ -14,7 +14,6 @@ use rcgen::KeyPair;
 use rustls::crypto::ring;
 use rustls::sign::CertifiedKey;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ENTRANCE, KEY_PROOF_LABEL, TIMEOUT, read_message, write_message};
@@ -22,6 +21,7 @@ use crate::clock::time_of_day;
 use crate::error::describe;
 use crate::handle::Handle;
 use crate::random::random_seed;
+use crate::source::Source;
 use crate::tls::{ClusterKeys, Issued, PeerTls, explain};
 
 /// The timeout for connecting to a server.
@@ -32,8 +32,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Obtains a certificate, stores it in `issued`, and keeps renewing it. Never returns.
-pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: ClusterKeys, agent: Handle) {
-    let client = Client { issued, tls, keys, agent };
+pub(crate) async fn keep_certified(
+    issued: Arc<Issued>,
+    tls: PeerTls,
+    keys: ClusterKeys,
+    agent: Handle,
+    source: Source,
+) {
+    let client = Client { issued, tls, keys, agent, source };
     let (mut schedule, mut rng) = (Schedule::default(), Rng::seeded(random_seed()));
     let mut reported: Option<(Instant, String)> = None;
     // The issuer of the last certificate that a peer refused. Its clock or its own certificate may be wrong.
@@ -90,6 +96,7 @@ struct Client {
     tls: PeerTls,
     keys: ClusterKeys,
     agent: Handle,
+    source: Source,
 }
 
 impl Client {
@@ -141,7 +148,7 @@ impl Client {
     /// authenticated as a server.
     async fn exchange(&self, server: SocketAddr, public_key: &[u8]) -> io::Result<Vec<u8>> {
         let (connector, name) = self.tls.entrance_connector().ok_or_else(|| io::Error::other("ca_file is not set"))?;
-        let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await??;
+        let mut stream = self.source.connect(server, CONNECT_TIMEOUT).await??;
         stream.set_nodelay(true)?;
         stream.write_all(&[ENTRANCE]).await?;
         let mut stream = connector.connect(name, stream).await?;

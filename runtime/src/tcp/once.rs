@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::descriptors::Share;
 use crate::error::describe;
 use crate::gossip::Pool;
+use crate::source::Source;
 use crate::task_tracker::TaskTracker;
 
 /// The timeout for establishing a connection.
@@ -29,6 +30,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Streams {
     tasks: TaskTracker,
     pool: Pool,
+    source: Source,
     /// The maximum number of concurrent connections. A member normally needs only a few: one to join and one for a full
     /// state exchange.
     limit: usize,
@@ -36,10 +38,10 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    pub(crate) fn new(tasks: TaskTracker, pool: Pool) -> Self {
+    pub(crate) fn new(tasks: TaskTracker, pool: Pool, source: Source) -> Self {
         // The LAN and WAN pools each get half of the file descriptors reserved for gossip.
         let limit = Share::Gossip.size().div_ceil(2);
-        Self { tasks, pool, limit, free: Arc::new(Semaphore::new(limit)) }
+        Self { tasks, pool, source, limit, free: Arc::new(Semaphore::new(limit)) }
     }
 
     /// Sends a gossip message in the background. If delivery fails, the agent receives [`Received::Unreachable`].
@@ -49,9 +51,10 @@ impl Streams {
             Ok(slot) => slot,
             Err(reason) => return tasks.send(pool.input(Received::Unreachable { to, reason })),
         };
+        let source = self.source;
         let frame = wire::gossip_frame(bytes);
         self.tasks.spawn(async move {
-            if let Err(reason) = deliver(to, &frame).await {
+            if let Err(reason) = deliver(source, to, &frame).await {
                 tracing::debug!("cannot deliver a gossip message to {to}: {reason}");
                 tasks.send(pool.input(Received::Unreachable { to, reason }));
             }
@@ -72,8 +75,8 @@ impl Streams {
     }
 }
 
-async fn deliver(to: SocketAddr, frame: &[u8]) -> Result<(), String> {
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await;
+async fn deliver(source: Source, to: SocketAddr, frame: &[u8]) -> Result<(), String> {
+    let connected = source.connect(to, CONNECT_TIMEOUT).await;
     let connected = connected.map_err(|_| "connect: timed out".to_owned())?;
     let stream = connected.map_err(|error| format!("connect: {}", describe(&error)))?;
     let delivered = timeout(DELIVERY_TIMEOUT, write_frame(stream, frame)).await;
@@ -106,7 +109,7 @@ mod tests {
     fn streams() -> (Streams, Receiver<Event>, TaskTrackerEnd) {
         let (events, inbox) = channel();
         let (tasks, end) = TaskTracker::new(tokio::runtime::Handle::current(), events);
-        (Streams::new(tasks, Pool::Lan), inbox, end)
+        (Streams::new(tasks, Pool::Lan, Source::default()), inbox, end)
     }
 
     fn unreachable(inbox: &Receiver<Event>) -> (SocketAddr, String) {

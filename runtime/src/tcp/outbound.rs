@@ -17,7 +17,6 @@ use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope, ExecMessage};
 use lictor_core::wire::{self, Content, Malformed};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
@@ -31,6 +30,7 @@ use super::server_port::ServerPort;
 use super::window::WatchedStream;
 use crate::descriptors::Share;
 use crate::event::Event;
+use crate::source::Source;
 use crate::tls::{ALERT, PeerIdentity, PeerTls, Proof, Rejected, explain};
 
 /// The maximum number of unsent bytes in the kernel's send buffer. It is kept small because an urgent message cannot
@@ -72,6 +72,10 @@ pub(crate) struct Peers {
     /// The time at which closed connections (lanes) were last removed from the pool.
     pruned: Instant,
     protection: Protection,
+    /// The source of connections within the datacenter.
+    lan_source: Source,
+    /// The source of connections to the servers of other datacenters.
+    wan_source: Source,
     /// The memory budget for the replies that arrive on outbound connections.
     memory: Memory,
     /// The queues that have received new frames since the last flush. Their tasks have not been woken yet.
@@ -84,6 +88,7 @@ pub(crate) struct Peers {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Destination {
     address: SocketAddr,
+    source: Source,
     /// The identity that the peer must prove. Messages that need different proofs use separate connections, even to the
     /// same address.
     proof: Proof,
@@ -109,6 +114,8 @@ impl Peers {
             server_port: None,
             pruned: Instant::now(),
             protection,
+            lan_source: Source::default(),
+            wan_source: Source::default(),
             memory: Memory::default(),
             unflushed: Vec::new(),
             events: None,
@@ -120,6 +127,13 @@ impl Peers {
     /// slots.
     pub(crate) fn sharing(mut self, server_port: ServerPort) -> Self {
         self.server_port = Some(server_port);
+        self
+    }
+
+    /// Sets the sources of the connections within the datacenter, and of those to other datacenters.
+    pub(crate) fn connecting_from(mut self, lan: Source, wan: Source) -> Self {
+        self.lan_source = lan;
+        self.wan_source = wan;
         self
     }
 
@@ -156,8 +170,13 @@ impl Peers {
         let envelope = packet.envelope();
         let must_be_server =
             self.protection.tls.as_ref().is_some_and(PeerTls::verifies_servers) && is_for_servers(&envelope.body);
-        let to =
-            Destination { address, proof: if must_be_server { of_servers } else { Proof::Agent }, is_for_long: false };
+        let source = if matches!(of_servers, Proof::ServerOf(_)) { self.wan_source } else { self.lan_source };
+        let to = Destination {
+            address,
+            source,
+            proof: if must_be_server { of_servers } else { Proof::Agent },
+            is_for_long: false,
+        };
         if envelope.body.is_long() {
             let to = self.destination_for_long(to);
             return self.send_long(to, packet);
@@ -375,8 +394,8 @@ async fn keep_connected(link: &Link) {
 }
 
 /// Opens a TCP connection to a peer and sets its socket options.
-async fn connect(address: SocketAddr) -> io::Result<WatchedStream> {
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+async fn connect(to: &Destination) -> io::Result<WatchedStream> {
+    let connected = to.source.connect(to.address, CONNECT_TIMEOUT).await;
     let stream = connected.unwrap_or_else(|_| Err(timed_out("the connection attempt timed out")))?;
     super::prepare(&stream);
     if let Err(error) = crate::platform::limit_unsent(&stream, UNSENT_BYTES) {
@@ -397,7 +416,7 @@ async fn connect_and_send(link: &Link) -> Result<(), Failure> {
         let available = timeout(HANDSHAKE_TIMEOUT, issued.available()).await;
         available.map_err(|_| timed_out("auto_encrypt has not obtained a certificate yet"))?;
     }
-    let stream = connect(to.address).await?;
+    let stream = connect(to).await?;
     let Some((connector, name)) = tls.and_then(|tls| tls.connector(to.address.ip(), &to.proof)) else {
         let keys = protection.keys.outbound_keys();
         if !keys.is_empty() {
@@ -450,7 +469,7 @@ async fn send_with_keys(link: &Link, stream: WatchedStream, keys: &[Key]) -> Res
     for key in keys {
         let stream = match first.take() {
             Some(stream) => stream,
-            None => connect(to.address).await?,
+            None => connect(to).await?,
         };
         let secured = timeout(HANDSHAKE_TIMEOUT, protection.keys.connect(stream, key)).await;
         match secured.unwrap_or_else(|_| Err(timed_out("the gossip key handshake timed out"))) {
@@ -606,7 +625,12 @@ mod tests {
     async fn number_of_lanes_is_limited() {
         let mut peers = Peers::new(tokio::runtime::Handle::current(), LANES, Protection::unkeyed(None));
         let address = |n: usize| SocketAddr::from(([127, 0, 0, 1], u16::try_from(n).unwrap() + 1));
-        let destination = |n: usize| Destination { address: address(n), proof: Proof::Agent, is_for_long: false };
+        let destination = |n: usize| Destination {
+            address: address(n),
+            source: Source::default(),
+            proof: Proof::Agent,
+            is_for_long: false,
+        };
         for n in 0..LANES + 10 {
             peers.send(address(n), hello());
             peers.flush();

@@ -5,6 +5,7 @@ mod acl;
 mod acl_page;
 mod acl_rules;
 mod acl_streams;
+mod addresses;
 mod agent;
 mod agent_tokens;
 mod audit;

@@ -221,6 +221,12 @@ impl Plan {
         config
     }
 
+    /// Returns whether the HTTP, HTTPS or DNS socket for `address` must leave IPv4 to another socket.
+    pub(crate) fn is_ipv6_only(&self, address: SocketAddr) -> bool {
+        let api = self.http.iter().chain(&self.https).filter_map(Address::tcp);
+        crate::ipv6_only::is_needed(address, api.chain(self.dns.addresses.iter().copied()))
+    }
+
     pub(crate) fn serves_ui(&self) -> bool {
         self.given.0.ui.unwrap_or(self.core.settings.dev_mode)
     }

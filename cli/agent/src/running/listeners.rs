@@ -7,6 +7,7 @@ use lictor_http::Listener;
 use lictor_http::listener::Handshake;
 use tokio::net::TcpListener;
 
+use crate::ipv6_only;
 use crate::plan::{Address, Plan};
 use crate::socket_store::Inherited;
 
@@ -50,7 +51,7 @@ impl Listeners {
 fn listen(address: &Address, plan: &Plan, inherited: &mut Inherited) -> Result<(Listener, Address), String> {
     match address {
         Address::Tcp(address) => {
-            let listener = listen_tcp(*address, inherited).map_err(|error| error.to_string())?;
+            let listener = listen_tcp(*address, plan, inherited).map_err(|error| error.to_string())?;
             let address = listener.local_addr().map_err(|error| error.to_string())?;
             Ok((listener.into(), Address::Tcp(address)))
         }
@@ -65,8 +66,13 @@ fn listen(address: &Address, plan: &Plan, inherited: &mut Inherited) -> Result<(
     }
 }
 
-fn listen_tcp(address: SocketAddr, inherited: &mut Inherited) -> io::Result<TcpListener> {
-    let Some(listener) = inherited.take_tcp(address) else { return lictor_http::listen(address) };
+fn listen_tcp(address: SocketAddr, plan: &Plan, inherited: &mut Inherited) -> io::Result<TcpListener> {
+    let listener = match inherited.take_tcp(address) {
+        Some(listener) => listener,
+        None if plan.is_ipv6_only(address) => ipv6_only::tcp(address)
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot serve HTTP on {address}: {error}")))?,
+        None => return lictor_http::listen(address),
+    };
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)
 }

@@ -38,7 +38,7 @@ use crate::log::{Level, Log, json_line};
 use crate::metrics::{Features, Metrics};
 use crate::plan::{Address, Plan, Ports};
 use crate::socket_store::Inherited;
-use crate::{memory_limit, memory_shares};
+use crate::{ipv6_only, memory_limit, memory_shares};
 use crate::{notify, pid_file};
 
 /// The grace period for requests in progress when the agent stops.
@@ -110,7 +110,7 @@ impl Running {
             Listeners::open(plan, certificates.handshake().as_ref(), &mut inherited)?;
         let (within, connector) = lictor_http::within_process();
         listeners.push(within);
-        let names = listen_for_dns(&plan.dns, &mut inherited)?;
+        let names = listen_for_dns(plan, &mut inherited)?;
         let is_supervised = process.is_some() && notify::socket().is_some();
         let sockets = if is_supervised {
             duplicate(&listeners, &names).map_err(|error| format!("cannot duplicate the sockets: {error}"))?
@@ -318,16 +318,19 @@ fn duplicate(http: &[Listener], dns: &[dns::Sockets]) -> io::Result<Vec<OwnedFd>
 }
 
 /// Opens the DNS sockets, or takes them from `inherited`. If the default port is in use, the agent starts without DNS.
-fn listen_for_dns(plan: &crate::plan::dns::Plan, inherited: &mut Inherited) -> Result<Vec<dns::Sockets>, String> {
+fn listen_for_dns(plan: &Plan, inherited: &mut Inherited) -> Result<Vec<dns::Sockets>, String> {
     let mut open = Vec::new();
-    for address in &plan.addresses {
+    for address in &plan.dns.addresses {
         let sockets = match inherited.take_udp(*address).zip(inherited.take_tcp(*address)) {
             Some((udp, tcp)) => dns::Sockets::from_std(udp, tcp),
+            None if plan.is_ipv6_only(*address) => {
+                ipv6_only::tcp(*address).and_then(|tcp| dns::Sockets::from_std(ipv6_only::udp(tcp.local_addr()?)?, tcp))
+            }
             None => dns::Sockets::bind(*address),
         };
         match sockets {
             Ok(sockets) => open.push(sockets),
-            Err(error) if plan.is_required => return Err(format!("cannot serve DNS on {address}: {error}")),
+            Err(error) if plan.dns.is_required => return Err(format!("cannot serve DNS on {address}: {error}")),
             Err(error) => warn!(
                 "dns: cannot listen on {address} ({error}), so this address does not serve DNS: set ports.dns to a \
                      free port"

@@ -168,14 +168,15 @@ settings! {
         leave_drain_time as "performance.leave_drain_time": Duration = Duration::ZERO;
     }
     "Addresses" {
-        /// IP address on which the agent listens for other agents.
+        /// IP address on which the agent listens for other agents. Connections to them also come from this address, if it
+        /// can reach them.
         bind_addr: AddressTemplate, default "0.0.0.0; `::` with an IPv6 `advertise_addr`; 127.0.0.1 with `-dev`", "-bind=<address>";
         /// IP address that other agents use to reach this agent. Set it if other agents cannot use `bind_addr`, for
         /// example because of NAT.
         advertise_addr: AddressTemplate, default "`bind_addr`, or, if that is 0.0.0.0, the address of the interface \
             with the default route", "-advertise=<address>";
         /// Space-separated IP addresses on which the agent serves HTTP, HTTPS and DNS. Use `unix:///path` for a Unix
-        /// socket.
+        /// socket. `0.0.0.0` serves only IPv4, and `0.0.0.0 ::` also IPv6.
         client_addr: AddressTemplate = "127.0.0.1".into(), "-client=<address>";
         /// Addresses on which the agent serves HTTP. Overrides `client_addr`.
         http_addr as "addresses.http": AddressTemplate, default "`client_addr`";

@@ -55,6 +55,17 @@ impl Pool {
         }
     }
 
+    /// Returns the port for a join address that has none. This is the port on which this agent listens, which differs
+    /// from the advertised port behind NAT.
+    fn default_port(self, config: &Config) -> u16 {
+        let name = match self {
+            Self::Lan => "SerfLan",
+            Self::Wan => "SerfWan",
+        };
+        let listening = config.settings.ports.get(name).and_then(|port| u16::try_from(*port).ok());
+        listening.filter(|port| *port > 0).unwrap_or_else(|| self.own_address(config).port())
+    }
+
     /// Returns whether the pool has the members that this agent needs. In the LAN pool, a client agent needs a live
     /// server, and a server needs any other live member. In the WAN pool, every remote datacenter must have a live
     /// server. A datacenter is ignored if all of its servers have left.
@@ -279,7 +290,7 @@ impl Joins {
                 join.errors.push(COMMAND_REFUSED.to_owned());
                 continue;
             }
-            match Address::parse(text, own.port()) {
+            match Address::parse(text, self.pool.default_port(&context.cx.config)) {
                 Address::At(address) if address == own => join.own += 1,
                 Address::At(address) => wanted.extend(join.awaited.insert(address).then_some(address)),
                 Address::Host { name, port } => {
@@ -380,11 +391,16 @@ impl Joins {
 
     /// Records the outcome for `address` in all joins that wait for it.
     pub(super) fn settle(&mut self, context: &mut JoinContext<'_>, address: SocketAddr, error: Option<&str>) {
+        // Behind a mapped port, this agent answers at an address that differs from the advertised one.
+        let config = &context.cx.config;
+        let is_own = address == SocketAddr::new(self.pool.own_address(config).ip(), self.pool.default_port(config));
+
         let waits = self.open.iter_mut().filter(|(_, join)| join.awaited.contains(&address));
         let mut ids = Vec::new();
         for (id, join) in waits {
             join.awaited.remove(&address);
             match error {
+                None if is_own => join.own += 1,
                 None => join.joined += 1,
                 Some(error) => join.errors.push(error.to_owned()),
             }
