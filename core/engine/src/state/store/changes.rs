@@ -154,6 +154,6 @@ impl Store {
 
     /// Returns the current catalog, in O(1).
     pub(crate) fn catalog_version(&self) -> Arc<CatalogVersion> {
-        Arc::new(CatalogVersion(self.catalog.clone()))
+        Arc::new(CatalogVersion(Catalog::clone(&self.catalog)))
     }
 }

@@ -91,7 +91,7 @@ impl Contents {
         let unshared = kv::Table::default();
         self.entries.iter().try_for_each(|entry| store.kv.load(Fields::of(entry), &store.sessions, &unshared))?;
         if !self.nodes.is_empty() {
-            store.catalog = Catalog::with_totals(index, Index(0));
+            *store.catalog = Catalog::with_totals(index, Index(0));
         }
         let catalog = &mut store.catalog;
         self.nodes.sort_by_cached_key(|node| Name::of(&node.name));
@@ -105,7 +105,7 @@ impl Contents {
             definitions.extend(definition.map(|it| ((Name::of(&check.node), Name::of(&check.id)), *it)));
             catalog.load_check(check)?;
         }
-        definitions.into_iter().try_for_each(|(path, definition)| catalog.load_definition(path, definition))?;
+        definitions.into_iter().try_for_each(|(path, definition)| catalog.load_definition(&path, definition))?;
         self.coordinates.sort_by_cached_key(|node| Name::of(&node.node));
         self.coordinates.into_iter().try_for_each(|node| catalog.load_coordinate(node))?;
         if !self.queries.is_empty() {
@@ -116,7 +116,7 @@ impl Contents {
         let has_policies = !self.policies.is_empty() || !self.roles.is_empty() || self.reset_index > Index(0);
         let has_auth = !self.auth_methods.is_empty() || self.tokens.iter().any(Token::is_stored_locally);
         if has_policies || has_auth || !self.tokens.is_empty() {
-            store.tokens = acl::Tokens::with_totals(index, Index(0));
+            *store.tokens = acl::Tokens::with_totals(index, Index(0));
         }
         if has_policies {
             store.protocol = store.protocol.max(Protocol::V9);

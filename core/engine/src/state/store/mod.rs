@@ -47,6 +47,7 @@ pub(crate) mod changes;
 mod check_results;
 pub mod command;
 mod contents;
+mod copy_on_write;
 pub(crate) mod epochs;
 pub mod expiry;
 mod growth;
@@ -95,6 +96,7 @@ pub use session::SessionTopic;
 
 use acl::Tokens;
 use catalog::{Catalog, CatalogTopic, Name};
+use copy_on_write::CopyOnWrite;
 use prepared::Queries;
 use restore::Staging;
 use session::Sessions;
@@ -116,10 +118,10 @@ pub struct Store {
     staging: Option<Staging>,
     kv: kv::Table,
     history: history::History,
-    catalog: Catalog,
+    catalog: CopyOnWrite<Catalog>,
     sessions: Sessions,
     queries: Queries,
-    tokens: Tokens,
+    tokens: CopyOnWrite<Tokens>,
     /// The autopilot settings.
     autopilot: Autopilot,
     /// The active protocol version.

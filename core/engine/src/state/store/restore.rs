@@ -291,10 +291,10 @@ impl Store {
             self.kv.inherit_delays(at, &former, self.sessions.iter().map(|session| &**session));
         }
         self.history = history.restored(image_index, at, &self.history);
-        self.catalog = catalog.restored(at);
+        self.catalog = catalog.into_inner().restored(at).into();
         self.sessions = sessions.restored(at);
         self.queries = queries.restored(at);
-        self.tokens = tokens.restored(at, &self.tokens, self.protocol);
+        self.tokens = tokens.into_inner().restored(at, &self.tokens, self.protocol).into();
         self.autopilot = autopilot;
         self.restored_at = at;
         self.restored = Some(id);

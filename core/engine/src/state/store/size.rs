@@ -44,9 +44,16 @@ impl Count {
     pub(super) fn choose<I: Iterator<Item = u64>>(self, counter: u64, rows: impl FnOnce() -> I) -> u64 {
         match self {
             Self::Counter => counter,
-            Self::Rows => rows().sum(),
+            Self::Rows => sum(rows),
         }
     }
+}
+
+/// Adds up the sizes of rows. Only checkers do so, and inlining their loops would slow down the reading of counters.
+#[cold]
+#[inline(never)]
+fn sum<I: Iterator<Item = u64>>(rows: impl FnOnce() -> I) -> u64 {
+    rows().sum()
 }
 
 /// Returns the memory that an allocation of `length` bytes occupies. Allocators have about four sizes per power of two.
@@ -137,7 +144,7 @@ impl Store {
         self.sizes_from(Count::Counter, self.history.size_bound())
     }
 
-    #[inline]
+    #[inline(always)]
     fn sizes_from(&self, count: Count, history: u64) -> Sizes {
         let tombstones = self.kv.tombstones().size(count) + self.tokens.tombstones().size(count);
         Sizes {

@@ -19,6 +19,7 @@ use lictor_base::codec;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Name, Topics, complete_record};
+use super::copy_on_write::CopyOnWrite;
 use super::kv::{self, Mode, Refusal, Table};
 use super::rows::{Fields, Row};
 use super::session::Sessions;
@@ -162,8 +163,11 @@ impl Store {
             return Applied { response: Ok(Response::Txn(outcome)), touched: Vec::new() };
         }
         let Draft { table, mut catalog, mut changes, topics, .. } = draft;
-        catalog.set_modify_indexes(index, &topics);
-        (self.kv, self.catalog) = (table, catalog);
+        if !topics.is_empty() {
+            catalog.set_modify_indexes(index, &topics);
+            self.catalog = catalog;
+        }
+        self.kv = table;
         let Applied { touched, .. } = done(self.end_invalid_sessions(index, affected), topics);
         changes.extend(touched);
         let mut seen = BTreeSet::new();
@@ -190,7 +194,7 @@ impl Store {
 /// The working copy of the store that a running transaction modifies.
 struct Draft<'a> {
     table: Table,
-    catalog: Catalog,
+    catalog: CopyOnWrite<Catalog>,
     active_protocol: Protocol,
     sessions: &'a Sessions,
     index: Index,

@@ -135,7 +135,7 @@ impl Store {
 
     /// Returns whether all linked policies and roles exist.
     pub(crate) fn has_links(&self, grants: &Grants) -> bool {
-        let Tokens { policies, roles, .. } = &self.tokens;
+        let Tokens { policies, roles, .. } = &*self.tokens;
         policies.stored_links(&grants.policies).is_ok() && roles.stored_links(&grants.roles).is_ok()
     }
 
@@ -151,6 +151,6 @@ impl Store {
 
     /// Returns the store without the tokens, policies and roles that were replicated from the primary datacenter.
     pub(crate) fn without_replica(self) -> Self {
-        Self { tokens: Tokens::default().with_own_records_of(&self.tokens, self.tokens.changed), ..self }
+        Self { tokens: Tokens::default().with_own_records_of(&self.tokens, self.tokens.changed).into(), ..self }
     }
 }

@@ -130,7 +130,7 @@ impl Catalog {
         if service.name.is_empty() {
             return Err("a service has no name");
         }
-        self.insert_service(path, service);
+        self.insert_service(&path, service);
         Ok(())
     }
 
@@ -145,20 +145,20 @@ impl Catalog {
         if !check.service_id.is_empty() && !row.services.contains_key(&Name::of(&check.service_id)) {
             return Err("a check belongs to a service that does not exist");
         }
-        self.insert_check(path, check);
+        self.insert_check(&path, check);
         Ok(())
     }
 
     /// Restores a check's definition from a snapshot. The check itself must already be loaded.
     pub(in crate::state::store) fn load_definition(
         &mut self,
-        path: Path,
+        path: &Path,
         definition: HealthCheckDefinition,
     ) -> Result<(), &'static str> {
-        if self.defined.get_max().is_some_and(|last| *last >= path) {
+        if self.defined.get_max().is_some_and(|last| last >= path) {
             return Err(ORDER);
         }
-        let mut check = self.remove_check(&path).ok_or("a check definition belongs to a check that does not exist")?;
+        let mut check = self.remove_check(path).ok_or("a check definition belongs to a check that does not exist")?;
         Arc::make_mut(&mut check).definition = Some(Box::new(definition));
         self.insert_check(path, Arc::unwrap_or_clone(check));
         Ok(())
@@ -167,13 +167,13 @@ impl Catalog {
     /// Restores a service's `ServiceDetails` from a snapshot. The service itself must be restored first.
     pub(in crate::state::store) fn load_details(
         &mut self,
-        path: Path,
+        path: &Path,
         details: ServiceDetails,
     ) -> Result<(), &'static str> {
-        if self.detailed.get_max().is_some_and(|last| *last >= path) {
+        if self.detailed.get_max().is_some_and(|last| last >= path) {
             return Err(ORDER);
         }
-        let service = self.remove_service(&path).ok_or("service details belong to a service that does not exist")?;
+        let service = self.remove_service(path).ok_or("service details belong to a service that does not exist")?;
         self.insert_service(path, Service { details: Some(Box::new(details)), ..Arc::unwrap_or_clone(service) });
         Ok(())
     }

@@ -17,6 +17,7 @@ mod diff;
 mod instances;
 mod load;
 mod modify_indexes;
+mod name;
 mod names;
 mod query;
 mod register;
@@ -31,9 +32,10 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 pub(crate) use diff::{CheckDiff, Diff, is_same_node};
+pub use name::Name;
 pub(crate) use query::{is_passing, selector};
 pub(super) use register::Topics;
-pub use topic::{CatalogTopic, Name};
+pub use topic::CatalogTopic;
 pub(crate) use txn::complete as complete_record;
 
 use modify_indexes::ModifyIndexes;

@@ -28,11 +28,22 @@ impl Catalog {
         registration: Registration,
         active_protocol: Protocol,
     ) -> Result<Topics, Error> {
-        let mut next = self.clone();
+        // The changes are made in place, so that the entries of a batch share the tree nodes that they copy.
+        self.validate(&registration)?;
+
+        let Registration { node, service, checks } = registration;
+        let name = Name::of(&node.name);
         let mut topics = Topics::new();
-        next.apply_registration(index, registration, active_protocol, &mut topics)?;
+        self.register_node(index, name.clone(), node, &mut topics);
+        if let Some(service) = service {
+            self.register_service(index, &name, service, active_protocol, &mut topics);
+        }
+        for check in checks {
+            self.register_check(index, &name, check, &mut topics);
+        }
+
         if !topics.is_empty() {
-            *self = next;
+            Arc::make_mut(&mut self.row_mut(&name).node).modify_index = index;
             self.set_modify_indexes(index, &topics);
         }
         Ok(topics)
@@ -80,30 +91,35 @@ impl Catalog {
         }
     }
 
-    fn apply_registration(
-        &mut self,
-        index: Index,
-        registration: Registration,
-        active_protocol: Protocol,
-        topics: &mut Topics,
-    ) -> Result<(), Error> {
-        let Registration { node, service, checks } = registration;
-        let name = Name::of(&node.name);
-        if name.is_empty() {
+    /// Checks that all parts of a registration can be applied. Returns the error of the first part that cannot.
+    fn validate(&self, registration: &Registration) -> Result<(), Error> {
+        if registration.node.name.is_empty() {
             return Err(Error::MissingNode);
         }
-        self.register_node(index, name.clone(), node, topics);
-        if let Some(service) = service {
-            self.register_service(index, &name, service, active_protocol, topics)?;
+        if let Some(service) = &registration.service {
+            validate_service(service, true)?;
         }
-        for check in checks {
-            self.register_check(index, &name, check, topics)?;
+        registration.checks.iter().try_for_each(|check| self.validate_check(check, Some(registration)))
+    }
+
+    /// Checks that a check has an ID, and that its node and service exist or are added by its `registration`.
+    pub(super) fn validate_check(&self, check: &Check, registration: Option<&Registration>) -> Result<(), Error> {
+        if check.id.is_empty() {
+            return Err(Error::UnnamedCheck);
         }
-        if !topics.is_empty() {
-            let row = Arc::make_mut(self.nodes.get_mut(&name).expect("the node was registered above"));
-            Arc::make_mut(&mut row.node).modify_index = index;
+
+        let of_same_node =
+            registration.filter(|it| check.node.is_empty() || Name::of(&check.node) == Name::of(&it.node.name));
+        let node = of_same_node.map_or(&check.node, |it| &it.node.name);
+        if of_same_node.is_none() && self.node(node).is_none() {
+            return Err(Error::MissingNodeRegistration);
         }
-        Ok(())
+
+        let added_service = of_same_node.and_then(|it| it.service.as_ref());
+        let has_service = check.service_id.is_empty()
+            || added_service.is_some_and(|service| Name::of(&service.id) == Name::of(&check.service_id))
+            || self.service(node, &check.service_id).is_some();
+        if has_service { Ok(()) } else { Err(Error::MissingServiceRegistration) }
     }
 
     pub(super) fn register_node(&mut self, index: Index, name: Name, mut node: Node, topics: &mut Topics) {
@@ -126,6 +142,7 @@ impl Catalog {
         self.insert_node(name, node);
     }
 
+    /// Adds or replaces a service that [`validate_service`] has accepted.
     pub(super) fn register_service(
         &mut self,
         index: Index,
@@ -133,18 +150,15 @@ impl Catalog {
         mut service: Service,
         active_protocol: Protocol,
         topics: &mut Topics,
-    ) -> Result<(), Error> {
+    ) {
         let id = Name::of(&service.id);
-        if id.is_empty() || service.name.is_empty() {
-            return Err(Error::MissingServiceName);
-        }
-        let row = self.nodes.get(node).ok_or(Error::MissingNodeRegistration)?;
+        let row = self.nodes.get(node).expect("a valid service has a node");
         service.node.clone_from(&row.node.name);
         let previous = row.services.get(&id);
         (service.create_index, service.modify_index) =
             previous.map_or((index, index), |previous| (previous.create_index, previous.modify_index));
         if previous.is_some_and(|previous| **previous == service) {
-            return Ok(());
+            return;
         }
         service.modify_index = index;
         if previous.is_none_or(|previous| (&previous.name, &previous.tags) != (&service.name, &service.tags)) {
@@ -156,45 +170,35 @@ impl Catalog {
             row.check_ids_of(&id).for_each(|check| self.add_check_topics(node, &row.checks[check], topics));
         }
         add_service_topics(node, &Name::of(&service.name), topics);
-        if let Some(previous) = self.insert_service((node.clone(), id), service) {
+        if let Some(previous) = self.insert_service(&(node.clone(), id), service) {
             add_service_topics(node, &Name::of(&previous.name), topics);
         }
-        Ok(())
     }
 
-    pub(super) fn register_check(
-        &mut self,
-        index: Index,
-        node: &Name,
-        mut check: Check,
-        topics: &mut Topics,
-    ) -> Result<(), Error> {
+    /// Adds or replaces a check that [`validate_check`](Self::validate_check) has accepted.
+    pub(super) fn register_check(&mut self, index: Index, node: &Name, mut check: Check, topics: &mut Topics) {
         let node = if check.node.is_empty() { node.clone() } else { Name::of(&check.node) };
         let id = Name::of(&check.id);
-        if id.is_empty() {
-            return Err(Error::UnnamedCheck);
-        }
-        let row = self.nodes.get(&node).ok_or(Error::MissingNodeRegistration)?;
+        let row = self.nodes.get(&node).expect("a valid check has a node");
         check.node.clone_from(&row.node.name);
         if check.status.is_empty() {
             check.status = CRITICAL.to_owned();
         }
         if !check.service_id.is_empty() {
-            let service = row.services.get(&Name::of(&check.service_id)).ok_or(Error::MissingServiceRegistration)?;
+            let service = row.services.get(&Name::of(&check.service_id)).expect("a valid check has its service");
             check.service_name.clone_from(&service.name);
         }
         let previous = row.checks.get(&id);
         (check.create_index, check.modify_index) =
             previous.map_or((index, index), |previous| (previous.create_index, previous.modify_index));
         if previous.is_some_and(|previous| **previous == check) {
-            return Ok(());
+            return;
         }
         check.modify_index = index;
         self.add_check_topics(&node, &check, topics);
-        if let Some(previous) = self.insert_check((node.clone(), id), check) {
+        if let Some(previous) = self.insert_check(&(node.clone(), id), check) {
             self.add_check_topics(&node, &previous, topics);
         }
-        Ok(())
     }
 
     pub(super) fn deregister_check(&mut self, path: &Path, topics: &mut Topics) {
@@ -246,6 +250,14 @@ impl Catalog {
             topics.insert(CatalogTopic::Health(Name::of(&service.name)));
         }
     }
+}
+
+/// Checks that a service has an ID, a name and a node.
+pub(super) fn validate_service(service: &Service, has_node: bool) -> Result<(), Error> {
+    if service.id.is_empty() || service.name.is_empty() {
+        return Err(Error::MissingServiceName);
+    }
+    if has_node { Ok(()) } else { Err(Error::MissingNodeRegistration) }
 }
 
 fn add_service_topics(node: &Name, name: &Name, topics: &mut Topics) {

@@ -1,8 +1,10 @@
 //! The rows of the catalog and their secondary indexes.
+//!
+//! Any update of a shared tree copies a path, even if it changes nothing. An index is therefore updated only if a
+//! record's key in that index changes.
 
 use std::sync::Arc;
 
-use imbl::ordmap::Entry;
 use imbl::{OrdMap, OrdSet};
 
 use super::{Catalog, Name, Path};
@@ -83,23 +85,16 @@ impl Catalog {
         }
     }
 
+    /// Returns the row of an existing node for an update.
+    pub(super) fn row_mut(&mut self, name: &Name) -> &mut Row {
+        Arc::make_mut(self.nodes.get_mut(name).expect("the node is registered"))
+    }
+
     /// Adds a service to an existing node, and returns the replaced service, if any.
-    pub(super) fn insert_service(&mut self, path: Path, service: Service) -> Option<Arc<Service>> {
-        let name = Name::of(&service.name);
-        self.bytes += size::of_service(&service);
-        if service.details.is_some() {
-            self.detailed.insert(path.clone());
-        } else {
-            self.detailed.remove(&path);
-        }
-        let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the service's node is registered"));
-        self.names.replace(row.services.get(&path.1).map(Arc::as_ref), Some(&service));
-        let previous = row.services.insert(path.1.clone(), Arc::new(service));
-        if let Some(previous) = &previous {
-            self.bytes -= size::of_service(previous);
-            remove_path(&mut self.instances, Name::of(&previous.name), &path);
-        }
-        insert_path(&mut self.instances, name, path);
+    pub(super) fn insert_service(&mut self, path: &Path, service: Service) -> Option<Arc<Service>> {
+        let service = Arc::new(service);
+        let previous = self.row_mut(&path.0).services.insert(path.1.clone(), Arc::clone(&service));
+        self.index_service(path, [previous.as_deref(), Some(&*service)]);
         previous
     }
 
@@ -108,28 +103,26 @@ impl Catalog {
         if !self.nodes.get(&path.0)?.services.contains_key(&path.1) {
             return None;
         }
-        let service = Arc::make_mut(self.nodes.get_mut(&path.0)?).services.remove(&path.1)?;
-        self.bytes -= size::of_service(&service);
-        self.names.replace(Some(&service), None);
-        remove_path(&mut self.instances, Name::of(&service.name), path);
-        self.detailed.remove(path);
+        let service = self.row_mut(&path.0).services.remove(&path.1)?;
+        self.index_service(path, [Some(&*service), None]);
         Some(service)
     }
 
+    /// Updates the size and the indexes. `versions` holds the old and then the new version of the service.
+    fn index_service(&mut self, path: &Path, versions: [Option<&Service>; 2]) {
+        let [old, new] = versions;
+        self.bytes = self.bytes + new.map_or(0, size::of_service) - old.map_or(0, size::of_service);
+        self.names.replace(old, new);
+
+        move_path(&mut self.instances, path, versions.map(|service| Some(Name::of(&service?.name))));
+        replace_item(&mut self.detailed, versions.map(|service| service?.details.is_some().then(|| path.clone())));
+    }
+
     /// Adds a check to an existing node, and returns the replaced check, if any.
-    pub(super) fn insert_check(&mut self, path: Path, check: Check) -> Option<Arc<Check>> {
-        let previous = self.remove_check(&path);
-        self.bytes += size::of_check(&check);
-        let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the check's node is registered"));
-        row.by_service.insert((Name::of(&check.service_id), path.1.clone()));
-        insert_path(&mut self.states, check.status.as_str().into(), path.clone());
-        if !check.service_name.is_empty() {
-            insert_path(&mut self.checks, Name::of(&check.service_name), path.clone());
-        }
-        if check.definition.is_some() {
-            self.defined.insert(path.clone());
-        }
-        row.checks.insert(path.1, Arc::new(check));
+    pub(super) fn insert_check(&mut self, path: &Path, check: Check) -> Option<Arc<Check>> {
+        let check = Arc::new(check);
+        let previous = self.row_mut(&path.0).checks.insert(path.1.clone(), Arc::clone(&check));
+        self.index_check(path, [previous.as_deref(), Some(&*check)]);
         previous
     }
 
@@ -138,31 +131,54 @@ impl Catalog {
         if !self.nodes.get(&path.0)?.checks.contains_key(&path.1) {
             return None;
         }
-        let row = Arc::make_mut(self.nodes.get_mut(&path.0)?);
-        let check = row.checks.remove(&path.1)?;
-        self.bytes -= size::of_check(&check);
-        row.by_service.remove(&(Name::of(&check.service_id), path.1.clone()));
-        remove_path(&mut self.states, check.status.as_str().into(), path);
-        if check.definition.is_some() {
-            self.defined.remove(path);
-        }
-        if !check.service_name.is_empty() {
-            remove_path(&mut self.checks, Name::of(&check.service_name), path);
-        }
+        let check = self.row_mut(&path.0).checks.remove(&path.1)?;
+        self.index_check(path, [Some(&*check), None]);
         Some(check)
+    }
+
+    /// Updates the size and the indexes. `versions` holds the old and then the new version of the check.
+    fn index_check(&mut self, path: &Path, versions: [Option<&Check>; 2]) {
+        let [old, new] = versions;
+        self.bytes = self.bytes + new.map_or(0, size::of_check) - old.map_or(0, size::of_check);
+
+        let pairs = versions.map(|check| Some((Name::of(&check?.service_id), path.1.clone())));
+        if pairs[0] != pairs[1] {
+            replace_item(&mut self.row_mut(&path.0).by_service, pairs);
+        }
+
+        let service_names = versions.map(|check| Some(Name::of(&check?.service_name)).filter(|name| !name.is_empty()));
+        move_path(&mut self.checks, path, service_names);
+        move_path(&mut self.states, path, versions.map(|check| Some(check?.status.as_str().into())));
+        replace_item(&mut self.defined, versions.map(|check| check?.definition.is_some().then(|| path.clone())));
     }
 }
 
-fn insert_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, key: K, path: Path) {
-    sets.entry(key).or_default().insert(path);
+/// Replaces an item of a set. `None` stands for no item.
+fn replace_item<T: Ord + Clone>(set: &mut OrdSet<T>, [old, new]: [Option<T>; 2]) {
+    if old == new {
+        return;
+    }
+    if let Some(old) = old {
+        set.remove(&old);
+    }
+    if let Some(new) = new {
+        set.insert(new);
+    }
 }
 
-/// Removes a path from the set stored under `key`, and removes the set if it becomes empty.
-fn remove_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, key: K, path: &Path) {
-    if let Entry::Occupied(mut set) = sets.entry(key) {
-        set.get_mut().remove(path);
-        if set.get().is_empty() {
-            set.remove();
+/// Moves a path from the set of its old key to the set of its new key. Removes a set that becomes empty.
+fn move_path<K: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<Path>>, path: &Path, [old, new]: [Option<K>; 2]) {
+    if old == new {
+        return;
+    }
+    if let Some(old) = old {
+        let set = sets.get_mut(&old).expect("every record is indexed");
+        set.remove(path);
+        if set.is_empty() {
+            sets.remove(&old);
         }
+    }
+    if let Some(new) = new {
+        sets.entry(new).or_default().insert(path.clone());
     }
 }

@@ -1,5 +1,8 @@
 //! Directed tests of the catalog's rules, based on recordings of Consul 0.7.2.
 
+use proptest::prelude::*;
+
+use super::Catalog;
 use crate::api::catalog::{Check, Deregistration, Filter, Node, Registration, Request, Service};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::{Error, Read, ReadOptions, Response, health};
@@ -181,4 +184,94 @@ fn node_check_changes_only_its_services() {
     assert_eq!(instances(&s, "web-a").changed, names, "a check does not change the catalog's instance list");
     let list = Request::Services { node_meta: Default::default(), read: ReadOptions::default() };
     assert!(s.read(&list).unwrap().index.0 < failed, "a check does not change the service list");
+}
+
+#[test]
+fn registration_may_spell_its_node_and_service_in_another_case() {
+    let mut s = store();
+    let own = Check { node: "NEW".to_owned(), ..check("c", "W", "passing") };
+    register(&mut s, node("New", "x"), Some(service("w", "web")), vec![own]);
+    assert_eq!(s.check("new", "c").unwrap().service_name, "web");
+}
+
+#[test]
+fn check_of_another_node_cannot_use_the_registered_service() {
+    let mut s = store();
+    register(&mut s, node("a", "x"), None, vec![]);
+    let before = s.clone();
+
+    let checks = vec![check("c", "w", "passing"), Check { node: "a".to_owned(), ..check("d", "w", "passing") }];
+    let registration = Registration { node: node("b", "y"), service: Some(service("w", "web")), checks };
+    let applied = s.apply(s.index().next(), Command::Register(Box::new(registration)));
+
+    assert_eq!(applied.response, Err(Error::MissingServiceRegistration));
+    assert!(s.catalog == before.catalog);
+}
+
+#[test]
+fn check_result_copies_only_what_it_changes() {
+    let mut s = store();
+    let report = |s: &mut Store, status: &str, output: &str| {
+        let check = Check { output: output.to_owned(), ..check("c", "w", status) };
+        register(s, node("a", "x"), Some(service("w", "web")), vec![check]);
+    };
+    report(&mut s, "passing", "");
+    let published = s.clone();
+
+    report(&mut s, "passing", "ok");
+    assert!(s.catalog.states.ptr_eq(&published.catalog.states));
+    let copied_row = std::ptr::from_ref(s.catalog.row("a").unwrap());
+
+    report(&mut s, "critical", "");
+    assert!(s.catalog.checks.ptr_eq(&published.catalog.checks));
+    assert!(s.catalog.instances.ptr_eq(&published.catalog.instances));
+    assert!(std::ptr::eq(s.catalog.row("a").unwrap(), copied_row), "a batch copies a row only once");
+    assert_eq!(published.check("a", "c").unwrap().status, "passing");
+}
+
+/// Returns a copy of a catalog whose indexes and size are computed from the rows.
+fn rebuilt(catalog: &Catalog) -> Catalog {
+    let mut copy =
+        Catalog { modify_indexes: catalog.modify_indexes.clone(), changed: catalog.changed, ..Catalog::default() };
+    for (name, node) in catalog.nodes_after(None) {
+        copy.insert_node(name.clone(), node.clone());
+    }
+    for (path, service) in catalog.services_after(None) {
+        copy.insert_service(&path, service.clone());
+    }
+    for (path, check) in catalog.checks_after(None) {
+        copy.insert_check(&path, check.clone());
+    }
+    copy
+}
+
+fn any_registration() -> impl Strategy<Value = Registration> {
+    let services = ("[vwW]?", "web|db", any::<bool>())
+        .prop_map(|(id, name, has_details)| Service { details: has_details.then(Box::default), ..service(&id, &name) });
+    let checks = ("[aAb]?", "[cd]", "[vw]?", "passing|critical", any::<bool>()).prop_map(
+        |(node, id, service_id, status, is_defined)| Check {
+            node,
+            definition: is_defined.then(Box::default),
+            ..check(&id, &service_id, &status)
+        },
+    );
+    ("[aAb]", "[xy]", prop::option::of(services), prop::collection::vec(checks, 0..3))
+        .prop_map(|(name, address, service, checks)| Registration { node: node(&name, &address), service, checks })
+}
+
+proptest! {
+    #[test]
+    fn updates_in_place_keep_the_indexes_exact(steps in prop::collection::vec((any_registration(), 0..8), 1..30)) {
+        let mut s = store();
+        for (registration, choice) in steps {
+            let before = s.clone();
+            let applied = s.apply(s.index().next(), Command::Register(Box::new(registration)));
+            prop_assert!(applied.response.is_ok() || s.catalog == before.catalog);
+
+            if choice == 0 {
+                deregister(&mut s, "a", "w", "");
+            }
+            prop_assert_eq!(&*s.catalog, &rebuilt(&s.catalog));
+        }
+    }
 }

@@ -1,41 +1,10 @@
 //! Catalog topics, which are the units that a blocking query can watch. Each topic has a separate modify index.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::super::StoreQuery;
+use super::Name;
 use crate::api::{catalog, coordinate, health};
-use crate::rules::acl::without_case;
-
-/// A case-insensitive name or ID of a node, service or check.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name(Arc<str>);
-
-impl Name {
-    /// Returns the normalized form of `text`.
-    #[must_use]
-    pub fn of(text: &str) -> Self {
-        Self(without_case(text).into())
-    }
-
-    /// Returns the name in lowercase.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    /// Returns whether the name is empty.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
-impl fmt::Debug for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// A part of the catalog that queries read. A query's result changes only if its topic changes. Query filters (tags,
 /// node metadata, `passing`) do not have separate topics, so a change wakes a query even if the query's filter hides

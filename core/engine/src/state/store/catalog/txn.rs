@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::register::Topics;
+use super::register::{Topics, validate_service};
 use super::{Catalog, Name};
 use crate::api::Error;
 use crate::api::catalog::{Check, Node, Service};
@@ -69,15 +69,23 @@ impl Catalog {
         topics: &mut Topics,
     ) -> Result<(), Error> {
         match record {
-            Record::Node(node) => {
-                self.register_node(index, Name::of(&node.name), Node::clone(node), topics);
-                Ok(())
-            }
+            Record::Node(node) => self.register_node(index, Name::of(&node.name), Node::clone(node), topics),
             Record::Service(service) => {
-                self.register_service(index, &Name::of(&service.node), Service::clone(service), active_protocol, topics)
+                validate_service(service, self.node(&service.node).is_some())?;
+                self.register_service(
+                    index,
+                    &Name::of(&service.node),
+                    Service::clone(service),
+                    active_protocol,
+                    topics,
+                );
             }
-            Record::Check(check) => self.register_check(index, &Name::of(&check.node), Check::clone(check), topics),
+            Record::Check(check) => {
+                self.validate_check(check, None)?;
+                self.register_check(index, &Name::of(&check.node), Check::clone(check), topics);
+            }
         }
+        Ok(())
     }
 
     fn delete_record(&mut self, record: &Record, topics: &mut Topics) {

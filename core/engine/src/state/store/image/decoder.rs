@@ -303,7 +303,7 @@ impl Decoder {
                 if changed == Index(0) || floor > changed || changed > visible {
                     return Err("the catalog has an invalid modify index");
                 }
-                *catalog = Catalog::with_totals(changed, floor);
+                **catalog = Catalog::with_totals(changed, floor);
             }
             Row::Node { node } => catalog.load_node(node.into_owned())?,
             Row::Service { service } => catalog.load_service(service.into_owned())?,
@@ -330,7 +330,7 @@ impl Decoder {
                 if changed == Index(0) || floor > changed || changed > visible {
                     return Err("the token table has an invalid modify index");
                 }
-                *tokens = Tokens::with_totals(changed, floor);
+                **tokens = Tokens::with_totals(changed, floor);
             }
             Row::Token { token } => tokens.load(token.into_owned())?,
             Row::TokenTombstone { index, id } => {
@@ -338,14 +338,20 @@ impl Decoder {
                 self.store.tokens.load_tombstone(id, index)?;
             }
             Row::CheckDefinition { node, id, definition } => {
-                catalog.load_definition((Name::of(node), Name::of(id)), definition.into_owned())?;
+                catalog.load_definition(&(Name::of(node), Name::of(id)), definition.into_owned())?;
             }
             Row::ServiceDetails { node, id, details } => {
-                catalog.load_details((Name::of(node), Name::of(id)), details.into_owned())?;
+                catalog.load_details(&(Name::of(node), Name::of(id)), details.into_owned())?;
             }
             Row::Acl { reset_index, policies_changed } => tokens.load_totals(reset_index, policies_changed)?,
-            Row::Policy { policy } => tokens.policies.load(policy.into_owned(), tokens.policies_changed)?,
-            Row::Role { role } => tokens.roles.load(role.into_owned(), tokens.policies_changed)?,
+            Row::Policy { policy } => {
+                let changed = tokens.policies_changed;
+                tokens.policies.load(policy.into_owned(), changed)?;
+            }
+            Row::Role { role } => {
+                let changed = tokens.policies_changed;
+                tokens.roles.load(role.into_owned(), changed)?;
+            }
             Row::RecordTombstone { index, key } => {
                 self.check_key_order(&Key::copy_from_slice(key))?;
                 self.store.tokens.load_record_tombstone(key, index)?;
