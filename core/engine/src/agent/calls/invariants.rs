@@ -27,6 +27,8 @@ impl Calls {
         let mut listed = 0;
         for (&ticket, open) in &self.open {
             let is_listed = match &open.stage {
+                Stage::Held => self.held.contains_key(&ticket),
+                Stage::Authorizing(id) => self.authorizing.contains_key(&(id.clone(), ticket)),
                 Stage::Proposed(at) => self.proposed.get(&(at.index, at.term)) == Some(&ticket),
                 Stage::Confirming(round) => self.confirming.contains_key(&(*round, ticket)),
                 Stage::CatchingUp(index) => self.catching_up.contains_key(&(*index, ticket)),
@@ -38,7 +40,9 @@ impl Calls {
             listed += 1;
         }
 
-        let entries = self.proposed.len()
+        let entries = self.held.len()
+            + self.authorizing.len()
+            + self.proposed.len()
             + self.confirming.len()
             + self.catching_up.len()
             + self.links.calls.len()

@@ -132,6 +132,9 @@ pub(super) struct Calls {
     /// The open calls by ticket. They are boxed, because the map moves its values on most insertions and removals.
     open: BTreeMap<Ticket, Box<OpenCall>>,
     by_caller: BTreeMap<Caller, Ticket>,
+    /// The held calls. A new call is listed only if it has to wait, because most calls leave the stage at once.
+    held: BTreeMap<Ticket, ()>,
+    authorizing: BTreeMap<(String, Ticket), ()>,
     proposed: BTreeMap<(Index, Term), Ticket>,
     confirming: BTreeMap<(Round, Ticket), ()>,
     catching_up: BTreeMap<(Index, Ticket), ()>,
@@ -206,7 +209,9 @@ impl Calls {
     pub(super) fn renumber(&mut self, ticket: Ticket) -> Ticket {
         self.enter(ticket, Stage::Held, None);
         let Some(open) = self.open.remove(&ticket) else { return ticket };
+        self.held.remove(&ticket);
         self.last = self.last.next();
+        self.held.insert(self.last, ());
         self.by_caller.insert(open.caller, self.last);
         self.open.insert(self.last, open);
         self.last
@@ -282,6 +287,8 @@ impl Calls {
             }
         }
         match stage {
+            Stage::Held => set(&mut self.held, ticket, is_present.then_some(())),
+            Stage::Authorizing(id) => set(&mut self.authorizing, (id.clone(), ticket), is_present.then_some(())),
             Stage::Proposed(at) => set(&mut self.proposed, (at.index, at.term), is_present.then_some(ticket)),
             Stage::Confirming(round) => set(&mut self.confirming, (*round, ticket), is_present.then_some(())),
             Stage::CatchingUp(index) => set(&mut self.catching_up, (*index, ticket), is_present.then_some(())),
@@ -604,6 +611,17 @@ impl Calls {
         self.deadlines.pop_due(now)
     }
 
+    /// Returns the calls that are waiting for a leader or for any server, in order of arrival.
+    pub(super) fn held(&self) -> Vec<Ticket> {
+        self.held.keys().copied().collect()
+    }
+
+    /// Returns the calls that are waiting for a server to resolve the token `id`, in order of arrival.
+    pub(super) fn authorizing(&self, id: &str) -> impl Iterator<Item = Ticket> + use<'_> {
+        let range = (id.to_owned(), Ticket(0))..=(id.to_owned(), Ticket(u64::MAX));
+        self.authorizing.range(range).map(|((_, ticket), ())| *ticket)
+    }
+
     /// Returns the calls that proposed an entry at this index, each with the term of its proposal.
     pub(super) fn proposed_at(&self, index: Index) -> Vec<(Term, Ticket)> {
         let range = (index, Term(0))..=(index, Term(u64::MAX));
@@ -626,7 +644,7 @@ impl Calls {
         self.confirming.range(..=end).map(|((_, ticket), ())| *ticket).collect()
     }
 
-    /// Returns the calls for which `wanted` returns true, in order of arrival.
+    /// Returns the calls for which `wanted` returns true, in order of arrival. Scans all open calls.
     pub(super) fn in_stage(&self, wanted: impl Fn(&OpenCall) -> bool) -> Vec<Ticket> {
         self.open.iter().filter(|(_, open)| wanted(open)).map(|(ticket, _)| *ticket).collect()
     }

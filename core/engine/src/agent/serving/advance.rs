@@ -478,7 +478,7 @@ impl Agent {
 
     /// Advances the calls that are waiting for a leader or for any server.
     pub(in crate::agent) fn advance_held(&mut self) {
-        for ticket in self.calls.in_stage(|open| open.stage == Stage::Held) {
+        for ticket in self.calls.held() {
             self.advance(ticket);
         }
     }

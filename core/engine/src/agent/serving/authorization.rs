@@ -120,9 +120,8 @@ impl Agent {
 
     /// Makes a call wait while a server resolves a token. All calls with the same token share one request.
     pub(super) fn ask_for_token(&mut self, ticket: Ticket, id: String) {
-        let stage = Stage::Authorizing(id.clone());
-        let is_asked = !self.calls.in_stage(|open| open.stage == stage).is_empty();
-        self.calls.enter(ticket, stage, Some(self.cx.now + tokens::wait(&self.cx.config)));
+        let is_asked = self.calls.authorizing(&id).next().is_some();
+        self.calls.enter(ticket, Stage::Authorizing(id.clone()), Some(self.cx.now + tokens::wait(&self.cx.config)));
         if !is_asked {
             self.resolve_token(id, false);
         }

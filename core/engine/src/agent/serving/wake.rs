@@ -102,7 +102,8 @@ impl Agent {
 
         if self.calls.tokens.expects_no_leader(&self.cx.config, &question.id) {
             let stage = Stage::Authorizing(question.id.clone());
-            for ticket in self.calls.in_stage(|open| open.stage == stage) {
+            let waiting: Vec<Ticket> = self.calls.authorizing(&question.id).collect();
+            for ticket in waiting {
                 self.calls.enter(ticket, stage.clone(), Some(self.cx.now + tokens::LEADERLESS_WAIT));
             }
         }
@@ -120,8 +121,7 @@ impl Agent {
     fn handle_token(&mut self, id: &str) {
         self.recheck_token(id);
 
-        let waiting =
-            self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
+        let waiting: Vec<Ticket> = self.calls.authorizing(id).collect();
         // This can run while a batch closes, after the services have been polled. A call may change them again.
         self.open_batch |= !waiting.is_empty();
         for ticket in waiting {
