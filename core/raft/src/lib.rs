@@ -673,8 +673,8 @@ impl Raft {
     }
 
     fn is_sole_voter(&self) -> bool {
-        let members = self.membership.latest();
-        members.voter_count() == 1 && members.is_voter(self.id)
+        let mut voters = self.membership.latest().voters();
+        voters.next() == Some(self.id) && voters.next().is_none()
     }
 
     fn send(&mut self, to: PeerId, kind: MessageKind) {

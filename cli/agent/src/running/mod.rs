@@ -147,9 +147,10 @@ impl Running {
         let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
         let runtime = Runtime::start_within(options, plan.networks.clone()).map_err(|error| error.to_string())?;
         runtime.handle().set_quota(plan.quota());
-        let handle = runtime.handle();
+        // Cloning a handle for each request would update three shared counters instead of one.
+        let handle = Arc::new(runtime.handle());
         let call = move |call, extensions| {
-            let handle = handle.clone();
+            let handle = Arc::clone(&handle);
             async move { handle.call_with(call, extensions).await }
         };
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);

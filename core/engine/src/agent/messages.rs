@@ -215,7 +215,8 @@ impl Agent {
             return;
         }
         let has_moved = listed.is_some_and(|listed| listed != address);
-        if self.peers.note(self.cx.now, from, (address, self.raft.address(from)), knows) {
+        let last_listed = listed.or_else(|| self.raft.address(from));
+        if self.peers.note(self.cx.now, from, (address, last_listed), knows) {
             self.raft.forget_follower(from);
         }
         if !has_moved {
