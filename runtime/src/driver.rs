@@ -22,6 +22,7 @@ use crate::event::{Event, ReplySender};
 use crate::handle::Shared;
 use crate::io::Io;
 use crate::notices::NoticeLog;
+use crate::reclaimer::Reclaimer;
 use crate::statistics::Observer;
 
 /// The maximum number of inputs in one batch. It bounds the latency of the first call in a batch.
@@ -57,9 +58,10 @@ pub(crate) struct Driver {
     /// The replies of the current batch. They are sent last, because each reply wakes a thread that may preempt the
     /// agent's thread.
     replies: Vec<(ReplySender, (Reply, Extensions))>,
-    /// Outdated views that are waiting to be dropped. They are dropped after the replies are sent, so that no caller
-    /// has to wait while the memory is freed.
-    old_views: Vec<Arc<View>>,
+    /// The view that the current batch has replaced. It is dropped after the replies are sent, so that no caller has to
+    /// wait while the memory is freed.
+    old_view: Option<Arc<View>>,
+    reclaimer: Reclaimer<Arc<View>>,
     notices: NoticeLog,
     observer: Observer,
     /// The last write that was submitted to the disk. `durable` is the last write that is known to be durable.
@@ -115,7 +117,8 @@ impl Driver {
             extensions: Extensions::default(),
             unsynced_task: None,
             replies: Vec::new(),
-            old_views: Vec::new(),
+            old_view: None,
+            reclaimer: Reclaimer::new(),
             written: WriteSeq::default(),
             durable: WriteSeq::default(),
             stopping: None,
@@ -253,8 +256,7 @@ impl Driver {
     fn drain_outputs(&mut self) {
         loop {
             while let Some(outgoing) = self.agent.poll() {
-                let is_next_batch =
-                    matches!(outgoing, Outgoing::Output(Output::Publish(_))) && !self.old_views.is_empty();
+                let is_next_batch = matches!(outgoing, Outgoing::Output(Output::Publish(_))) && self.old_view.is_some();
                 if is_next_batch || self.replies.len() >= BATCH {
                     self.finish_batch();
                 }
@@ -308,7 +310,9 @@ impl Driver {
                 self.io.run_in_background(BackgroundTask::free(response));
             }
         }
-        self.old_views.clear();
+        if let Some(old) = self.old_view.take() {
+            self.reclaimer.retire(old, self.agent.view());
+        }
     }
 
     fn carry_out(&mut self, output: Output) {
@@ -317,7 +321,7 @@ impl Driver {
             Output::Publish(view) => {
                 self.notices.log_restoration(&view);
                 self.notices.log_tokens(&view);
-                self.old_views.push(self.shared.view.swap(view));
+                self.old_view = Some(self.shared.view.swap(view));
             }
             Output::Reply { id, reply } => {
                 let extensions = std::mem::take(&mut self.extensions);

@@ -34,6 +34,7 @@ mod platform;
 mod process;
 mod random;
 mod read_samples;
+mod reclaimer;
 mod recover;
 mod refusals;
 mod resolve;

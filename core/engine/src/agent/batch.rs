@@ -182,6 +182,7 @@ impl Agent {
                     if ends_grace(bytes) {
                         self.store.has_quota_grace = false;
                     }
+                    self.turnover.note_command(&self.store, &command, bytes.len());
                     self.apply_command(entry.index, command)
                 }
                 // Skipping a committed entry would make this server's store differ from the others.
@@ -221,7 +222,9 @@ impl Agent {
         let holders = ActivityLog::holders(&self.store, &command);
         let may_replace_store =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
-        let old_store = may_replace_store.then(|| self.store.clone());
+        if may_replace_store {
+            self.storage.snapshots.retire(self.store.clone());
+        }
         let restored_at = self.store.restored_at();
 
         let applied = self.store.apply(index, command);
@@ -233,7 +236,6 @@ impl Agent {
             self.open_batch = true;
             self.timers_deferred = true;
         }
-        self.storage.snapshots.retire(old_store);
 
         // Most writes change one key and no lock, which the activity log does not record.
         let is_plain_write = holders.is_empty() && matches!(applied.touched[..], [StoreChange::Key(_)]);
@@ -317,6 +319,9 @@ impl Agent {
         let has_entries = self.raft.trim(published, bytes, self.cx.config.snapshots.kept_bytes);
         let limits = &self.cx.config.limits;
         let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });
+        if has_more {
+            self.turnover.note_large_change(&self.store);
+        }
 
         // Only a scheduled sweep had a backlog, whose rows the published view may still hold.
         self.has_swept = self.next_sweep.is_some();

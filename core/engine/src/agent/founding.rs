@@ -66,7 +66,9 @@ impl Agent {
         } else if let Some((meta, _)) = &initial.founding {
             self.storage.snapshots.write_first(&self.cx, meta, &initial.store);
         } else if self.raft.persisted_seq() > WriteSeq(0) {
-            self.storage.snapshots.retire(self.initial_snapshot.take().map(|initial| initial.store));
+            if let Some(initial) = self.initial_snapshot.take() {
+                self.storage.snapshots.retire(initial.store);
+            }
             self.membership.show_initial_snapshot(&self.cx, None);
             self.remove_bootstrap_file();
         }

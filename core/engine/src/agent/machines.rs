@@ -259,7 +259,7 @@ impl Agent {
             lictor_base::reached!("a snapshot completes after the log has already moved past it");
             return self.storage.snapshots.remove_unless_needed(&mut self.cx, meta.position);
         }
-        self.storage.snapshots.retire(Some(std::mem::replace(&mut self.store, store)));
+        self.storage.snapshots.retire(std::mem::replace(&mut self.store, store));
         self.storage.handle_installed(&mut self.cx, receipt);
         self.handle_change(&StoreChange::Everything);
         self.activity_log.reload(&self.store);

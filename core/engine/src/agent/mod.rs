@@ -100,6 +100,7 @@ use crate::services::registrations::Registrations;
 use crate::state::store::Store;
 use crate::state::view::AgentStatistics;
 pub use crate::state::view::View;
+use crate::state::view::turnover::Turnover;
 use crate::time::{Duration, Instant};
 pub use calls::activity::Operation;
 
@@ -150,6 +151,7 @@ pub struct Agent {
     /// Whether background cleanup has removed rows from the store since the view was published. The view keeps those
     /// rows in memory until it is replaced.
     has_swept: bool,
+    turnover: Turnover,
     dropped_messages: u64,
     /// Whether a batch of inputs is open, meaning that the agent has handled an input since it last closed a batch.
     open_batch: bool,
@@ -223,6 +225,7 @@ impl Agent {
             registered: services.registrations.counts(),
             sync_failure: None,
             quota: None,
+            turnover: Turnover::default(),
             is_replacing: false,
         };
         let mut agent = Self {
@@ -255,6 +258,7 @@ impl Agent {
             next_announcement: now,
             next_sweep: None,
             has_swept: false,
+            turnover: Turnover::default(),
             dropped_messages: 0,
             open_batch: true,
             timers_deferred: false,

@@ -6,6 +6,7 @@ pub(super) mod driver;
 mod machines;
 mod offloading;
 mod snapshots;
+mod turnover;
 mod txn_and_queries;
 mod watching;
 

@@ -4,6 +4,7 @@
 pub(crate) mod queries;
 pub(crate) mod read;
 mod readiness;
+pub(crate) mod turnover;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -73,6 +74,7 @@ pub(crate) struct AgentStatistics {
     /// Whether this server may have a predecessor in the raft configuration.
     pub(crate) is_replacing: bool,
     pub(crate) quota: Option<crate::api::storage::Quota>,
+    pub(crate) turnover: turnover::Turnover,
 }
 
 impl View {

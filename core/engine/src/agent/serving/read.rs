@@ -283,6 +283,7 @@ impl Agent {
             registered,
             sync_failure: self.services.registrations.sync_failure(),
             is_replacing: self.is_replacing,
+            turnover: self.turnover,
             quota: self.quota(),
         };
 

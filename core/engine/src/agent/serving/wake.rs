@@ -22,6 +22,7 @@ const MAX_WOKEN_PER_BATCH: usize = 1024;
 impl Agent {
     /// Handles a change to the store: wakes the affected blocking queries, and updates the affected session timers.
     pub(in crate::agent) fn handle_change(&mut self, change: &StoreChange) {
+        self.turnover.note_change(&self.store, change);
         self.shared_result.note_change(change);
         self.calls.wake(change);
         if self.change_journal.is_some() {

@@ -178,8 +178,8 @@ impl Snapshots {
     }
 
     /// Queues an obsolete store for the driver to drop.
-    pub(crate) fn retire(&mut self, store: Option<Store>) {
-        self.obsolete.extend(store);
+    pub(crate) fn retire(&mut self, store: Store) {
+        self.obsolete.push(store);
     }
 
     /// Takes the stores that are no longer needed.
@@ -203,9 +203,11 @@ impl Snapshots {
             self.growth_while_cloned = Growth::default();
         }
         self.take_own(cx, raft, store, meta, is_early);
-        let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
-        self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
-        self.obsolete.extend(self.downloads.drop_idle(cx.now));
+        if self.clones() > 0 {
+            let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
+            self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
+            self.obsolete.extend(self.downloads.drop_idle(cx.now));
+        }
     }
 
     /// Returns the position up to which the in-memory log should be compacted.
