@@ -2,10 +2,12 @@
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use api_client::types::{ClusterHealth, Member, ServerHealth};
 use lictor_core::api::operator::Writes;
 use lictor_core::config::BUILD_TAG;
+use lictor_core::duration;
 use lictor_core::identity::LOG_ID_TAG;
 use lictor_core::status::{Counts, FILTERED, Kind, PARTIAL, describe_writes, headline};
 
@@ -137,6 +139,7 @@ fn rows_from_leader(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String
             }
             ServerHealth { last_contact, last_index, problem, .. } => {
                 let problem = problem.as_ref().map(|problem| format!("{problem}, ")).unwrap_or_default();
+                let last_contact = rounded(last_contact);
                 format!("UNHEALTHY: {problem}last contact {last_contact} ago, {} entries behind", last - last_index)
             }
         };
@@ -263,6 +266,15 @@ impl MemberExt for Member {
     }
 }
 
+/// Shortens a duration of the API to whole milliseconds, or to tenths of a second from one second on.
+fn rounded(text: &str) -> String {
+    let Some(nanos) = duration::parse_nanos(text).and_then(|nanos| u64::try_from(nanos).ok()) else {
+        return text.to_owned();
+    };
+    let millis = nanos / 1_000_000;
+    duration::format(Duration::from_millis(if millis < 1_000 { millis } else { millis - millis % 100 }))
+}
+
 #[cfg(test)]
 mod tests {
     use api_client::types::{AgentInfo, Check};
@@ -290,7 +302,7 @@ mod tests {
         let health = numbered().map(|(number, kind)| {
             json!({
                 "Name": format!("s{number}"), "Address": address(number), "SerfStatus": "alive", "Leader": number == 1,
-                "ID": format!("s{number}"), "Voter": true, "Healthy": kind == 'h', "LastContact": "2s",
+                "ID": format!("s{number}"), "Voter": true, "Healthy": kind == 'h', "LastContact": "2.160825269s",
                 "LastIndex": if kind == 'h' { 900 } else { 100 }, "Problem": (kind == 's').then_some("lagging"),
             })
         });
@@ -357,7 +369,8 @@ mod tests {
             assert_eq!(of(&cluster(servers)).lines().next().unwrap(), format!("dc1: {line}"));
         }
         assert!(
-            of(&cluster("hhs")).contains("voter   UNHEALTHY: lagging, last contact 2s ago, 800 entries behind  1.2.3")
+            of(&cluster("hhs"))
+                .contains("voter   UNHEALTHY: lagging, last contact 2.1s ago, 800 entries behind  1.2.3")
         );
     }
 

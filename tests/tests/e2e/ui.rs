@@ -234,7 +234,7 @@ fn long_lists_are_paged_with_failures_first() {
 #[test]
 fn client_agent_shows_the_times_and_events_from_before_its_start() {
     let directory = tempfile::tempdir().unwrap();
-    let server = Agent::start(&server_of(1, "s1", directory.path()));
+    let server = Agent::start(&[server_of(1, "s1", directory.path()), vec!["-ui".to_owned()]].concat());
     server.wait_for_leader();
     register(&server, "pay", "c2", "critical", "it broke");
     let session = |name: &str| {
@@ -245,6 +245,10 @@ fn client_agent_shows_the_times_and_events_from_before_its_start() {
     for verb in ["acquire", "acquire", "release"] {
         server.put(&format!("/v1/kv/jobs/lock?{verb}={holder}"), b"");
     }
+    for (key, value) in [("job", r#"{"Command": "uptime"}"#), ("c2/ack", ""), ("c2/exit", "3"), ("c2/exit", "3")] {
+        server.put(&format!("/v1/kv/_rexec/{job}/{key}?acquire={job}"), value.as_bytes());
+    }
+    assert!(server.get("/ui/dc1/activity").text().contains("was started"));
     server.put(&format!("/v1/session/destroy/{job}"), b"");
 
     let options = [joining(client("c1", directory.path()), &server), vec!["-ui".to_owned()]].concat();
@@ -252,11 +256,11 @@ fn client_agent_shows_the_times_and_events_from_before_its_start() {
     let page = until("the client agent has joined", || {
         Some(other.get("/ui/dc1/activity").text().to_owned()).filter(|page| page.contains("c1</a> joined"))
     });
-    for event in
-        ["became the leader", "became critical", "acquired the lock", "released the lock", "was started", "</a> ended"]
-    {
+    let result = "uptime · failed on c2 (exit code 3)<";
+    for event in ["became the leader", "became critical", "acquired the lock", "released the lock", result] {
         assert_eq!(page.matches(event).count(), 1, "{event}: {page}");
     }
+    assert!(!page.contains("was started"), "{page}");
     assert!(other.get("/ui/dc1/overview").text().contains("since <time"));
 
     // A restarted server replays the failure from its log, and does not know when the failure happened.
@@ -268,6 +272,40 @@ fn client_agent_shows_the_times_and_events_from_before_its_start() {
     });
     assert!(!page.split("<main").nth(1).unwrap().contains("<time"), "{page}");
     assert!(!server.get("/ui/dc1/activity").text().contains("became critical"));
+}
+
+#[test]
+fn activity_shows_restores_and_hides_commands_without_access_to_their_keys() {
+    let agent = Agent::start(&["-dev", GUARDED]);
+    guard(&agent);
+    let rules = r#"session_prefix "" { policy = "read" }"#;
+    write(&agent, "/v1/acl/policy", &json!({ "Name": "sessions", "Rules": rules }));
+    let token = write(&agent, "/v1/acl/token", &json!({ "Policies": [{ "Name": "sessions" }] }));
+    let page = |secret: &str| {
+        ask(&agent, "GET /ui/dc1/activity", &[&format!("X-Consul-Token: {secret}")], "").text().to_owned()
+    };
+
+    let session = write(&agent, "/v1/session/create", &json!({ "Name": "Remote Exec", "Node": "c1", "Checks": [] }));
+    let id = session["ID"].as_str().unwrap();
+    agent.put(&format!("/v1/kv/_rexec/{id}/job?token={ROOT}&acquire={id}"), br#"{"Command": "cat motd"}"#);
+    let narrow = page(token["SecretID"].as_str().unwrap());
+    assert!(narrow.contains("was started") && !narrow.contains("cat motd"), "{narrow}");
+    assert!(page(ROOT).contains("cat motd"));
+
+    let snapshot = agent.get(&format!("/v1/snapshot?token={ROOT}"));
+    assert_eq!(agent.ask("PUT", &format!("/v1/snapshot?token={ROOT}"), &snapshot.body).status, 200);
+    assert_eq!(page(ROOT).matches("A snapshot was restored").count(), 1);
+}
+
+#[test]
+fn pages_explain_the_service_count_and_a_check_without_output() {
+    let agent = dev();
+    register(&agent, "new", "c1", "critical", "");
+    register(&agent, "slow", "c1", "warning", "");
+    assert!(agent.get("/ui/dc1/services/new").text().contains("A new check is critical"));
+    let page = agent.get("/ui/dc1/services/slow");
+    assert!(page.text().contains("This check has no output.") && !page.text().contains("A new check is critical"));
+    assert!(agent.get("/ui/dc1/overview").text().contains(">plus consul<"));
 }
 
 #[test]

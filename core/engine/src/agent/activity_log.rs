@@ -1,11 +1,13 @@
-//! A server's record of recent activity: elections, membership changes, health changes, locks and remote execution
-//! jobs.
+//! A server's record of recent activity: elections, restores, membership changes, health changes, locks and remote
+//! execution jobs.
 //!
 //! The activity log observes the raft entries that the server applies. It is kept in memory only, and has no timers
 //! and no outputs.
 //!
 //! A server that is catching up receives entries that are already committed, and cannot tell when they took effect.
 //! These entries update the activity log's state but create no events.
+
+mod job;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,6 +27,7 @@ use crate::state::store::kv::{Command as KvCommand, Mode};
 use crate::state::store::txn::Op;
 use crate::state::store::{Command, SessionTopic, Store, StoreChange, StoreQuery, Topic, expiry};
 use crate::time::Duration;
+use job::Job;
 
 /// The number of events that are kept for each [`Subject`].
 const EVENTS: usize = 200;
@@ -33,7 +36,7 @@ const EVENTS: usize = 200;
 /// fields cannot be truncated, because authorization needs them in full.
 const SUBJECT_BYTES: usize = 1 << 10;
 
-/// The maximum length of a check or session name. Longer names are truncated.
+/// The maximum length of a check or session name, or of a job's command. Longer names are truncated.
 const NAME_BYTES: usize = 128;
 
 /// The maximum number of failing checks in a reply.
@@ -64,6 +67,10 @@ pub(super) struct ActivityLog {
     /// The live sessions that the activity log tracks so that it can record when they end. These are remote execution
     /// sessions and sessions that may hold locks.
     sessions: BTreeMap<SessionId, Arc<Session>>,
+    /// The running jobs whose definition this server has applied.
+    jobs: BTreeMap<SessionId, Job>,
+    /// The serial number of the event that started each running job.
+    job_starts: BTreeMap<SessionId, u64>,
 }
 
 impl ActivityLog {
@@ -92,6 +99,8 @@ impl ActivityLog {
             self.failing.entry(node).or_default().insert(check.id.clone(), (Arc::clone(check), since));
         }
         self.sessions = store.sessions().map(|session| (session.id, Arc::clone(session))).collect();
+        self.jobs.retain(|id, _| store.session(*id).is_some());
+        self.job_starts.retain(|id, _| store.session(*id).is_some());
     }
 
     /// Returns the current holders of the keys that `command` locks or unlocks. Call this before the command is applied.
@@ -120,6 +129,11 @@ impl ActivityLog {
     /// Records the election of `leader`. The store has just applied that leader's first entry.
     pub(super) fn observe_election(&mut self, store: &Store, now: Option<Duration>, leader: &str) {
         self.record(now.filter(|_| store.index() > self.replayed), event(Kind::LeaderElected, leader));
+    }
+
+    /// Records that the store has just been restored from a snapshot. `server` is this server's name.
+    pub(super) fn observe_restore(&mut self, store: &Store, now: Option<Duration>, server: &str) {
+        self.record(now.filter(|_| store.index() > self.replayed), event(Kind::SnapshotRestored, server));
     }
 
     /// Records the effects of the command that the store has just applied.
@@ -152,7 +166,13 @@ impl ActivityLog {
             }
         }
         for (key, before) in holders.into_iter().collect::<BTreeMap<_, _>>() {
-            let after = holder(store, &key);
+            let entry = stored_entry(store, &key);
+            let after = entry.as_ref().and_then(|entry| entry.session);
+            let new_holder = after.filter(|_| before != after).and_then(|id| store.session(id));
+            if let Some((session, entry)) = new_holder.filter(|session| is_job(session)).zip(entry) {
+                self.observe_job_entry(session, &key, &entry.value);
+            }
+
             for (kind, id) in [(Kind::LockReleased, before), (Kind::LockAcquired, after)] {
                 let session = id.filter(|_| before != after).and_then(|id| store.session(id));
                 if let Some(session) = session.filter(|session| !is_job(session)) {
@@ -162,6 +182,24 @@ impl ActivityLog {
                 }
             }
         }
+    }
+
+    /// Notes a key that the session of a job has acquired. The job's definition completes the event of its start.
+    fn observe_job_entry(&mut self, session: &Session, key: &[u8], value: &[u8]) {
+        if let Some(job) = self.jobs.get_mut(&session.id) {
+            job.observe_entry(key, value);
+            return;
+        }
+        let fits = session.node.len() + key.len() <= SUBJECT_BYTES;
+        let Some(job) = Job::from_entry(session.id, key, value).filter(|_| fits) else { return };
+
+        let serial = self.job_starts.get(&session.id);
+        let mut events = self.events.get_mut(&Subject::Jobs).into_iter().flatten();
+        if let Some((_, start)) = events.find(|(other, _)| Some(other) == serial) {
+            start.key = job.root();
+            start.detail.clone_from(&job.command);
+        }
+        self.jobs.insert(session.id, job);
     }
 
     fn compare_checks(&mut self, store: &Store, now: Option<Duration>, node: &Name) {
@@ -206,14 +244,22 @@ impl ActivityLog {
         match store.session(id) {
             Some(session) if is_job(session) => {
                 if self.sessions.insert(id, Arc::clone(session)).is_none() {
+                    let serial = self.serial + 1;
                     self.record(now, session_event(Kind::JobStarted, session));
+                    self.job_starts.extend((self.serial == serial).then_some((id, serial)));
                 }
             }
             Some(_) => {}
             None => {
                 let Some(session) = self.sessions.remove(&id) else { return };
                 let kind = if is_job(&session) { Kind::JobEnded } else { Kind::SessionEnded };
-                self.record(now, session_event(kind, &session));
+                let mut event = session_event(kind, &session);
+                self.job_starts.remove(&id);
+                if let Some(job) = self.jobs.remove(&id) {
+                    event.key = job.root();
+                    event.detail = job.result();
+                }
+                self.record(now, event);
             }
         }
     }
@@ -249,7 +295,7 @@ impl ActivityLog {
         Activity {
             recorded_since: self.started,
             sees_all_health: authority.may_read_all_services() && authority.may_read_all_nodes(),
-            events: events.into_iter().take(count).map(|(_, event)| event.clone()).collect(),
+            events: events.into_iter().take(count).map(|(_, event)| redacted(authority, event)).collect(),
             failing: failing.take(if with_failing { FAILING_CHECKS } else { 0 }).collect(),
             load: None,
         }
@@ -259,18 +305,29 @@ impl ActivityLog {
 /// Returns whether the caller may read all objects that an event names.
 fn may_read(authority: &Authority, event: &Event) -> bool {
     match event.kind.subject() {
-        Subject::Locks | Subject::Jobs => {
+        Subject::Jobs => authority.may_read_sessions(&event.node),
+        Subject::Locks => {
             authority.may_read_sessions(&event.node) && (event.key.is_empty() || authority.may_read_key(&event.key))
         }
         _ => authority.may_read_node(&event.node) && authority.may_read_service(&event.service),
     }
 }
 
-#[cold]
+/// Copies an event. Omits a job's command and result unless the caller may read the keys that contained them.
+fn redacted(authority: &Authority, event: &Event) -> Event {
+    let is_hidden = event.kind.subject() == Subject::Jobs && !authority.may_read_keys_below(&event.key);
+    if is_hidden { Event { key: Key::new(), detail: String::new(), ..event.clone() } } else { event.clone() }
+}
+
 fn holder(store: &Store, key: &Key) -> Option<SessionId> {
+    stored_entry(store, key)?.session
+}
+
+#[cold]
+fn stored_entry(store: &Store, key: &Key) -> Option<Arc<kv::Entry>> {
     let request = kv::Request::Get { key: key.clone(), read: ReadOptions::default() };
     let Ok(Response::KvEntries(read)) = store.read(StoreQuery::Kv(&request))?.reply else { return None };
-    read.value.into_iter().next()?.session
+    read.value.into_iter().next()
 }
 
 /// Returns whether a check still has the critical status and the empty output with which checks are registered.

@@ -242,6 +242,10 @@ impl Agent {
         if !is_plain_write {
             self.activity_log.observe(&self.store, self.cx.config.time_of_day(self.cx.now), holders, &applied.touched);
         }
+        if has_restored {
+            let now = self.cx.config.time_of_day(self.cx.now);
+            self.activity_log.observe_restore(&self.store, now, &self.cx.config.name);
+        }
         for change in &applied.touched {
             self.handle_change(change);
         }

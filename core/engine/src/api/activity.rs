@@ -50,11 +50,12 @@ pub struct Event {
     pub node: String,
     /// The service that the check belongs to.
     pub service: String,
-    /// The key of the lock.
+    /// The key of the lock, or the prefix of a job's keys if the caller may read them.
     pub key: Key,
     /// The name of the check or the session, truncated.
     pub name: String,
-    /// A summary of the check's output, or the reason for maintenance. A new check has no output to summarize.
+    /// A summary of the check's output, or the reason for maintenance. A new check has no output to summarize. For
+    /// a job whose keys the caller may read, the command, followed by the result once the job has ended.
     pub detail: String,
 }
 
@@ -102,6 +103,8 @@ pub enum Kind {
     JobStarted,
     /// A remote execution job ended.
     JobEnded,
+    /// A snapshot was restored. The event's node is the server that recorded the event.
+    SnapshotRestored,
 }
 
 /// A category of event kinds. A server keeps a fixed number of events per category, so that events from a busy lock
@@ -109,7 +112,7 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Subject {
-    /// Elections.
+    /// Elections and restores.
     Leader,
     /// Nodes that join, fail or are removed.
     Members,
@@ -126,7 +129,7 @@ impl Kind {
     #[must_use]
     pub const fn subject(self) -> Subject {
         match self {
-            Self::LeaderElected => Subject::Leader,
+            Self::LeaderElected | Self::SnapshotRestored => Subject::Leader,
             Self::MemberJoined | Self::MemberFailed | Self::MemberRecovered | Self::NodeRemoved => Subject::Members,
             Self::CheckPassing
             | Self::CheckWarning

@@ -12,7 +12,7 @@ use super::widgets::{Content, Paged, Search, epoch_time, link, nothing, search_f
 /// The filters for `?state=`. Each entry holds the parameter value, the label, and the event subject to select.
 const SUBJECTS: [(&str, &str, Option<Subject>); 6] = [
     ("", "All", None),
-    ("leader", "Leader", Some(Subject::Leader)),
+    ("leader", "Leader and restores", Some(Subject::Leader)),
     ("members", "Members", Some(Subject::Members)),
     ("health", "Health", Some(Subject::Health)),
     ("locks", "Locks", Some(Subject::Locks)),
@@ -22,6 +22,7 @@ const SUBJECTS: [(&str, &str, Option<Subject>); 6] = [
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let mut activity = reader.activity(usize::MAX, false).await.map_err(|failure| reader.note(failure))?;
+    merge_jobs(&mut activity.events);
     let chosen = SUBJECTS.iter().find(|(value, ..)| *value == place.state).and_then(|(.., subject)| *subject);
     activity.events.retain(|event| {
         let texts = [&event.node, &event.service, &event.name, &event.detail, &text(&event.key)];
@@ -43,6 +44,20 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         (paged.links)
     };
     Ok(Content::new("Activity", &body))
+}
+
+/// Removes the start of each job that has ended, so that a job takes one row. `events` are ordered newest first.
+pub(super) fn merge_jobs(events: &mut Vec<Event>) {
+    let mut ended = Vec::new();
+    events.retain(|event| {
+        let job = || (event.node.clone(), event.name.clone(), event.key.clone());
+        if event.kind == Kind::JobEnded {
+            ended.push(job());
+        }
+        let started = (event.kind == Kind::JobStarted).then(job);
+        let end = started.and_then(|started| ended.iter().position(|job| *job == started));
+        end.map(|position| ended.swap_remove(position)).is_none()
+    });
 }
 
 /// Renders a sentence that says which time period the events cover.
@@ -80,6 +95,8 @@ fn describe(place: &Place, event: &Event) -> (Option<Status>, Markup) {
     let session =
         html! { @if event.name.is_empty() { "A session" } @else { "Session “" (event.name) "”" } " on " (node) };
     let key = link(&place.to(Page::Key(event.key.clone())), &text(&event.key));
+    // The command in the detail says more than the session's name.
+    let job = html! { "Exec job" @if event.detail.is_empty() { " “" (event.name) "”" } };
     match event.kind {
         Kind::LeaderElected => (None, html! { (node) " became the leader" }),
         Kind::MemberJoined => (None, html! { (owner) " joined" }),
@@ -96,8 +113,9 @@ fn describe(place: &Place, event: &Event) -> (Option<Status>, Markup) {
         Kind::LockAcquired => (None, html! { (session) " acquired the lock " (key) }),
         Kind::LockReleased => (None, html! { (session) " released the lock " (key) }),
         Kind::SessionEnded => (None, html! { (session) " ended, and holds no more locks" }),
-        Kind::JobStarted => (None, html! { "Exec job “" (event.name) "” was started from " (node) }),
-        Kind::JobEnded => (None, html! { "Exec job “" (event.name) "” from " (node) " ended" }),
+        Kind::JobStarted => (None, html! { (job) " was started from " (node) }),
+        Kind::JobEnded => (None, html! { (job) " from " (node) " ended" }),
+        Kind::SnapshotRestored => (Some(Status::Warning), html! { "A snapshot was restored, and replaced all data" }),
         _ => (None, html! { (owner) " changed" }),
     }
 }

@@ -211,7 +211,10 @@ fn output(check: &Check, status: Status) -> Markup {
     html! {
         @if text.is_empty() {
             @if is_failing && check.notes.is_empty() {
-                p.soft { "This check has no output. A new check is critical until it reports its first result." }
+                p.soft {
+                    "This check has no output."
+                    @if status == Status::Critical { " A new check is critical until it reports its first result." }
+                }
             }
         } @else if !is_failing {
             details { summary { "Output" } (full_output(check)) }

@@ -23,7 +23,8 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         Survey::take(reader, ROWS, Counts::includes),
         reader.services(),
         reader.nodes(),
-        reader.activity(EVENTS, true),
+        // A job has two events, but takes one row.
+        reader.activity(2 * EVENTS, true),
         warnings::read(reader),
     );
     let warned = html! {
@@ -42,13 +43,18 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         }
         read => read?,
     };
+    let recent = recent.map(|mut recent| {
+        activity::merge_jobs(&mut recent.events);
+        recent.events.truncate(EVENTS);
+        recent
+    });
     let report = &survey.report;
     let counts = Counts::new(services.keys(), report);
     let onsets = recent.as_ref().map(Onsets::of).unwrap_or_default();
     let sees_all = !reader.visitor.ui.has_access_control || recent.as_ref().is_ok_and(|it| it.sees_all_health);
     let paged = Paged::list(place, &report.causes);
     let body = html! {
-        (tiles(place, &counts, nodes))
+        (tiles(place, &counts, nodes, services.len() > counts.services))
         @if !sees_all { p.soft { (FILTERED) } }
         (survey.caveat())
         (warned)
@@ -83,8 +89,9 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new("Overview", &body))
 }
 
-/// Renders the numbers of services and nodes in each state, as links to the filtered lists.
-fn tiles(place: &Place, counts: &Counts, nodes: usize) -> Markup {
+/// Renders the numbers of services and nodes in each state, as links to the filtered lists. The numbers omit the
+/// built-in service, which the list contains if `lists_built_in` is set.
+fn tiles(place: &Place, counts: &Counts, nodes: usize, lists_built_in: bool) -> Markup {
     let part = |page: Page, severity: Severity, count: usize| {
         let (status, to) =
             (Status::of_severity(severity), Place { state: severity.name().to_owned(), ..place.to(page) });
@@ -98,6 +105,7 @@ fn tiles(place: &Place, counts: &Counts, nodes: usize) -> Markup {
         div.tiles {
             p {
                 a.total href=(place.to(Page::Services(None))) { (count(counts.services, "service")) }
+                @if lists_built_in { span.soft title="The built-in service of the servers" { "plus consul" } }
                 @for &(severity, count) in &counts.service_states { (part(Page::Services(None), severity, count)) }
             }
             p {

@@ -126,7 +126,8 @@ fn autopilot(settings: &Autopilot) -> Markup {
     html! {
         p.soft {
             "A server is healthy if it was in contact with the leader in the last "
-            (duration::format(settings.last_contact_threshold)) " and is at most " (settings.max_trailing_logs)
+            (duration::format(settings.last_contact_threshold)) " (or three heartbeat intervals, if those are longer)"
+            " and is at most " (settings.max_trailing_logs)
             " log entries behind. A new server becomes a voter after it has been healthy for "
             (duration::format(settings.server_stabilization_time)) ". "
             @if settings.cleanup_dead_servers {

@@ -281,7 +281,7 @@ fn check_retention(mut model: Model) -> CheckOutcome {
     model.compare("root", usize::MAX, true)
 }
 
-/// Checks that a restore removes a check that failed after the snapshot was saved.
+/// Checks that a restore is reported, and removes a check that failed after the snapshot was saved.
 fn check_restore(Model { mut cluster, .. }: Model, rng: &mut Rng) -> CheckOutcome {
     let pieces: Vec<_> = match cluster.must(0, snapshot::Request::Save { read: stale() })? {
         Response::Snapshot(image) => image.value.pieces().collect(),
@@ -294,6 +294,9 @@ fn check_restore(Model { mut cluster, .. }: Model, rng: &mut Rng) -> CheckOutcom
     {
         cluster.must(0, snapshot::Request::Restore { id, step })?;
     }
+    let events = read(&mut cluster, 0, "root", usize::MAX, false)?.events;
+    let restores = events.iter().filter(|event| event.kind == Kind::SnapshotRestored).count();
+    same!(RULE, restores, 1, "the number of reported restores");
     let remains = read(&mut cluster, 0, "root", 0, true)?.failing.iter().any(|check| check.node == "c");
     same!("activity/failing", remains, false, "whether a check survives the restore of an older snapshot");
     Ok(())

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use crate::api::history::Answer;
-use crate::api::{Error, Reply};
+use crate::api::{Error, Reply, Response};
 use crate::error::{Busy, CommitFailure};
 use crate::id::{PeerId, Term};
 use crate::peers::{layout, reply_size};
@@ -56,7 +56,12 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> (Reply, usize) {
 }
 
 /// Substitutes an older kind of reply if the caller cannot decode this one.
-fn downgrade(reply: Reply, reads: Protocol) -> Reply {
+fn downgrade(mut reply: Reply, reads: Protocol) -> Reply {
+    if reads < Protocol::V12
+        && let Ok(Response::Activity(activity)) = &mut reply
+    {
+        activity.events.retain(|event| layout::needed(&event.kind) <= reads);
+    }
     if reads < Protocol::V11
         && let Some(response) = Answer::write_response(&reply)
     {
@@ -88,7 +93,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::api::{Read, ReadMeta, Response, kv};
+    use crate::api::{Read, ReadMeta, activity, kv};
     use crate::id::Index;
     use crate::peers::wire;
 
@@ -118,5 +123,25 @@ mod tests {
         let reply = Ok(Answer::Discarded { outcome: None }.into_response(crate::api::ReadMeta::default()));
         assert_eq!(downgrade(reply.clone(), Protocol::V11), reply);
         assert_eq!(downgrade(reply, Protocol::V10), Ok(crate::api::Response::Done(true)));
+    }
+
+    #[test]
+    fn older_caller_gets_the_activity_without_restores() {
+        let event = |kind| activity::Event {
+            time: crate::time::Duration::ZERO,
+            kind,
+            node: "n1".to_owned(),
+            service: String::new(),
+            key: kv::Key::new(),
+            name: String::new(),
+            detail: String::new(),
+        };
+        let reply = |kinds: &[activity::Kind]| {
+            let events = kinds.iter().copied().map(event).collect();
+            Ok(Response::Activity(Box::new(activity::Activity { events, ..activity::Activity::default() })))
+        };
+        let kinds = [activity::Kind::JobEnded, activity::Kind::SnapshotRestored];
+        assert_eq!(downgrade(reply(&kinds), Protocol::V11), reply(&kinds[..1]));
+        assert_eq!(downgrade(reply(&kinds), Protocol::V12), reply(&kinds));
     }
 }

@@ -156,7 +156,8 @@ enums! {
     activity::Kind {
         0 LeaderElected, 1 MemberJoined, 2 MemberFailed, 3 MemberRecovered, 4 NodeRemoved, 5 CheckPassing, 6 CheckWarning,
         7 CheckCritical, 8 CheckRemoved, 9 MaintenanceStarted, 10 MaintenanceEnded, 11 LockAcquired, 12 LockReleased,
-        13 SessionEnded, 14 JobStarted, 15 JobEnded
+        13 SessionEnded, 14 JobStarted, 15 JobEnded;
+        V12: 16 SnapshotRestored
     }
     EventFilter { 0 Node, 1 Service, 2 Tag }
     UuidError { 0 Length, 1 Hyphens(count), 2 HalfByte, 3 Digit(byte) }
