@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `story.rs` | selects the events that are relevant to a violation |
 //! | `cause.rs` | finds an assumption that the plan breaks and that explains the violation |
+//! | `quorum.rs` | finds the periods without a quorum |
 //! | `scene.rs` | lays out events as shapes on lanes, with times as horizontal coordinates |
 //! | `svg.rs` | renders the initial view of the scene |
 //! | `page.html`, `page.js` | render any view of the scene in a browser |
@@ -23,6 +24,7 @@
 //! `World::name_client`, which names a client, and `event_log::name`, which formats a host's name.
 
 mod cause;
+mod quorum;
 mod scene;
 mod story;
 mod svg;

@@ -17,6 +17,9 @@
 const [LEFT, MARGIN] = [64, 240];
 /** Average width of a character in a label. */
 const CHARACTER = 6.2;
+/** Average width of a character in a bold label, and the classes of the shapes that have such labels. */
+const BOLD_CHARACTER = 7.2;
+const BOLD = /^(leader|down|outage)/;
 /** Least width of a view, in microseconds. */
 const NARROWEST = 50;
 const MOST_ROWS = 300;
@@ -125,7 +128,7 @@ function drawLabel(shape, line) {
   const [[top, height], [text, room]] = [shape.bar, shape.label];
   const end = Math.min(xOf(room), right() + (shape.class.startsWith("fault") ? MARGIN : 0));
   const x = Math.max(xOf(shape.from), LEFT) + 12;
-  const fit = Math.floor((end - x) / CHARACTER);
+  const fit = Math.floor((end - x) / (BOLD.test(shape.class) ? BOLD_CHARACTER : CHARACTER));
   if (fit < 6) return;
   const short = text.length > fit ? `${text.slice(0, fit - 1)}…` : text;
   paint(picture, "text", { class: `label on-${shape.class}`, x, y: line + top + height / 2 + 4 }, short);
@@ -356,7 +359,7 @@ for (const [name, meaning] of scene.legend) {
   entry.append(meaning);
   byId("legend").append(" ");
 }
-const story = scene.items.filter((item) => (scene.moment === null ? ["fault", "leader"].includes(item.tag) : item.number));
+const story = scene.items.filter((item) => (scene.moment === null ? ["fault", "leader", "outage"].includes(item.tag) : item.number));
 if (scene.moment === null) byId("story-title").textContent = "Faults and elections";
 byId("story-title").hidden = story.length === 0;
 list("story", story);

@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::time::Instant;
 use serde::Serialize;
 
+use super::quorum;
 use super::story::{Story, WIDTH};
-use crate::event_log::text::{seconds, shorten};
+use crate::event_log::text::{seconds, shorten, span};
 use crate::event_log::{Ending, Event, Kind, Recording, Role, datacenter_name};
 
 /// Maximum number of host lanes. Any further client agents appear only in the event list.
@@ -22,6 +23,18 @@ const MAX_LANES: usize = 24;
 
 /// Maximum number of lock lanes. Any further locks appear only in the event list.
 const MAX_LOCKS: usize = 8;
+
+/// Maximum number of periods with and without a quorum. The periods nearest to the initial view are kept.
+const MAX_PERIODS: usize = 200;
+
+/// The duration from which a call is drawn as a mark at its answer, in microseconds. The bar of a longer call would
+/// show its outcome at a time when the client was still waiting.
+const LONG_CALL: u64 = 50_000;
+
+/// The top offset and height of the bars of reads, of writes, and of the waits of long writes.
+const READ_ROW: (i32, i32) = (12, 6);
+const WRITE_ROW: (i32, i32) = (20, 6);
+const WAIT_ROW: (i32, i32) = (27, 2);
 
 /// Maximum number of characters per line in the state column.
 const STATE_WIDTH: usize = 34;
@@ -69,8 +82,9 @@ const BUDGETS: [(Group, &str, usize); 5] = [
 ];
 
 /// The CSS class and legend text of each kind of shape.
-pub(super) const LEGEND: [(&str, &str); 11] = [
-    ("leader t2", "leader (one colour per term)"),
+pub(super) const LEGEND: [(&str, &str); 13] = [
+    ("outage", "no quorum"),
+    ("leader t2", "leader, by term"),
     ("follower t2", "follower"),
     ("candidate t2", "candidate"),
     ("down", "down"),
@@ -80,7 +94,8 @@ pub(super) const LEGEND: [(&str, &str); 11] = [
     ("read", "read"),
     ("done", "successful write"),
     ("refused", "refused"),
-    ("unknown", "no answer, or outcome unknown"),
+    ("unknown", "outcome unknown"),
+    ("waiting", "write waits"),
 ];
 
 /// Explanatory text shown below the legend.
@@ -108,7 +123,7 @@ pub(super) struct Scene {
     /// The maximum number of message arrows that a view draws for one event group. More arrows would obscure everything
     /// else.
     pub(super) most_arrows: usize,
-    legend: [(&'static str, &'static str); 11],
+    legend: [(&'static str, &'static str); 13],
     hint: &'static str,
     pub(super) lanes: Vec<Lane>,
     pub(super) items: Vec<Item>,
@@ -169,7 +184,7 @@ impl Scene {
         let moment = story.moment.map(micros);
         let end = events.last().map_or(0, |event| micros(event.at)).max(moment.unwrap_or(0)).max(1);
         let view = moment.map_or_else(|| view_of_faults(events, end), |moment| first_view(events, story, moment));
-        let mut layout = Layout::new(recording, story, end);
+        let mut layout = Layout::new(recording, story, end, view);
         let (mut items, mut notes) = (BTreeMap::new(), Vec::new());
         for (number, place) in (1..).zip(&story.events) {
             let is_violation = story.violation == Some(*place);
@@ -206,6 +221,10 @@ impl Scene {
                 format!("{unseen} locks are not drawn in the timeline and appear only in the list of events.")
             }),
         );
+        let mut items: Vec<Item> = items.into_values().collect();
+        for period in layout.quorum_items() {
+            items.insert(items.partition_point(|item| item.at <= period.at), period);
+        }
         let states = match story.moment {
             Some(_) if story.ends_at_moment => "at the violation",
             _ => "at the end of the run",
@@ -224,7 +243,7 @@ impl Scene {
             legend: LEGEND,
             hint: HINT,
             lanes: std::mem::take(&mut layout.lanes),
-            items: items.into_values().collect(),
+            items,
         }
     }
 }
@@ -285,6 +304,11 @@ fn is_private(event: &Event) -> bool {
     event.lock().zip(session).is_some_and(|((key, _), session)| key.contains(session))
 }
 
+/// Returns whether the request of a call or an answer is a read. The description has the request after the caller.
+fn is_get(event: &Event) -> bool {
+    event.text.split_once(": ").is_some_and(|(_, request)| request.starts_with("GET "))
+}
+
 /// Extracts the client's name from the description of a lock's holder. Returns the session instead if the client is
 /// unknown.
 fn short_holder(holder: &str) -> &str {
@@ -301,7 +325,11 @@ struct Layout<'a> {
     events: &'a [Event],
     story: &'a Story,
     end: u64,
+    /// The start and end of the initial view.
+    view: (u64, u64),
     lanes: Vec<Lane>,
+    /// The datacenters. Each has one of the first lanes, which shows its quorum.
+    datacenters: Vec<Option<usize>>,
     /// Host lanes, by datacenter and host number.
     lane_of: BTreeMap<(Option<usize>, usize), usize>,
     /// Lock lanes, by datacenter and quoted key.
@@ -316,7 +344,7 @@ struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
-    fn new(recording: &'a Recording, story: &'a Story, end: u64) -> Self {
+    fn new(recording: &'a Recording, story: &'a Story, end: u64, view: (u64, u64)) -> Self {
         let events = &recording.events[..];
         let in_story: BTreeSet<_> = story
             .events
@@ -331,12 +359,20 @@ impl<'a> Layout<'a> {
         hosts.truncate(MAX_LANES);
         hosts.sort_by_key(|host| (host.datacenter, host.host));
         let lane = |name: String, below, state| Lane { name, is_lock: false, above: 16, below, state };
+        let datacenters: BTreeSet<_> = hosts.iter().map(|host| host.datacenter).collect();
+        let quorum_lanes = datacenters.iter().map(|datacenter| {
+            lane(datacenter.map_or_else(|| "quorum".to_owned(), datacenter_name), 12, Default::default())
+        });
         let mut layout = Self {
             events,
             story,
             end,
-            lanes: hosts.iter().map(|host| lane(host.name().to_string(), 30, host.describe())).collect(),
-            lane_of: hosts.iter().enumerate().map(|(lane, host)| ((host.datacenter, host.host), lane)).collect(),
+            view,
+            lanes: quorum_lanes
+                .chain(hosts.iter().map(|host| lane(host.name().to_string(), 30, host.describe())))
+                .collect(),
+            lane_of: hosts.iter().map(|host| (host.datacenter, host.host)).zip(datacenters.len()..).collect(),
+            datacenters: datacenters.into_iter().collect(),
             lane_of_lock: BTreeMap::new(),
             hidden_locks: 0,
             bars: BTreeMap::new(),
@@ -374,6 +410,44 @@ impl<'a> Layout<'a> {
     /// Returns the lane on which an event occurs.
     fn lane(&self, event: &Event) -> Option<usize> {
         self.lane_of.get(&(event.datacenter, *event.hosts.first()?)).copied()
+    }
+
+    /// Returns an item for each period in which a datacenter has a quorum, or has none.
+    fn quorum_items(&self) -> Vec<Item> {
+        let end = self.events.last().map_or(Instant::ZERO, |event| event.at);
+        let mut periods = Vec::new();
+        for (lane, datacenter) in self.datacenters.iter().enumerate() {
+            periods.extend(quorum::periods(self.events, *datacenter, end).into_iter().map(|period| (lane, period)));
+        }
+        periods.sort_by_key(|(_, period)| {
+            micros(period.from).saturating_sub(self.view.1) + self.view.0.saturating_sub(micros(period.to))
+        });
+
+        let items = periods.into_iter().take(MAX_PERIODS).map(|(lane, period)| {
+            let (tag, label) = if period.has_quorum {
+                ("quorum", "the leader has a quorum".to_owned())
+            } else {
+                ("outage", format!("no quorum for {}", span(period.to.since(period.from))))
+            };
+            let place = self.datacenters[lane].map(|number| format!("[{}] ", datacenter_name(number)));
+            let text = format!("{}{label}", place.unwrap_or_default());
+            let from = micros(period.from);
+            let to = micros(period.to);
+            let bar = Some((-9, 18));
+            let shapes =
+                vec![Shape { class: tag.to_owned(), lane, from, to, bar, label: Some((label, to)), target: None }];
+            Item {
+                at: from,
+                group: Group::Cluster,
+                tag,
+                text,
+                lanes: vec![lane],
+                number: None,
+                is_violation: false,
+                shapes,
+            }
+        });
+        items.collect()
     }
 
     /// Creates the bars that show each host's raft role or downtime. Each bar extends to the host's next state change.
@@ -424,7 +498,8 @@ impl<'a> Layout<'a> {
     }
 
     /// Adds a lane for each lock, with a bar for each holder. If there are too many locks, the locks in the failure
-    /// summary get lanes first. The remaining lanes go to the locks that changed holders most often.
+    /// summary get lanes first. The remaining lanes go to the locks that change holders most often in the initial view.
+    /// A lock that nobody holds in that view gets a lane only if the same is true of all locks.
     fn lay_out_locks(&mut self) {
         let events = self.events;
         let mut holds: BTreeMap<_, Vec<(usize, &str, Instant)>> = BTreeMap::new();
@@ -438,7 +513,17 @@ impl<'a> Layout<'a> {
         let is_in_story =
             |holds: &[(usize, &str, Instant)]| holds.iter().any(|(place, ..)| self.story.events.contains(place));
         locks.retain(|(_, holds)| is_in_story(holds) || !is_private(&events[holds[0].0]));
-        locks.sort_by_key(|(_, holds)| Reverse((is_in_story(holds), holds.len())));
+        let (view_from, view_to) = self.view;
+        let in_view = |holds: &[(usize, &str, Instant)]| {
+            holds
+                .iter()
+                .filter(|(place, _, until)| micros(events[*place].at) <= view_to && micros(*until) >= view_from)
+                .count()
+        };
+        if locks.iter().any(|(_, holds)| in_view(holds) > 0) {
+            locks.retain(|(_, holds)| is_in_story(holds) || in_view(holds) > 0);
+        }
+        locks.sort_by_key(|(_, holds)| Reverse((is_in_story(holds), in_view(holds), holds.len())));
         locks.truncate(MAX_LOCKS);
         self.hidden_locks = count - locks.len();
         locks.sort_by_key(|(lock, _)| *lock);
@@ -537,18 +622,31 @@ impl<'a> Layout<'a> {
             lanes: self.lanes_of(event),
             number: None,
             is_violation: false,
-            shapes: self.bars.get(&place).cloned().unwrap_or_else(|| self.shapes(event).unwrap_or_default()),
+            shapes: self.bars.get(&place).cloned().unwrap_or_else(|| self.shapes(place).unwrap_or_default()),
         }
     }
 
     /// Returns the shapes to draw for an event: a bar for a call, or arrows for a message.
-    fn shapes(&self, event: &Event) -> Option<Vec<Shape>> {
+    fn shapes(&self, place: usize) -> Option<Vec<Shape>> {
+        let event = &self.events[place];
+        let is_in_story = self.story.events.contains(&place);
         let (lane, from, at) = (self.lane(event)?, micros(event.since()), micros(event.at));
         let shape = |class: &str, to| Shape { class: class.to_owned(), lane, from, to, ..Shape::default() };
         Some(match event.kind {
-            Kind::Answer { ending: Ending::Read, .. } => vec![Shape { bar: Some((12, 6)), ..shape("read", at) }],
-            Kind::Answer { .. } => vec![Shape { bar: Some((20, 6)), ..shape(event.kind.tag(), at) }],
-            Kind::Call { .. } => vec![Shape { bar: Some((27, 2)), ..shape("unknown", self.end) }],
+            Kind::Answer { ending, .. } => {
+                let is_read = ending == Ending::Read || is_get(event);
+                let outcome =
+                    Shape { bar: Some(if is_read { READ_ROW } else { WRITE_ROW }), ..shape(event.kind.tag(), at) };
+                if is_in_story || at.saturating_sub(from) < LONG_CALL {
+                    return Some(vec![outcome]);
+                }
+                // A blocking query waits in a healthy cluster too.
+                let wait = (!is_read).then(|| Shape { bar: Some(WAIT_ROW), ..shape("waiting", at) });
+                [Shape { from: at, ..outcome }].into_iter().chain(wait).collect()
+            }
+            Kind::Call { .. } if is_in_story || !is_get(event) => {
+                vec![Shape { bar: Some(WAIT_ROW), ..shape("waiting", self.end) }]
+            }
             Kind::Message { to, is_election, arrivals } => {
                 let target = Some(*self.lane_of.get(&(event.datacenter, to?))?);
                 let class = if is_election { "election" } else { "message" };

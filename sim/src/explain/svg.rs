@@ -19,6 +19,10 @@ const RIGHT: f64 = WIDTH - 240.0;
 /// Average width of a character in a label.
 const CHARACTER: f64 = 6.2;
 
+/// Average width of a character in a bold label, and the classes of the shapes that have such labels.
+const BOLD_CHARACTER: f64 = 7.2;
+const BOLD: [&str; 3] = ["leader", "down", "outage"];
+
 /// Distance between lines of text.
 const LINE: f64 = 19.0;
 
@@ -72,7 +76,7 @@ impl Canvas<'_> {
             if lane.below > 0 {
                 self.line("lane", (LEFT, y), (RIGHT, y));
             }
-            self.text("name", 12.0, if lane.below > 0 { y + 4.0 } else { y - 14.0 }, &lane.name);
+            self.text("name", 6.0, if lane.below > 0 { y + 4.0 } else { y - 14.0 }, &lane.name);
             self.text("state", RIGHT + 12.0, y, &lane.state[0]);
             self.text("faint", RIGHT + 12.0, y + 14.0, &lane.state[1]);
         }
@@ -138,7 +142,8 @@ impl Canvas<'_> {
         let (Some((top, height)), Some((text, room))) = (shape.bar, &shape.label) else { return };
         let end = self.x(*room).min(if shape.class.starts_with("fault") { WIDTH } else { RIGHT });
         let x = self.x(shape.from).max(LEFT) + 12.0;
-        let fit = ((end - x) / CHARACTER) as usize;
+        let is_bold = BOLD.into_iter().any(|class| shape.class.starts_with(class));
+        let fit = ((end - x) / if is_bold { BOLD_CHARACTER } else { CHARACTER }) as usize;
         if fit >= 6 {
             let y = self.lines[shape.lane] + f64::from(top + height / 2 + 4);
             self.text(&format!("label on-{}", shape.class), x, y, &shorten(text, fit));
@@ -195,7 +200,7 @@ impl Canvas<'_> {
             let _ =
                 writeln!(self.svg, r#"<rect class="{class}" x="{x:.1}" y="{}" width="14" height="10"/>"#, self.y - 9.0);
             self.text("faint", x + 18.0, self.y, meaning);
-            x += 34.0 + meaning.len() as f64 * CHARACTER;
+            x += 30.0 + meaning.len() as f64 * CHARACTER;
         }
         self.paragraph("faint", 12.0, 200, HINT);
         self.y += 8.0;

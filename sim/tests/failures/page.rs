@@ -9,7 +9,7 @@ use lictor_sim::event_log::{Event, Kind};
 use lictor_sim::explain::Explanation;
 use lictor_sim::{Answer, Ask, CheckOutcome, Checker, OpenCall, Simulation, Workload, World};
 use lictor_tests::browser::{Browser, Tab};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::plans::{LOCKS, explain};
 use crate::slow_clock;
@@ -84,7 +84,7 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
     let Some(browser) = Browser::start() else { return };
     let tab = open(&browser, &Explanation::of(Simulation::new(slow_clock())));
     tab.wait_for_text("h1", "found by Leases");
-    tab.wait_for_text("#picture .label", "is cut off from all others");
+    tab.wait_for_text("#picture .label", "is isolated from all others");
     tab.wait_for_text("#cause", "beyond the 5 % drift that leases tolerate");
     tab.wait_for_text("#picture .on-lease", "lease until");
     tab.wait_for_text("#story .violation", "becomes leader in term");
@@ -126,6 +126,54 @@ fn page_of_a_passing_run_opens_on_the_faults() {
     tab.wait_for_text("#story", "becomes leader in term");
     tab.wait_for_text("#events tr:first-child", "(the leader) crashes");
     tab.assert_sound();
+}
+
+/// Returns the scene that the page of a plan draws.
+fn scene_of(plan: &str) -> Value {
+    let page = explain(plan).page("");
+    let (_, rest) = page.split_once(r#"type="application/json">"#).expect("the page has data");
+    let mut data: Value = serde_json::from_str(rest.split("</script>").next().unwrap_or_default()).expect("it is JSON");
+    data["scene"].take()
+}
+
+/// Returns the lane of each shape of a class, with the milliseconds that the shape covers.
+fn shapes(scene: &Value, class: &str) -> Vec<(u64, std::ops::RangeInclusive<u64>)> {
+    let items = scene["items"].as_array().into_iter().flatten();
+    let all = items.flat_map(|item| item["shapes"].as_array()).flatten();
+    let number = |shape: &Value, key: &str| shape[key].as_u64().expect("a number");
+    let chosen = all.filter(|shape| shape["class"] == class);
+    chosen.map(|shape| (number(shape, "lane"), number(shape, "from") / 1_000..=number(shape, "to") / 1_000)).collect()
+}
+
+#[test]
+fn timeline_tells_an_outage_from_a_healthy_period() {
+    let scene = scene_of(
+        r#"{ "scenario": "locks", "duration": "6s", "recovery": "0s",
+          "faults": [{ "at": "2s", "crash": "n1", "for": "2s" }, { "at": "2s", "crash": "n2", "for": "2s" }] }"#,
+    );
+    let covers = |class: &str, millis: u64| shapes(&scene, class).iter().any(|(_, span)| span.contains(&millis));
+    for (millis, is_outage) in [(1_800, false), (3_000, true), (5_800, false)] {
+        assert_eq!([covers("outage", millis), covers("quorum", millis)], [is_outage, !is_outage], "{millis} ms");
+    }
+    for class in ["done", "unknown"] {
+        assert!(shapes(&scene, class).iter().all(|(_, span)| span.end() - span.start() <= 50), "{class}");
+    }
+    assert!(covers("waiting", 3_000));
+
+    let view_end = scene["view"][1].as_u64().unwrap() / 1_000;
+    let holds = shapes(&scene, "lock");
+    for (number, lane) in (0..).zip(scene["lanes"].as_array().unwrap()) {
+        let is_used =
+            holds.iter().any(|(other, span)| *other == number && *span.start() <= view_end && *span.end() >= 1_500);
+        assert_eq!(lane["is_lock"], is_used, "{lane}");
+    }
+}
+
+#[test]
+fn sole_server_has_an_outage_only_while_it_is_down() {
+    let scene = scene_of(r#"{ "servers": 1, "duration": "4s", "recovery": "0s", "faults": [{ "crash": "n1" }] }"#);
+    let outages = shapes(&scene, "outage");
+    assert!(matches!(&outages[..], [(_, span)] if *span.start() == 2_000 && *span.end() < 3_500), "{outages:?}");
 }
 
 #[test]
