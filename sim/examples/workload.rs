@@ -1,4 +1,4 @@
-//! An example of a custom workload and checker. Clients write signatures to a guest book, using each server in turn.
+//! An example of a custom workload and checker. Clients write signatures to the store, using each server in turn.
 //! The checker verifies that no signature is lost.
 
 use std::sync::{Arc, Mutex};
@@ -8,23 +8,27 @@ use lictor_core::{id::CallId, time::Duration};
 use lictor_sim::{Answer, Ask, CheckOutcome, Checker, OpenCall, Plan, Simulation, Workload, World, ensure};
 
 #[derive(Debug)]
-struct Guests(Arc<Mutex<usize>>);
+struct Signers(Arc<Mutex<usize>>);
 
-impl Workload for Guests {
+impl Workload for Signers {
     fn name(&self) -> &'static str {
-        "guests"
+        "signers"
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.handle_timer(world, 0)
     }
 
-    fn handle_timer(&mut self, world: &mut World, guest: u64) -> CheckOutcome {
-        let put =
-            Request::Put { key: format!("guests/{guest}").into(), value: "x".into(), flags: 0, mode: PutMode::Set };
-        world.ask(guest as usize % world.host_count(), Ask::new(put).within(Duration::from_secs(5)));
+    fn handle_timer(&mut self, world: &mut World, number: u64) -> CheckOutcome {
+        let put = Request::Put {
+            key: format!("signatures/{number}").into(),
+            value: "x".into(),
+            flags: 0,
+            mode: PutMode::Set,
+        };
+        world.ask(number as usize % world.host_count(), Ask::new(put).within(Duration::from_secs(5)));
         if world.has_clients() {
-            world.set_timer(Duration::from_millis(20), guest + 1);
+            world.set_timer(Duration::from_millis(20), number + 1);
         }
         Ok(())
     }
@@ -52,7 +56,7 @@ impl Checker for NothingIsLost {
 fn main() {
     let signed = Arc::new(Mutex::new(0));
     let plan = Plan { clients: Vec::new(), ..Plan::draw(1, "bench") };
-    let report = Simulation::new(plan).workload(Guests(signed.clone())).checker(NothingIsLost(signed.clone())).run();
+    let report = Simulation::new(plan).workload(Signers(signed.clone())).checker(NothingIsLost(signed.clone())).run();
     println!("{}\n{} signatures, none lost", report.stats, signed.lock().unwrap());
     assert_eq!(report.failure, None);
 }

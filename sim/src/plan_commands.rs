@@ -281,11 +281,11 @@ impl Case {
         say!("before shrinking: {} (failure found by {})", self.plan.size(), failure.found_by);
         say!("after shrinking:  {} (same failure; {runs} runs in {:.0} s)", plan.size(), begin.elapsed().as_secs_f64());
         for fault in &plan.faults {
-            say!("{:>9.3}  {}", fault.at_ms as f64 / 1e3, fault.fault.to_json());
+            say!("    {fault}");
         }
         let usual = PathBuf::from(format!("{}.min.json", self.stem.trim_end_matches(".min")));
         let path = output.unwrap_or(&usual);
-        save("saved", path, &(plan_text(&plan) + "\n"))?;
+        save("saved", path, &(plan.to_json() + "\n"))?;
         let smallest = Self::saved(plan, path);
         if !is_complete {
             say!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
@@ -295,7 +295,7 @@ impl Case {
 }
 
 pub(crate) fn print_plan(args: &PlanArgs) -> Result<(), String> {
-    say!("{}", plan_text(&args.case()?.plan));
+    say!("{}", args.case()?.plan.to_json());
     Ok(())
 }
 
@@ -408,10 +408,6 @@ pub(crate) fn read_plan(path: &Path) -> Result<Template, String> {
         complain!("warning: {}: {warning}", path.display());
     }
     Ok(template)
-}
-
-fn plan_text(plan: &Plan) -> String {
-    serde_json::to_string_pretty(plan).expect("a plan should serialize to JSON")
 }
 
 /// Writes `text` to `path`, and prints the path with the label `what`.

@@ -3,7 +3,9 @@
 
 use std::fmt::Write as _;
 
-use super::{Field, Kind, Needs, kinds};
+use serde_json::{Map, Value};
+
+use super::{Field, Kind, Needs, kinds, spelling};
 use crate::event_log::text::wrap;
 use crate::kernel::aims::Trigger;
 
@@ -12,7 +14,7 @@ const CHOICES: [(&str, &[(&str, &str)]); 13] = [
     (
         "Target",
         &[
-            (r#"{"host":0}"#, "the host with this index, counted from 0 (host 0 is n1)"),
+            (r#"{"host":0}"#, "the host with this name"),
             (r#""leader""#, "the leader when the fault starts, or any host if there is no leader"),
             (r#""follower""#, "any host that is not the leader"),
         ],
@@ -25,10 +27,7 @@ const CHOICES: [(&str, &[(&str, &str)]); 13] = [
             (r#"{"alone":"leader"}"#, "the target is isolated from all other hosts"),
             (r#"{"mute":"leader"}"#, "all messages from the target are blocked"),
             (r#"{"deaf":"leader"}"#, "all messages to the target are blocked"),
-            (
-                r#"{"bridge":0}"#,
-                "the network is split into two halves, and only the host with this index can reach both",
-            ),
+            (r#"{"bridge":0}"#, "the network is split into two halves, and only this host can reach both"),
             (r#""ring""#, "the hosts form a ring, and each host can reach only its two neighbours"),
             (r#""clients""#, "the leader is isolated from the client agents (no effect with only one server)"),
         ],
@@ -173,23 +172,19 @@ fn choices() -> Vec<(&'static str, Vec<(String, &'static str)>)> {
     choices
 }
 
-const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run. The plan lists its faults under
-`troubles`. Each entry gives a fault's start time in milliseconds, its type and its fields:
-
-    { "at_ms": 3231, "fault": { "power_cut": { "target": { "host": 1 }, "down_ms": 400 } } }
-
-A hand-written plan can list the same fault under `faults` in a short form (see docs/reference/plans.md):
+const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run (see docs/reference/plans.md). The plan lists its
+faults under `faults`. Each entry gives a fault's start time, its name and its fields:
 
     { "at": "3.231s", "power_cut": "n2", "for": "400ms" }
 
-A host is a simulated machine that runs one agent. An agent is either a server, which takes part in raft,
-or a client agent, which forwards requests to the servers. Host indexes start at 0, but host names start
-at `n1`, so host 1 and `n2` in these examples are the same host.
+The value after the name sets the fault's target, or else its main field. `true` keeps the default, and so does
+omitting a field. `isolate` is a `partition` that separates one host from all others.
 
-An omitted field takes its default value. Fields named `ms` or ending in `_ms` are in milliseconds.
+A host is a simulated machine that runs one agent. An agent is either a server, which takes part in raft,
+or a client agent, which forwards requests to the servers. Host names start at `n1`.
 
 Each fault specifies its own duration, so a plan needs no separate entry to end the fault. In addition, the
-plan's `trouble_ms` field sets a deadline by which all faults end. Clock drift and clock jumps are
+plan's `duration` sets a deadline by which all faults end. Clock drift and clock jumps are
 exceptions: they last for the rest of the run.
 
 A workload is a group of simulated users. After some faults, the cluster can recover only if servers
@@ -211,14 +206,14 @@ pub fn text() -> String {
         let _ = writeln!(text, "\n{}\n  {}", kind.key, wrap(&about(kind), 100).join("\n  "));
         for field in kind.fields {
             let choice = if has_choices(field) { format!(" ({})", field.of_type) } else { String::new() };
-            let setting = format!("{}: {}", field.key, (field.default)());
+            let setting = setting(kind, field);
             let _ = writeln!(text, "    {setting:<26} {}{choice}", sentences(field.about));
         }
     }
     for (name, choices) in choices() {
         let _ = writeln!(text, "\n{name} is one of:");
         for (value, meaning) in choices {
-            let _ = writeln!(text, "    {value:<26} {meaning}");
+            let _ = writeln!(text, "    {:<26} {meaning}", spelled(name, &value));
         }
     }
     text
@@ -236,7 +231,7 @@ pub fn markdown() -> String {
         let field = |field: &Field| {
             let choice = format!(" See [{}](#{}).", field.of_type, field.of_type.to_lowercase());
             let choice = if has_choices(field) { choice.as_str() } else { "" };
-            format!("`{}: {}` {}{choice}", field.key, (field.default)(), sentences(field.about))
+            format!("`{}` {}{choice}", setting(kind, field), sentences(field.about))
         };
         let fields: Vec<String> = kind.fields.iter().map(field).collect();
         let _ = writeln!(page, "| `{}` | {} | {} |", kind.key, about(kind), fields.join("<br>"));
@@ -244,10 +239,25 @@ pub fn markdown() -> String {
     for (name, choices) in choices() {
         let _ = writeln!(page, "\n## {name}\n\n| value | meaning |\n|---|---|");
         for (value, meaning) in choices {
-            let _ = writeln!(page, "| `{value}` | {meaning} |");
+            let _ = writeln!(page, "| `{}` | {meaning} |", spelled(name, &value));
         }
     }
     page
+}
+
+/// Formats a field and its default as a plan spells them.
+fn setting(kind: &Kind, field: &Field) -> String {
+    let defaults: Map<String, Value> =
+        kind.fields.iter().map(|field| (field.key.to_owned(), (field.default)())).collect();
+    let (key, value) = spelling::field(&defaults, field.key);
+    format!("{key}: {value}")
+}
+
+/// Converts a choice of the type `name` from its serde form to the spelling of plans.
+fn spelled(name: &str, choice: &str) -> String {
+    let key = if matches!(name, "Blow" | "Strike") { "blow" } else { "target" };
+    serde_json::from_str::<Value>(choice)
+        .map_or_else(|_| choice.to_owned(), |choice| spelling::value(key, &choice).to_string())
 }
 
 fn has_choices(field: &Field) -> bool {
@@ -266,7 +276,7 @@ fn sentences(lines: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::fault::ScheduledFault;

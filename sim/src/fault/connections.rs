@@ -45,7 +45,7 @@ impl Fault for Reset {
 }
 
 fault! {
-    /// A server is cut off from the other servers, but client agents still reach it.
+    /// A server is isolated from the other servers, but client agents still reach it.
     CutFromServers("cut_from_servers", "cut from the servers", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -65,7 +65,7 @@ impl Fault for CutFromServers {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        log_fault!(world, [host], self.ms, "{} is cut off from the other servers", world.title(host));
+        log_fault!(world, [host], self.ms, "{} is isolated from the other servers", world.title(host));
         let links = links(host, world.plan.servers());
         block(world, host, links, self.ms);
         Ok(())

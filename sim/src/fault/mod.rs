@@ -23,6 +23,7 @@ pub(crate) mod rare_choices;
 pub mod replacement;
 pub mod routine;
 pub(crate) mod runaway;
+pub(crate) mod spelling;
 pub(crate) mod storm;
 pub mod strangers;
 

@@ -115,7 +115,7 @@ impl Cut {
                 format!("the network is partitioned into {who} | {}", those(&|host| !hit.contains(&host)))
             }
             Self::OneWay(_) | Self::Mute(_) => format!("messages from {who} to the other hosts are blocked"),
-            Self::Alone(_) => format!("{who} is cut off from all others"),
+            Self::Alone(_) => format!("{who} is isolated from all others"),
             Self::Deaf(_) => format!("messages to {who} are blocked"),
             Self::Bridge(bridge) => {
                 let side = |low| those(&|host| host != *bridge && is_low(host, *bridge, hosts) == low);
@@ -127,7 +127,7 @@ impl Cut {
                 )
             }
             Self::Ring => "each host can reach only its two neighbours".to_owned(),
-            Self::Clients => format!("{who} is cut off from all client agents"),
+            Self::Clients => format!("{who} is isolated from all client agents"),
         }
     }
 }

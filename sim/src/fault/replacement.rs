@@ -1,4 +1,4 @@
-//! A fault that replaces all servers while the client agents are cut off.
+//! A fault that replaces all servers while the client agents are isolated.
 
 use lictor_core::api::agent::Request;
 use lictor_core::gossip::Status;
@@ -13,7 +13,7 @@ use crate::kernel::{Ask, Phase, World, log_fault};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 fault! {
-    /// The client agents are cut off from the servers. During the partition, the operator removes the client agents
+    /// The client agents are isolated from the servers. During the partition, the operator removes the client agents
     /// from the servers' member lists, so that the servers do not try to contact them again. The operator also replaces
     /// the servers one at a time, without losing the quorum. Each new server has an empty disk and a new address. When
     /// the partition heals, all server addresses that the client agents know are outdated, so the client agents must
@@ -39,7 +39,7 @@ impl Fault for Replacement {
             world,
             [],
             0,
-            "the client agents are cut off from the servers until an operator has replaced every server"
+            "the client agents are isolated from the servers until an operator has replaced every server"
         );
         world.net.block(&links(world));
         replace_from(world, 0, world.now() + Duration::from_millis(self.ms))

@@ -61,6 +61,7 @@ pub enum Action {
     /// Kills the guest and starts it again immediately.
     Restart,
     /// Holds back all traffic to and from the guest.
+    #[serde(rename = "isolate", alias = "cut_off")]
     CutOff,
     /// Applies the guest's next successful write, and then resets the connection instead of replying.
     DropReply,
@@ -147,7 +148,7 @@ impl fmt::Display for GuestFault {
             Action::Pause => write!(f, "pause {target} for {ms} ms"),
             Action::Kill => write!(f, "kill {target} for {ms} ms"),
             Action::Restart => write!(f, "restart {target}"),
-            Action::CutOff => write!(f, "disconnect {target} from the network for {ms} ms"),
+            Action::CutOff => write!(f, "isolate {target} from the network for {ms} ms"),
             Action::DropReply => write!(f, "drop the reply to a write by {target}"),
         }
     }

@@ -379,7 +379,7 @@ impl Supervisor {
                 self.schedule(world, until, Step::Recover(guest));
             }
             Action::CutOff => {
-                log_fault!(world, [], ms, "{name} is cut off from the network");
+                log_fault!(world, [], ms, "{name} is isolated from the network");
                 self.counts.cuts += 1;
                 member.cut_until = member.cut_until.max(Some(until));
                 self.control(world, |runtime| runtime.set_cut_off(guest, true));

@@ -7,6 +7,7 @@ use super::node::{Node, nearest, short, suggest, with_suggestion};
 use super::overlay::{datacenter_number, host_name, resolve, scalar, spellings};
 use super::{datacenters, effect, fields_of};
 use crate::fault::network::Partition;
+use crate::fault::spelling::{self, DURATIONS, ISOLATE, ISOLATION};
 use crate::fault::{Kind, ScheduledFault, kinds};
 use crate::plan::{Cut, Plan};
 
@@ -17,18 +18,8 @@ const DEFAULT_AT_MS: u64 = 2_000;
 /// The longest time that repeated blows add to the default duration of a plan.
 const MAX_SERIES_MS: u64 = 600_000;
 
-/// The name of a shorthand for `partition`. The shorthand cuts off some hosts or a datacenter from all others.
-const ISOLATE: &str = "isolate";
-
 /// The keys that every fault may have.
 const COMMON: [&str; 5] = ["at", "at_ms", "for", "in", "comment"];
-
-/// The duration fields of faults. The shorthand key `"for"` sets the first of these fields that the fault has.
-const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
-
-/// The fields that can be set with the shorthand `"fault": value`. The value goes to the first of these fields that the
-/// fault has. For example, `"crash": "n1"` sets `target` to `n1`.
-const SUBJECTS: [&str; 6] = ["message", "target", "cut", "moment", "datacenter", "choice"];
 
 const ROLES: [&str; 2] = ["leader", "follower"];
 
@@ -46,8 +37,18 @@ pub(super) enum Entry {
     Cuts(Vec<Cut>),
 }
 
-/// Reads a fault. Accepts both the short form and the form that complete plans use, `{ "at_ms": …, "fault": { … } }`.
-pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
+/// The kind of plan that lists a fault.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    HandWritten,
+    /// A complete plan, which has a list for each datacenter.
+    Saved {
+        datacenter: usize,
+    },
+}
+
+/// Reads a fault. Accepts both the short form and the serde form, `{ "at_ms": …, "fault": { … } }`.
+pub(super) fn read(entry: &Node<'_>, plan: &Plan, origin: Origin) -> Result<Entry, String> {
     if !entry.value.is_object() {
         return Err(entry.expected(r#"a fault, such as {"at": "2s", "crash": "leader"}"#));
     }
@@ -63,7 +64,10 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
     let mut reader = Reader {
         kind,
         sizes: plans.iter().map(|plan| plan.hosts.len()).collect(),
-        datacenter: None,
+        datacenter: match origin {
+            Origin::Saved { datacenter } if datacenter > 0 => Some(datacenter),
+            _ => None,
+        },
         settings: settings_of(&build(kind, 0, &Map::new())?),
         given: Vec::new(),
     };
@@ -91,9 +95,8 @@ pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
     }
     let datacenter = reader.datacenter.unwrap_or(0);
     effect::check_needs(kind, plans[datacenter]).map_err(|why| entry.error(why))?;
-    // Skip this check for the long form, because the simulator writes that form and can generate faults that have no
-    // effect.
-    if wrapper.is_none() {
+    // The simulator can generate and save faults that have no effect.
+    if wrapper.is_none() && origin == Origin::HandWritten {
         effect::check(kind, &reader.settings, plans[datacenter]).map_err(never)?;
     }
     Ok(Entry::Fault { datacenter, fault })
@@ -167,7 +170,7 @@ impl Reader {
     /// Reads the value that follows the fault's name. The value is the fault's target, an object of fields, or `true`
     /// to use the defaults.
     fn subject(&mut self, node: &Node<'_>) -> Result<(), String> {
-        let key = SUBJECTS.into_iter().find(|key| self.settings.contains_key(*key));
+        let key = spelling::subject(&self.settings);
         let is_subject = |inner: &String| match key {
             Some("target") => inner == "host",
             Some("cut") => !spellings(&self.settings).contains(&inner.as_str()),
@@ -213,6 +216,7 @@ impl Reader {
             "target" => self.target(node, &ROLES)?,
             "cut" => self.cut(node)?,
             "datacenter" => json!(self.datacenter_of(node)?),
+            "blow" if node.value.as_str() == Some(ISOLATE) => json!(ISOLATION),
             _ => scalar(&self.settings[key], key, node)?,
         };
         self.given.push(key.to_owned());
@@ -232,13 +236,13 @@ impl Reader {
     fn enter(&mut self, datacenter: Option<usize>, node: &Node<'_>) -> Result<(), String> {
         match datacenter {
             Some(number) if *self.datacenter.get_or_insert(number) != number => Err(node.error(
-                r#"all hosts of a fault must be in the same datacenter. To cut off a datacenter, write "isolate": "dc2""#,
+                r#"all hosts of a fault must be in the same datacenter. To isolate a datacenter, write "isolate": "dc2""#,
             )),
             _ => Ok(()),
         }
     }
 
-    /// Reads a host name or a host number. Complete plans identify hosts by number. `words` lists any keywords that the
+    /// Reads a host name or a host number. The serde form identifies hosts by number. `words` lists any keywords that the
     /// field also accepts, for use in the error message.
     fn host(&mut self, node: &Node<'_>, words: &[&str]) -> Result<usize, String> {
         let home = self.datacenter.unwrap_or(0);

@@ -1,6 +1,6 @@
 //! Reads plans from JSON. docs/reference/plans.md describes the format.
 //!
-//! A *complete* plan has every required field, in the form that the simulator writes. It is read unchanged, so that a
+//! A *complete* plan sets `complete`, or has every required field in its serde form. It is read unchanged, so that a
 //! saved plan always reproduces the same trace. Any other plan is *hand-written*: its fields override the defaults, and
 //! a fault that can never fire is an error.
 //!
@@ -10,12 +10,14 @@
 //! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
 //! | `effect.rs` | whether a fault can fire |
+//! | `saved.rs` | complete plans in the spelling of hand-written ones |
 //! | `template.rs` | one file with different seeds |
 
 mod effect;
 mod faults;
 mod node;
 mod overlay;
+mod saved;
 pub(crate) mod template;
 #[cfg(test)]
 mod tests;
@@ -55,8 +57,15 @@ const REQUIRED: [&str; 10] =
 /// The optional fields of a complete plan, other than the workloads.
 const OPTIONAL: [&str; 6] = ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan"];
 
-/// The fields that only hand-written plans have.
-const SHORT: [&str; 7] = ["servers", "client_agents", "datacenters", "duration", "recovery", "faults", "comment"];
+/// The field that marks a plan as complete.
+const COMPLETE: &str = "complete";
+
+/// The fields that the serde form of a plan lacks.
+const SHORT: [&str; 8] =
+    ["servers", "client_agents", "datacenters", "duration", "recovery", "faults", "comment", COMPLETE];
+
+/// The serde names of `duration`, `recovery` and `faults`. They are accepted, but never suggested.
+const SERDE_ONLY: [&str; 3] = ["trouble_ms", "calm_ms", "troubles"];
 
 /// The JSON form of a complete [`Plan`].
 #[derive(Deserialize)]
@@ -146,7 +155,7 @@ impl Plan {
         for (datacenter, plan) in datacenters(self).into_iter().enumerate() {
             let prefix = datacenter.checked_sub(1).map(|other| format!("wan.others[{other}].")).unwrap_or_default();
             for (number, fault) in plan.faults.iter().enumerate().filter(|(_, fault)| fault.at_ms > plan.fault_ms) {
-                warnings.push(format!("{prefix}troubles[{number}]: {}", too_late(fault.at_ms, plan, "trouble_ms")));
+                warnings.push(format!("{prefix}faults[{number}]: {}", too_late(fault.at_ms, plan, "duration")));
             }
         }
         warnings
@@ -182,6 +191,15 @@ fn workload_keys() -> impl Iterator<Item = &'static str> {
 }
 
 fn read(root: &Node<'_>) -> Result<Plan, String> {
+    match root.get(COMPLETE) {
+        Some(node) if !node.value.is_boolean() => Err(node.expected("true or false")),
+        Some(node) if node.value.as_bool() == Some(true) => saved::read(root),
+        _ => read_fields(root),
+    }
+}
+
+/// Reads a plan that is hand-written, or complete in its serde form.
+fn read_fields(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
     if fields.get("copies").is_some_and(Value::is_number) {
         return Err("this plan sets `copies`, so it is for testing your own program: pass the plan to \
@@ -209,10 +227,10 @@ fn read(root: &Node<'_>) -> Result<Plan, String> {
 /// Rejects unknown top-level keys. In a complete plan, an unknown key is tolerated if its value is `null`. This keeps
 /// plans from earlier releases valid.
 fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
-    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL);
+    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL).filter(|key| !SERDE_ONLY.contains(key));
     let known: Vec<&str> = fields().chain(workload_keys()).collect();
-    match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || known.contains(&key.as_str())))
-    {
+    let is_known = |key: &str| known.contains(&key) || SERDE_ONLY.contains(&key);
+    match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || is_known(key))) {
         Some((key, _)) => {
             let (fields, workloads) = known.split_at(fields().count());
             let all =
@@ -316,7 +334,7 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
     let mut entries = Vec::new();
     for list in ["troubles", "faults"].into_iter().filter_map(|key| root.get(key)) {
         for node in list.items("a list of faults")? {
-            entries.push((node.path.clone(), faults::read(&node, plan)?));
+            entries.push((node.path.clone(), faults::read(&node, plan, faults::Origin::HandWritten)?));
         }
     }
     // The JSON path, datacenter, start time and end time of each fault.

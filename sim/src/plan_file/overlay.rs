@@ -10,16 +10,11 @@ use serde_json::{Map, Value, json};
 use super::node::{Node, nearest, short};
 use super::{OPTIONAL, REQUIRED, SHORT, fields_of, workload_keys};
 use crate::event_log::{HostName, datacenter_name, name};
+use crate::fault::spelling::{SECOND, Unit, short_name};
 use crate::scenario::Outline;
-
-const SECOND: i128 = 1_000_000_000;
 
 /// The maximum duration, in nanoseconds.
 const DAY: i128 = 86_400 * SECOND;
-
-/// The fields with an irregular short name. Normally, the short name is the key without its unit suffix.
-const SHORT_NAMES: [(&str, &str); 4] =
-    [("ms", "for"), ("ppm", "by"), ("trouble_ms", "duration"), ("calm_ms", "recovery")];
 
 /// The plan fields that must be positive. A zero in any of them would stall the run.
 const POSITIVE: [&str; 12] = [
@@ -37,26 +32,7 @@ const POSITIVE: [&str; 12] = [
     "bytes_per_s",
 ];
 
-/// The unit of a numeric field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unit {
-    /// A unit of time, with its length in nanoseconds and its name.
-    Time(i128, &'static str),
-    /// Parts per million.
-    Ppm,
-}
-
 impl Unit {
-    fn of(key: &str) -> Option<Self> {
-        match key.rsplit('_').next()? {
-            "us" => Some(Self::Time(1_000, "microseconds")),
-            "ms" => Some(Self::Time(1_000_000, "milliseconds")),
-            "s" if !key.ends_with("per_s") => Some(Self::Time(SECOND, "seconds")),
-            "ppm" => Some(Self::Ppm),
-            _ => None,
-        }
-    }
-
     /// Reads a value in this unit. Accepts a plain number, or a string with an explicit unit, which is converted.
     fn read(self, key: &str, node: &Node<'_>) -> Result<i128, String> {
         let (low, high, limits) = match (self, key) {
@@ -107,12 +83,6 @@ fn ppm(node: &Node<'_>) -> Result<i128, String> {
     let percent = node.value.as_str().and_then(|text| text.strip_suffix('%')?.trim_end().parse::<f64>().ok());
     let ppm = percent.filter(|percent| percent.is_finite()).map(|percent| (percent * 1e4).round() as i128);
     ppm.ok_or_else(|| node.expected("a percentage, such as \"10%\""))
-}
-
-/// Returns a field's name without its unit suffix, or `None` if the field has no unit.
-pub(super) fn short_name(key: &str) -> Option<&str> {
-    let special = SHORT_NAMES.iter().find(|(full, _)| *full == key).map(|(_, short)| *short);
-    special.or_else(|| Unit::of(key).and(key.rsplit_once('_')).map(|(short, _)| short))
 }
 
 /// Returns the short and full spellings of all keys of an object.

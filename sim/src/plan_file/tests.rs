@@ -47,6 +47,9 @@ fn generated_plans_round_trip_as_complete_and_hand_written() {
             let mut json = json!(drawn);
             assert_eq!(plan(&json), drawn);
             assert_eq!(drawn.warnings(), [""; 0]);
+            let saved = drawn.to_json();
+            assert!(saved.contains(r#""complete": true"#) && !saved.contains("trouble"), "{saved}");
+            assert_eq!(saved.parse::<Plan>().as_ref(), Ok(&drawn));
             json["comment"] = "this field makes the plan a hand-written one".into();
             assert_eq!(plan(&json), drawn);
         }
@@ -54,10 +57,52 @@ fn generated_plans_round_trip_as_complete_and_hand_written() {
 }
 
 #[test]
+fn saved_plan_spells_faults_as_users_write_them() {
+    for entry in [
+        r#"{ "at": "2s", "crash": "n2", "for": "1.5s" }"#,
+        r#"{ "at": "2s", "crash": "leader", "down": "0s" }"#,
+        r#"{ "at": "250ms", "isolate": "follower", "for": "1s" }"#,
+        r#"{ "at": "2s", "partition": ["n1","n3"], "for": "1s" }"#,
+        r#"{ "at": "2s", "partition": {"mute":"n2"}, "for": "1s" }"#,
+        r#"{ "at": "2s", "drift": "n1", "by": "-2.5%" }"#,
+        r#"{ "at": "2s", "clock_jump": "n1", "by": "-30s" }"#,
+        r#"{ "at": "2s", "aimed": "leads", "after": "5us", "blow": "isolate", "hits_leader": false, "for": "1s" }"#,
+    ] {
+        let written: Plan = format!(r#"{{ "faults": [{entry}] }}"#).parse().unwrap();
+        assert!(written.to_json().contains(entry), "{}", written.to_json());
+    }
+}
+
+#[test]
+fn saved_plan_can_be_edited_but_gets_no_defaults() {
+    let original = plan(&json!({ "scenario": "locks", "faults": [{ "at": "2s", "crash": "n1" }] }));
+    let mut json: Value = serde_json::from_str(&original.to_json()).unwrap();
+    json["faults"].as_array_mut().unwrap().push(json!({ "at": "1s", "pause": "n2" }));
+    json.as_object_mut().unwrap().remove("lockers");
+    let edited = plan(&json);
+    assert_eq!(edited.faults[1..], original.faults);
+    assert!(original.workloads.contains_key("lockers") && !edited.workloads.contains_key("lockers"));
+
+    json["faults"][1]["pause"] = "n9".into();
+    assert_errors(&[(&json.to_string(), "faults[1].pause: there is no host `n9`")]);
+    json.as_object_mut().unwrap().remove("recovery");
+    assert_errors(&[
+        (&json.to_string(), "a complete plan needs `recovery`"),
+        (r#"{ "complete": "yes" }"#, "complete: expected true or false"),
+    ]);
+}
+
+#[test]
+fn guest_fault_accepts_its_released_name() {
+    let with = |action: &str| GuestFault::of(&plan(&json!({ "guests": { "faults": [{ "action": action }] } })));
+    assert_eq!(with("cut_off").unwrap(), with("isolate").unwrap());
+}
+
+#[test]
 fn late_fault_is_a_warning_only_in_a_complete_plan() {
     let mut json = json!(plan(&json!({ "duration": "6s" })));
     json["troubles"] = json!([{ "at_ms": 10_000, "fault": { "crash": {} } }]);
-    assert!(plan(&json).warnings()[0].starts_with("troubles[0]: the fault can never fire"));
+    assert!(plan(&json).warnings()[0].starts_with("faults[0]: the fault can never fire"));
     (json["troubles"], json["faults"]) = (json!([]), json!([{ "at": "10s", "crash": "n1" }]));
     assert_errors(&[(
         &json.to_string(),

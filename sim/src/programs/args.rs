@@ -138,7 +138,7 @@ pub(crate) struct TestArgs {
     /// Number of concurrent runs [default: ten per CPU]
     #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_JOBS as u64))]
     jobs: Option<usize>,
-    /// Run all seeds and report each distinct failure, instead of stopping at the first
+    /// Run all seeds and report each violated rule, instead of stopping at the first
     #[arg(long)]
     pub(super) keep_going: bool,
     /// Report a failure without shrinking it to the faults that cause it
@@ -268,8 +268,11 @@ impl TestArgs {
     /// Returns the kinds of fault that generated plans may contain.
     pub(super) fn actions(&self) -> Vec<Action> {
         let is_selected = |action: &Action| {
-            let covers =
-                |name: &str| name == "all" || name == "default" && action.is_default() || name == name_of(action);
+            let covers = |name: &str| {
+                name == "all"
+                    || name == "default" && action.is_default()
+                    || named::<Action>(name, "fault") == Ok(*action)
+            };
             let has_only_removals = self.faults.iter().all(|name| name.starts_with('-'));
             (has_only_removals && action.is_default() || self.faults.iter().any(|name| covers(name)))
                 && !self.faults.iter().filter_map(|name| name.strip_prefix('-')).any(covers)
@@ -392,6 +395,13 @@ mod tests {
         let matches = TestArgs::augment_args(clap::Command::new("test")).try_get_matches_from(words.split_whitespace());
         let args = TestArgs::from_arg_matches(&matches.map_err(|why| why.to_string())?).unwrap();
         args.program().map(|_| args)
+    }
+
+    #[test]
+    fn released_name_of_a_fault_is_accepted() {
+        let args = parse("--faults cut-off --allow two-leaders:cut-off").unwrap();
+        assert_eq!(args.actions(), [Action::CutOff]);
+        assert_eq!(args.allow[0].1, "isolate-agent");
     }
 
     #[test]

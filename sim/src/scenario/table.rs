@@ -338,7 +338,7 @@ pub const SCENARIOS: [Scenario; 33] = [
     Scenario {
         name: "login",
         about: "workloads that log in with valid and invalid JWTs and log out, while keys rotate, auth methods are \
-                deleted and datacenters are cut off",
+                deleted and datacenters are isolated",
         preset: Preset {
             servers: &[1, 1, 2, 3, 3],
             datacenters: &[1, 2, 2],

@@ -24,8 +24,7 @@ impl TestFailure {
     /// Returns the plan as JSON, for [`Test::replay`](super::Test::replay).
     #[must_use]
     pub fn plan_json(&self) -> String {
-        serde_json::to_string_pretty(&self.plan)
-            .unwrap_or_else(|error| unreachable!("a plan should serialize to JSON: {error}"))
+        self.plan.to_json()
     }
 }
 
@@ -33,7 +32,7 @@ impl fmt::Display for TestFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {} failed: {}\n", self.seed, self.violation)?;
         writeln!(f, "plan: {}", self.plan.size())?;
-        let of_cluster = self.plan.faults.iter().map(|fault| (fault.at_ms, fault.fault.to_json().to_string()));
+        let of_cluster = self.plan.faults.iter().map(|fault| (fault.at_ms, fault.to_string()));
         let of_guests = GuestFault::of(&self.plan).unwrap_or_default();
         let mut faults: Vec<_> =
             of_cluster.chain(of_guests.iter().map(|fault| (fault.at_ms, fault.to_string()))).collect();

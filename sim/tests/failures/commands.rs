@@ -30,9 +30,9 @@ fn words(line: &str) -> String {
     words.filter(|word| !["µs", "ms", "s"].contains(&word.trim_end_matches(','))).collect::<Vec<_>>().join(" ")
 }
 
-#[test]
-fn documented_debugging_session_matches_the_real_output() {
-    let (page, folder) = (fs::read_to_string(document("internals/failures.md")).unwrap(), checkout());
+/// Runs the commands in the console blocks of a page, and checks that they print the lines that the page shows.
+/// `adapt` changes the arguments. A command must exit with status 1 exactly if the page shows a failure.
+fn follow(page: &str, folder: &Path, adapt: fn(&str) -> String) {
     let sessions = page.split("```console").skip(1).filter_map(|rest| rest.split("```").next());
     let steps: Vec<&str> = sessions.flat_map(|session| session.split("\n$ lictor-sim ").skip(1)).collect();
     assert!(steps.len() >= 4, "{steps:?}");
@@ -40,8 +40,10 @@ fn documented_debugging_session_matches_the_real_output() {
         let (arguments, shown) = step.split_once('\n').unwrap_or((step, ""));
         // Shrinking must run to completion even on a busy machine.
         let patience = if arguments.starts_with("shrink") { " --timeout 3600" } else { "" };
-        let (status, printed) = lictor_sim(folder.path(), &format!("{arguments}{patience}"));
-        assert_eq!(status, i32::from(arguments.starts_with("run")), "{arguments}:\n{printed}");
+        let (status, printed) = lictor_sim(folder, &format!("{}{patience}", adapt(arguments)));
+        let fails = !arguments.starts_with("explain") && shown.contains("FAILED");
+        assert_eq!(status, i32::from(fails), "{arguments}:\n{printed}");
+
         let mut lines = printed.lines().map(words);
         for line in shown.lines().filter(|line| *line != "…") {
             assert!(
@@ -50,7 +52,33 @@ fn documented_debugging_session_matches_the_real_output() {
             );
         }
     }
+}
+
+#[test]
+fn documented_debugging_session_matches_the_real_output() {
+    let folder = checkout();
+    follow(&fs::read_to_string(document("internals/failures.md")).unwrap(), folder.path(), str::to_owned);
     assert!(fs::read_to_string(folder.path().join("slow-clock.svg")).unwrap().contains("runs at 30 %"));
+}
+
+#[test]
+fn simulator_guide_matches_the_real_output() {
+    let page = fs::read_to_string(document("guide/simulator.md")).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    // The text before each plan ends with the name of its file.
+    let parts: Vec<&str> = page.split("`:\n\n```json\n").collect();
+    for pair in parts.windows(2) {
+        let name = pair[0].rsplit('`').next().unwrap();
+        fs::write(folder.path().join(name), pair[1].split("```").next().unwrap()).unwrap();
+    }
+    follow(&page, folder.path(), |arguments| match arguments {
+        "swarm" => "swarm --for 0s --jobs 1".to_owned(),
+        _ => arguments.replace("0..100", "0..2"),
+    });
+
+    // `.ci/run` executes the example.
+    let example = fs::read_to_string(document("../sim/examples/guests.rs")).unwrap();
+    assert!(page.contains(example.split_once("\n\n").unwrap().1), "the guide does not show the current guests.rs");
 }
 
 #[test]

@@ -23,7 +23,8 @@ fn short_plan_with_bom_and_crlf_runs_like_its_complete_form() {
     fs::write(folder.path().join("short.json"), format!("\u{feff}{}\r\n", LOCKS.replace('\n', "\r\n"))).unwrap();
     let (status, log) = lictor_sim(folder.path(), "run --plan short.json -v");
     assert_eq!(status, 0, "{log}");
-    for expected in ["(the leader) crashes", "is cut off from all others, for 1 s", "PUT /v1/txn [", "\" is held by "] {
+    for expected in ["(the leader) crashes", "is isolated from all others, for 1 s", "PUT /v1/txn [", "\" is held by "]
+    {
         assert!(log.contains(expected), "the log lacks `{expected}`");
     }
     assert_eq!(lictor_sim(folder.path(), "plan --plan short.json >complete.json").0, 0);
@@ -49,7 +50,7 @@ fn saved_plan_with_a_late_fault_runs_with_a_warning() {
     (plan.fault_ms, plan.liveness_ms) = (1_000, 500);
     fs::write(folder.path().join("old.json"), serde_json::to_string(&plan).unwrap()).unwrap();
     let (status, printed) = lictor_sim(folder.path(), "run --plan old.json");
-    assert!(status == 0 && printed.contains("warning: old.json: troubles[2]: the fault can never fire"), "{printed}");
+    assert!(status == 0 && printed.contains("warning: old.json: faults[2]: the fault can never fire"), "{printed}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn program_that_cannot_be_tested_gives_status_2() {
         (vec!["--", "./missing"], "did not start: cannot run \"./missing\""),
         (vec!["--", "sh", "-c", "echo no such module; exit 3"], "| no such module"),
         (vec!["--", "true"], "exited with status 0 without sending a request to its agent"),
-        (vec!["--patience=1s", "--", "sleep", "1000"], "sent no request to its agent"),
+        (vec!["--patience=1s", "--", "sleep", "1000"], "make the program read CONSUL_HTTP_ADDR"),
         (vec!["--acts=typo", "--", "sh", "-c", call], "no line of output matched --acts"),
         (vec!["--acts=^a", "--", "sh", "-c", "curl -s {addr}/v1/kv/a; echo a"], "no copy acquired a lock"),
         (vec!["--setup=echo why; false", "--", "true"], "--setup command exited with status 1 | why"),

@@ -9,6 +9,9 @@ use crate::{start, start_plan};
 
 const MARKUP: &str = "</pre></svg><script>alert(1)</script>]]> & \"quoted\"";
 
+/// A program that exits at its first error.
+const FRAGILE: &str = "while curl -sf {addr}/v1/catalog/services; do sleep 0.5; done; exit 1";
+
 #[test]
 fn check_sees_the_cluster_and_the_folder_of_its_run() {
     if !require_program("curl") {
@@ -51,14 +54,7 @@ fn each_distinct_failure_has_a_plan_and_the_folder_replays_them() {
     }
     let folder = tempfile::tempdir().unwrap();
     let test = |options: &[&str]| {
-        let program = [
-            "--copies=1",
-            "--json",
-            "--",
-            "sh",
-            "-c",
-            "while curl -sf {addr}/v1/catalog/services; do sleep 0.5; done; exit 1",
-        ];
+        let program = ["--copies=1", "--json", "--", "sh", "-c", FRAGILE];
         let done = start("", &[&["test"], options, &[folder.path().to_str().unwrap()], &program].concat()).finish();
         let json: Value = serde_json::from_str(&done.expect(1, "gave-up").out).unwrap();
         let mut faults: Vec<String> =
@@ -66,9 +62,15 @@ fn each_distinct_failure_has_a_plan_and_the_folder_replays_them() {
         faults.sort();
         faults
     };
+    let options = ["test", "--seeds=0..3", "--faults=reset,rate-limit", "--keep-going", "--no-shrink", "--copies=1"];
+    let as_text = start("", &[&options[..], &["--", "sh", "-c", FRAGILE]].concat());
     assert_eq!(
         test(&["--seeds=0..3", "--faults=reset,rate-limit", "--keep-going", "--no-shrink", "--output"]),
         ["rate-limit", "reset"]
     );
     assert_eq!(test(&["--allow=gave-up:reset", "--plan"]), ["rate-limit"]);
+
+    let done = as_text.finish();
+    let text = &done.expect(1, "3 of 3 runs failed:\n  gave-up: seed 0, seed 1, seed 2\n").out;
+    assert_eq!(["FAILED gave-up", "Also:   after "].map(|line| text.matches(line).count()), [1, 1], "{text}");
 }

@@ -31,7 +31,11 @@ fn actions_take_effect_and_are_saved_as_a_plan() {
         ["POST /crash/n9", "GET /crash/n1", "POST /restart/n1"].map(|line| status(control, line)),
         [404, 404, 409].map(Some)
     );
-    assert_eq!(["POST /crash/n1", "POST /cut/n2"].map(|line| status(control, line)), [Some(200); 2]);
+    let shows = |text: &str| ask(control, "GET /status", "").unwrap().text().contains(text);
+    assert!(shows("Writes work, and the cluster can tolerate 1 more server failure."));
+    assert_eq!(["POST /crash/n1", "POST /isolate/n2"].map(|line| status(control, line)), [Some(200); 2]);
+    assert_eq!(status(control, "POST /cut/n2"), Some(409), "the released name is accepted");
+    assert!(shows("Writes fail: a quorum needs 2 connected servers, and the cluster has 1."));
     assert_eq!(status(agents[0], "GET /v1/kv/a"), None);
     assert_eq!(status(agents[2], "GET /v1/kv/a?consistent"), Some(500), "there is no quorum");
     assert!(ask(control, "GET /", "").unwrap().text().contains("/restart/n1"));

@@ -253,13 +253,13 @@ impl Active {
         let who = self.subject(facts);
         match self.action {
             Action::Pause => format!("{who} is paused"),
-            Action::CutOff => format!("the agent of {who} is cut off from the cluster"),
+            Action::CutOff => format!("the agent of {who} is isolated from the cluster"),
             Action::Stall => format!("the requests of {who} get no response"),
             Action::Invalidate => format!("the session of {who} is invalidated"),
             Action::DropReply => format!("{who} loses its connection"),
             Action::Kill | Action::Crash => format!("{who} is killed"),
             Action::Reset => format!("the connections of {who} are closed"),
-            Action::Isolate => format!("{who} is cut off from the cluster"),
+            Action::Isolate => format!("{who} is isolated from the cluster"),
             Action::IndexBackwards => format!("the index jumps ahead and then goes back for {who}"),
             Action::IndexZero => format!("the watches of {who} get the index 0"),
             Action::SpuriousWake => format!("the watches of {who} wake without a change"),

@@ -20,7 +20,8 @@ pub(in crate::programs) const MAX_DURATION: Duration = Duration::from_secs(24 * 
 pub(in crate::programs) enum Action {
     /// Stop a copy's processes for longer than its session's TTL
     Pause,
-    /// Partition a copy's agent from the cluster
+    /// Isolate a copy's agent from the cluster
+    #[value(name = "isolate-agent", alias = "cut-off")]
     CutOff,
     /// Leave a copy's requests unanswered for a long time
     Stall,
@@ -34,7 +35,7 @@ pub(in crate::programs) enum Action {
     Reset,
     /// Kill the raft leader, and restart it
     Crash,
-    /// Partition the raft leader from the cluster
+    /// Isolate the raft leader from the cluster
     Isolate,
     /// Answer a blocking query with a lower index than the query sent
     IndexBackwards,

@@ -35,7 +35,7 @@ use super::timeline::{Timeline, Topic};
 pub(super) use facts::{Ending, Facts};
 use facts::{Process, Session, Unanswered};
 pub(super) use items::{Content, Health, Item};
-use rule::{Event, Rule};
+use rule::{Event, Rule, Violation};
 pub(super) use rule::{RuleName, Verdict, Writer, longest_sleep};
 pub(super) use settings::Settings;
 pub(super) use views::Sample;
@@ -61,6 +61,8 @@ pub(super) struct Judge {
     pub(super) has_watched_write: bool,
     /// The names of the faults that a violation would now be attributed to.
     pub(super) causes: Vec<String>,
+    /// The value of `causes` when each copy last lost a session.
+    causes_of_loss: BTreeMap<usize, Vec<String>>,
     /// Whether `--allow` has turned a violation into a note.
     pub(super) has_allowed: bool,
     /// The number of times that a lock has passed to another copy.
@@ -102,6 +104,7 @@ impl Judge {
             verdict: None,
             has_watched_write: false,
             causes: Vec::new(),
+            causes_of_loss: BTreeMap::new(),
             has_allowed: false,
             takeovers: 0,
             exercised: BTreeSet::new(),
@@ -121,6 +124,22 @@ impl Judge {
         verdicts.into_iter().for_each(|verdict| self.conclude(verdict));
     }
 
+    /// Returns the faults that a violation is attributed to. A dead session is reported long after its end, when
+    /// unrelated faults may have followed.
+    fn causes_of(&self, violation: &Violation) -> &[String] {
+        let copy = violation.copy.filter(|_| violation.rule == RuleName::DeadSession);
+        let of_loss = copy.and_then(|copy| self.causes_of_loss.get(&copy));
+        of_loss.filter(|causes| !causes.is_empty()).unwrap_or(&self.causes)
+    }
+
+    /// Returns the name of the first fault that the verdict is attributed to.
+    pub(super) fn cause(&self) -> Option<String> {
+        match &self.verdict {
+            Some(Verdict::Violated(violation)) => self.causes_of(violation).first().cloned(),
+            _ => self.causes.first().cloned(),
+        }
+    }
+
     /// Ends the run with a verdict, unless the run has one already, or the user has skipped or allowed the violation.
     pub(super) fn conclude(&mut self, verdict: Verdict) {
         if let Verdict::Violated(violation) = &verdict {
@@ -128,9 +147,9 @@ impl Judge {
             if self.muted.contains(&rule) {
                 return;
             }
-            if let Some((_, fault)) =
-                self.settings.allowed.iter().find(|(allowed, fault)| *allowed == rule && self.causes.contains(fault))
-            {
+            let is_cause = |fault: &String| self.causes_of(violation).contains(fault) || self.causes.contains(fault);
+            let allowed = self.settings.allowed.iter().find(|(allowed, fault)| *allowed == rule && is_cause(fault));
+            if let Some((_, fault)) = allowed {
                 self.notes
                     .insert(format!("The program violated `{}` after `{fault}`, which --allow accepts.", rule.name()));
                 self.record(None, Topic::Fault, None, &format!("allowed {}: {}", rule.name(), violation.text));
@@ -425,6 +444,7 @@ impl Judge {
             if let Some(how) = self.describe_loss(&session).filter(|_| self.facts.is_in_use(&session)) {
                 self.record(Some(session.copy), Topic::Lock, None, &format!("loses {}, which {how}", session_name(id)));
                 self.exercised.insert(RuleName::DeadSession);
+                self.causes_of_loss.insert(session.copy, self.causes.clone());
                 self.observe(Event::SessionLost(session.copy));
             }
         }

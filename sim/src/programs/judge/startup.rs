@@ -13,7 +13,8 @@ impl Judge {
         };
         if let Some(copy) = facts.running().find(is_mute) {
             let why = format!(
-                "{} sent no request to its agent within {} (see --patience)",
+                "{} sent no request to its agent within {}. The agent is not on port 8500: make the program read \
+                 CONSUL_HTTP_ADDR, or pass it {{addr}}, or {{host}} and {{port}}. If it starts slowly, raise --patience",
                 copy_name(copy),
                 seconds(patience)
             );

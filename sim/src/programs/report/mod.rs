@@ -194,19 +194,58 @@ impl Summary {
 /// Formats the human-readable report.
 pub(super) fn text(summary: &Summary) -> String {
     let mut text = match (summary.failures.first(), summary.inconclusive_reason) {
-        (Some(_), _) => summary.failures.iter().map(Failure::text).collect::<Vec<_>>().join("\n"),
+        (Some(_), _) => failed(summary),
         (None, Some(why)) => format!("CANNOT TEST: {why}\n"),
         (None, None) if summary.is_interrupted => {
             format!("INTERRUPTED after {} of {} runs had passed\n", summary.runs.len(), summary.planned)
         }
         (None, None) => passed(summary),
     };
-    let failed: Vec<&str> =
-        summary.runs.iter().filter(|run| run.verdict.is_some()).map(|run| run.name.as_str()).collect();
-    if failed.len() > 1 {
-        let _ = writeln!(text, "\n{} of {} runs failed: {}", failed.len(), summary.runs.len(), failed.join(", "));
-    }
+    text += &tally(summary);
     text.extend(summary.notes.iter().map(|note| format!("Note: {note}\n")));
+    text
+}
+
+/// Formats one story for each violated rule, and one line for each further fault that violates the rule.
+fn failed(summary: &Summary) -> String {
+    let mut stories: Vec<(Option<RuleName>, String)> = Vec::new();
+    for failure in &summary.failures {
+        let Shrunk { outcome, plan, .. } = &failure.shrunk;
+        let rule = outcome.rule();
+        let told = stories.iter_mut().find(|(other, _)| rule.is_some() && *other == rule);
+        let Some((_, story)) = told else {
+            stories.push((rule, failure.text()));
+            continue;
+        };
+
+        let fault =
+            outcome.cause.as_ref().map_or_else(|| "without a fault".to_owned(), |fault| format!("after {fault}"));
+        let files = failure.files.as_ref().map(|files| format!(": {}, {}", files.plan.display(), files.page.display()));
+        let _ = writeln!(story, "Also:   {fault} ({}){}", plan.name(), files.unwrap_or_default());
+    }
+    stories.into_iter().map(|(_, story)| story).collect::<Vec<_>>().join("\n")
+}
+
+/// Lists the failed runs by rule, if there are several.
+fn tally(summary: &Summary) -> String {
+    let mut runs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for run in &summary.runs {
+        let rule = match &run.verdict {
+            None => continue,
+            Some(Verdict::Violated(violation)) => violation.rule.name(),
+            Some(Verdict::Untestable { .. }) => "untestable",
+        };
+        runs.entry(rule).or_default().push(&run.name);
+    }
+
+    let failed: usize = runs.values().map(Vec::len).sum();
+    if failed < 2 {
+        return String::new();
+    }
+    let mut text = format!("\n{failed} of {} runs failed:\n", summary.runs.len());
+    for (rule, names) in runs {
+        let _ = writeln!(text, "  {rule}: {}", names.join(", "));
+    }
     text
 }
 

@@ -19,7 +19,7 @@ const MAX_FAULTS: usize = 1_000;
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
 
 const USAGE: &str =
-    "expected POST /crash/HOST, /restart/HOST, /cut/HOST, /heal/HOST or /heal, or GET /, /status or /plan";
+    "expected POST /crash/HOST, /restart/HOST, /isolate/HOST, /heal/HOST or /heal, or GET /, /status or /plan";
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -92,20 +92,21 @@ impl Control {
                 }
                 "all agents are running and connected".to_owned()
             }
-            [verb @ ("crash" | "restart" | "cut" | "heal"), name] => {
+            [verb @ ("crash" | "restart" | "isolate" | "cut" | "heal"), name] => {
+                let verb = if verb == "cut" { "isolate" } else { verb };
                 let host = find_host(live, name)?;
                 match verb {
-                    "crash" | "cut" if self.plan.faults.len() >= MAX_FAULTS => {
+                    "crash" | "isolate" if self.plan.faults.len() >= MAX_FAULTS => {
                         return conflict(format!("the plan already has {MAX_FAULTS} faults: restart the simulator"));
                     }
                     "crash" if !live.cluster.is_running(host) => return conflict(format!("n{host} is already down")),
-                    "cut" if live.is_isolated(host) => return conflict(format!("n{host} is already cut off")),
+                    "isolate" if live.is_isolated(host) => return conflict(format!("n{host} is already isolated")),
                     "restart" if live.cluster.is_running(host) => {
                         return conflict(format!("n{host} is running: crash it first"));
                     }
-                    "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not cut off")),
+                    "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not isolated")),
                     "crash" => self.inject(live, Action::Crash, host),
-                    "cut" => self.inject(live, Action::Isolate, host),
+                    "isolate" => self.inject(live, Action::Isolate, host),
                     "restart" => self.recover(live, Action::Crash, host),
                     _ => self.recover(live, Action::Isolate, host),
                 }

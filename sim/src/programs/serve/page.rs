@@ -7,6 +7,7 @@ use maud::{Markup, html};
 
 use crate::programs::live::Live;
 use crate::programs::report::document;
+use crate::programs::text::count;
 
 /// The addresses that `serve` listens on.
 #[derive(Debug)]
@@ -26,30 +27,59 @@ fn role(live: &Live, host: u64) -> &'static str {
 pub(super) fn state(live: &Live, host: u64) -> &'static str {
     match (live.cluster.is_running(host), live.is_isolated(host)) {
         (true, false) => "running",
-        (true, true) => "cut off",
+        (true, true) => "isolated",
         (false, false) => "down",
-        (false, true) => "down and cut off",
+        (false, true) => "down and isolated",
     }
 }
 
-/// Formats one status line for each agent.
+/// Describes what the faults mean for the cluster's clients. Also returns whether writes work.
+fn writes(live: &Live) -> (String, bool) {
+    let is_connected = |host: &u64| live.cluster.is_running(*host) && (live.servers == 1 || !live.is_isolated(*host));
+    let connected = (1..=live.servers).filter(is_connected).count();
+    let quorum = live.servers as usize / 2 + 1;
+    if connected < quorum {
+        let text = format!("Writes fail: a quorum needs {quorum} connected servers, and the cluster has {connected}.");
+        return (text, false);
+    }
+    match live.cluster.leader().filter(is_connected) {
+        Some(_) => {
+            let spare = count(connected - quorum, "more server failure");
+            (format!("Writes work, and the cluster can tolerate {spare}."), true)
+        }
+        None => ("Writes wait: the servers are electing a leader.".to_owned(), false),
+    }
+}
+
+/// Describes a host's node as the leader's catalog has it.
+fn catalog_state(live: &Live, host: u64) -> &'static str {
+    let Some(leader) = live.cluster.leader() else { return "unknown" };
+    match live.cluster.agent(leader).store().check(&format!("n{host}"), "serfHealth") {
+        Some(check) if check.status == "passing" => "alive",
+        Some(_) => "failed, so its services are unhealthy and its locks are released",
+        None => "removed",
+    }
+}
+
+/// Formats one status line for each agent, and one for the cluster.
 pub(super) fn status(addresses: &Addresses, live: &Live) -> String {
     let line = |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host));
-    (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat()
+    let agents = (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat();
+    format!("{agents}{}\n", writes(live).0)
 }
 
 fn commands(control: SocketAddr) -> String {
     let commands = [
         ("-X POST ", "crash/leader", "kill an agent: leader, n1, n2, ..."),
         ("-X POST ", "restart/n1", "start it again"),
-        ("-X POST ", "cut/n2", "cut an agent off from the others"),
+        ("-X POST ", "isolate/n2", "isolate an agent from the others"),
         ("-X POST ", "heal/n2", "reconnect it"),
         ("-X POST ", "heal", "end all faults"),
         ("", "status", "list the agents"),
         ("", "plan", "print the actions as a plan"),
     ];
     commands
-        .map(|(method, path, about)| format!("{:<44} # {about}\n", format!("curl {method}{control}/{path}")))
+        .map(|(method, path, about)| format!("{:<48} # {about}\n", format!("curl {method}{control}/{path}")))
         .concat()
 }
 
@@ -71,9 +101,10 @@ fn button(path: &str, label: &str) -> Markup {
 pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
     let content = html! {
         h1 { "Simulated Lictor cluster" }
-        @if live.cluster.leader().is_none() { p.wrong { "The cluster has no leader." } }
+        @let (verdict, is_working) = writes(live);
+        p.wrong[!is_working] { (verdict) }
         table {
-            tr { th { "agent" } th { "address" } th { "role" } th { "state" } th { "actions" } }
+            tr { th { "agent" } th { "address" } th { "role" } th { "state" } th { "node in the catalog" } th { "actions" } }
             @for (host, address) in (1..).zip(&addresses.agents) {
                 @let (is_running, is_isolated) = (live.cluster.is_running(host), live.is_isolated(host));
                 tr {
@@ -81,11 +112,12 @@ pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
                     td { code { (address) } }
                     td { (role(live, host)) }
                     td.wrong[!is_running || is_isolated] { (state(live, host)) }
+                    td { (catalog_state(live, host)) }
                     td {
                         @if is_running { (button(&format!("crash/n{host}"), "Crash")) }
                         @else { (button(&format!("restart/n{host}"), "Restart")) }
                         @if is_isolated { (button(&format!("heal/n{host}"), "Reconnect")) }
-                        @else { (button(&format!("cut/n{host}"), "Cut off")) }
+                        @else { (button(&format!("isolate/n{host}"), "Isolate")) }
                     }
                 }
             }

@@ -53,13 +53,16 @@ fn own_key_gives_the_right_to_act_only_if_other_copies_act_with_theirs() {
 fn ended_session_may_be_used_only_while_trying_to_replace_it() {
     for (other, broken) in [(Kind::Read, Some(RuleName::DeadSession)), (Kind::Session, None)] {
         let mut scene = Scene::new(TTL);
+        scene.0.causes = vec!["pause".to_owned()];
         scene.take_over();
+        scene.0.causes = vec!["index-backwards".to_owned()];
         for _ in 0..10 {
             scene.call(&request(0, Kind::Renew), Meaning::NoSession);
             scene.call(&request(0, other), Meaning::Transient);
             scene.act(&[1], 5);
         }
         assert_eq!(scene.broken(), broken);
+        assert!(broken.is_none() || scene.0.cause().unwrap() == "pause", "the fault that ended the session is blamed");
     }
 }
 
