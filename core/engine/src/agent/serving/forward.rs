@@ -98,7 +98,7 @@ impl Agent {
 
         // Finding the needed version encodes the whole call.
         let mut needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
-        if open.needs_instances() {
+        if open.refinement.as_ref().is_some_and(|refinement| refinement.needs_instances()) {
             // An older server would ignore this filter, and its reply lacks the fields that this agent would need.
             needed = needed.max(Protocol::V12);
         }

@@ -79,8 +79,8 @@ impl Agent {
         // Reads of history and of all instances must be deferred here, because they never call `fetch`, which defers
         // the other expensive reads.
         let must_wait = match open.needs_instances() {
-            true if has_turn => offload_rows.is_some_and(|rows| store.has_instances(rows)),
-            true => store.has_instances(long_rows),
+            true if has_turn => offload_rows.is_some_and(|rows| store.scans_instances(rows)),
+            true => store.scans_instances(long_rows),
             false => (has_turn || matches!(request, Request::History(_))) && self.needs_offloading(request),
         };
         if must_wait {

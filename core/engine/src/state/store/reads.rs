@@ -88,8 +88,8 @@ impl Store {
     }
 
     /// Returns whether [`read_instances`](Self::read_instances) scans at least `rows` rows.
-    pub(crate) fn has_instances(&self, rows: usize) -> bool {
-        self.catalog.has_instances(rows)
+    pub(crate) fn scans_instances(&self, rows: usize) -> bool {
+        self.catalog.scans_instances(rows)
     }
 
     fn changed_at(&self, topic: &Topic) -> Index {

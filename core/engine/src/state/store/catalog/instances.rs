@@ -28,7 +28,7 @@ impl Catalog {
     }
 
     /// Returns whether [`all_instances`](Self::all_instances) visits at least `count` nodes or instances.
-    pub(in crate::state::store) fn has_instances(&self, count: usize) -> bool {
+    pub(in crate::state::store) fn scans_instances(&self, count: usize) -> bool {
         self.nodes.len() >= count || self.nodes.values().map(|row| row.services.len()).sum::<usize>() >= count
     }
 }
