@@ -302,6 +302,7 @@ fn tokens_survive_a_restart_and_are_included_in_snapshots() {
 fn read_only_token_gains_a_policy_and_shows_its_rules() {
     let directory = tempfile::tempdir().unwrap();
     let agent = start_single_server(directory.path(), ROOT);
+    wait_for_tokens(&agent);
     let acl = |words: &str| {
         let output = run(&agent, ROOT, &words.split(' ').collect::<Vec<_>>());
         assert!(output.status.success(), "{words}: {}", said(&output));

@@ -212,8 +212,15 @@ mod tests {
     }
 
     #[test]
+    fn only_the_rule_supplies_the_slash_of_a_policy_name() {
+        assert!(bind("app", &[("policy", "team/${value.task}", "")]).is_ok());
+        assert!(bind("builtin/global-read-only", &[("policy", "${value.task}", "")]).is_err());
+    }
+
+    #[test]
     fn overlapping_templates_keep_the_greater_access() {
-        let rules = bind("a", &TEMPLATES.map(|(name, _)| ("templated-policy", name, ""))).unwrap().rules();
+        let names = ["builtin/dns", "builtin/nomad-client", "builtin/nomad-server"];
+        let rules = bind("a", &names.map(|name| ("templated-policy", name, ""))).unwrap().rules();
         assert_eq!(rules.lines().filter(|line| line.starts_with("service")).count(), 1);
         assert!(rules.contains("service_prefix \"\" { policy = \"write\" }") && rules.contains("query_prefix"));
         Policy::parse_as(&rules, Syntax::POLICY).unwrap();
