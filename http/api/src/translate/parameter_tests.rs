@@ -12,6 +12,8 @@ const ID: &str = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
 /// The parameters that Consul 1.22 reads, except for those of all routes: `token`, `pretty`, `ns`, `partition` and
 /// `peer`. Each row starts with a method and the start of a path, and the first matching row applies. A parameter is
 /// implemented, unless it is marked as refused (`!`), or as ignored because the result is still right (`~`).
+///
+/// `force-leave` refuses `wan` only with a name that lacks a datacenter, such as [`ID`].
 const CONSUL: &str = "
     GET kv/ reads recurse keys separator seperator raw
     PUT kv/ dc flags cas acquire release
@@ -49,7 +51,7 @@ const CONSUL: &str = "
     GET agent/version
     GET agent/members wan filter !segment
     PUT agent/join/ wan
-    PUT agent/force-leave/ prune wan
+    PUT agent/force-leave/ prune !wan
     PUT agent/leave
     PUT agent/reload
     PUT agent/maintenance enable reason
@@ -78,7 +80,7 @@ const CONSUL: &str = "
     PUT snapshot dc
     PUT acl/bootstrap
     GET acl/token/self reads
-    GET acl/token/ reads expanded
+    GET acl/token/ reads !expanded
     GET acl/tokens reads policy role authmethod servicename !authmethod-ns
     * acl/token dc
     GET acl/roles stale consistent index wait policy ~dc

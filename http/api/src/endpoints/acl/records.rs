@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::body::{self, bad, decoded};
 use super::{call, datacenter, json};
 use crate::form::{Form, Parsed, Parsing, ServerTask, Shape, Unparsed, text};
+use crate::go_json::go_boolean;
 use crate::response::{self, HttpResponse, Refusal, Target};
 
 pub(super) const ONE: Shape = Shape::Own(json::one);
@@ -41,7 +42,14 @@ pub(crate) fn delete_token(form: Form<'_>) -> Parsing {
 }
 
 pub(crate) fn read_token(form: Form<'_>) -> Parsing {
-    query(form, ONE, || Ok(Query::Token(named_id(form.name, "token")?)))
+    query(form, ONE, || {
+        // A token without its expansion would look as if it had no policies.
+        if form.params.first("expanded").is_some_and(|value| go_boolean(&text(value)) != Some(false)) {
+            return Err(bad("?expanded is not supported: read the token's policies and roles by ID, or run \
+                 \"lictor acl token read -expanded\""));
+        }
+        Ok(Query::Token(named_id(form.name, "token")?))
+    })
 }
 
 pub(crate) fn own_token(form: Form<'_>) -> Parsing {
