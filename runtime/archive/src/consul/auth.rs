@@ -28,7 +28,7 @@ impl Auth {
             match method.check() {
                 Ok(()) => contents.auth_methods.push(method),
                 Err(_) if method.kind == "jwt" => {
-                    left_out.name("ACL auth methods with unsupported keys or settings", label)
+                    left_out.name("ACL auth methods with unsupported keys or settings", label);
                 }
                 Err(_) => left_out.name("ACL auth methods of types other than jwt", label),
             }
