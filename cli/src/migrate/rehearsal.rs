@@ -57,7 +57,7 @@ pub(super) fn rehearse(
             Some(check) => report.problem(KIND, id, format!("{} under Consul, but {under_lictor}", check.status)),
             None if *status == PASSING => {}
             None => {
-                report.unchecked_item(KIND, id, format!("Consul has no result yet, and the check is {under_lictor}"))
+                report.unchecked_item(KIND, id, format!("Consul has no result yet, and the check is {under_lictor}"));
             }
         }
     }
