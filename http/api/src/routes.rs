@@ -142,7 +142,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "agent/version", agent::version, "", "`agent:read`†", "guide/upgrading.md",
             "Returns the agent's version as `HumanVersion` and its commit as `SHA`. Fields that were not set at build \
              time are empty strings."),
-        row("GET", "agent/members", agent::members, "wan all-tags", "`node:read`†", "internals/gossip.md",
+        row("GET", "agent/members", agent::members, "wan all-tags filter", "`node:read`†", "internals/gossip.md",
             "Lists the members of the gossip pool. A member's `Status` is 1 if it is alive, 3 if it has left, and 4 \
              if it has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",

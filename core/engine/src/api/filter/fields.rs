@@ -99,6 +99,9 @@ pub(super) const CHECK: &[Field] = &[
     ("Type", Text),
 ];
 
+pub(super) const MEMBER: &[Field] =
+    &[("Name", Text), ("Addr", Text), ("Port", Number), ("Tags", Map), ("Status", Number)];
+
 /// The fields of a health entry, which consists of a node, a service instance and their checks.
 pub(super) const HEALTH: &[Field] = &[("Node", Record(NODE)), ("Service", Record(SERVICE)), ("Checks", All(CHECK))];
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, Read, Request, Response, agent, catalog, health};
 use crate::rules::pattern;
-use fields::{CHECK, Field, HEALTH, INSTANCE, NODE, SERVICE};
+use fields::{CHECK, Field, HEALTH, INSTANCE, MEMBER, NODE, SERVICE};
 use parser::{Condition, Operator};
 pub(crate) use selector::Selector;
 use value::Value;
@@ -56,6 +56,7 @@ enum Records {
     Checks,
     /// Instances, of which the response lists only the names and tags.
     NamedInstances,
+    Members,
 }
 
 impl Records {
@@ -70,6 +71,7 @@ impl Records {
             }
             Request::Health(health::Request::Service { .. }) => Self::Health,
             Request::Health(_) | Request::Agent(agent::Request::Checks) => Self::Checks,
+            Request::Agent(agent::Request::Members { .. }) => Self::Members,
             _ => return None,
         })
     }
@@ -81,6 +83,7 @@ impl Records {
             Self::Services => SERVICE,
             Self::Health => HEALTH,
             Self::Checks => CHECK,
+            Self::Members => MEMBER,
         }
     }
 }
@@ -230,6 +233,12 @@ impl Filter {
                 read.value
                     .retain(|it| !selects_nothing && node.as_ref().is_none_or(|node| it.node.to_lowercase() == *node));
             }
+            Response::Members(members) => members.retain(|member| {
+                // The API shows every member in the default segment.
+                let mut tags = member.tags.clone();
+                tags.entry("segment".to_owned()).or_default();
+                selects(Value::Member { member, address: &member.address.to_string(), tags: &tags })
+            }),
             Response::LocalServices(services) => services.retain(|service| selects(Value::Service(service))),
             Response::LocalChecks(checks) => checks.retain(|check| selects(Value::Check(check, None))),
             _ => {}
@@ -424,6 +433,29 @@ mod tests {
         assert_eq!(names([&["c", "a"][..], &["a", "b"], &["d"]].map(instance).into()), [["a", "b", "c"]]);
         assert!(names(vec![instance(&["d"])]).is_empty());
         assert!(names(Vec::new()).is_empty());
+    }
+
+    #[test]
+    fn members_are_selected_by_their_fields() {
+        let member = |name: &str, role: &str, status| agent::Member {
+            name: name.into(),
+            address: [10, 0, 0, 1].into(),
+            port: 8301,
+            tags: [("role".into(), role.into())].into(),
+            status,
+        };
+        let all = [member("s", "consul", agent::MemberStatus::Alive), member("c", "node", agent::MemberStatus::Failed)];
+        for (expression, expected) in [
+            (r#"Tags["role"] == consul"#, &all[..1]),
+            ("Status == 4", &all[1..]),
+            ("Name != s", &all[1..]),
+            (r#"Addr == "10.0.0.1" and Port == 8301 and Tags.segment == """#, &all[..]),
+        ] {
+            let criteria = Criteria { expression: expression.into(), ..Criteria::default() };
+            let mut response = Response::Members(all.to_vec());
+            Filter::new(criteria, &agent::Request::Members { wan: false }.into()).apply(&mut response, "dc1").unwrap();
+            assert_eq!(response, Response::Members(expected.to_vec()), "{expression}");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::api::agent::Member;
 use crate::api::catalog::{Check, Instance, Meta, Node, Service, ServiceAddress, Weights};
 use crate::api::health;
 
@@ -25,6 +26,12 @@ pub(super) enum Value<'a> {
     Check(&'a Check, Option<&'a Service>),
     ChecksOf(&'a health::Instance),
     Health(&'a health::Instance, &'a str),
+    /// A member, with its address and tags as the API shows them.
+    Member {
+        member: &'a Member,
+        address: &'a str,
+        tags: &'a Meta,
+    },
 }
 
 impl<'a> Value<'a> {
@@ -69,6 +76,11 @@ impl<'a> Value<'a> {
             (Self::Health(it, datacenter), "Node") => Self::Node(&it.node, datacenter),
             (Self::Health(it, _), "Service") => Self::Service(&it.service),
             (Self::Health(it, _), "Checks") => Self::ChecksOf(it),
+            (Self::Member { member, .. }, "Name") => Self::Text(&member.name),
+            (Self::Member { address, .. }, "Addr") => Self::Text(address),
+            (Self::Member { member, .. }, "Port") => Self::Number(member.port.into()),
+            (Self::Member { tags, .. }, "Tags") => Self::Map(tags),
+            (Self::Member { member, .. }, "Status") => Self::Number(member.status as i64),
             _ => return None,
         })
     }
