@@ -52,9 +52,12 @@ impl<W: io::Write, F: Formatter> Serializer<W, F> {
     #[inline(always)]
     fn name(&mut self, name: &'static str, is_first: bool) -> Result<()> {
         debug_assert!(strings::is_plain(name), "the name {name:?} needs escapes");
-        self.put(|formatter, out| formatter.begin_object_key(out, is_first))?;
-        self.quoted(|_, out| out.write_all(name.as_bytes()))?;
-        self.put(|formatter, out| formatter.end_object_key(out).and_then(|()| formatter.begin_object_value(out)))
+        let Self { out, formatter, .. } = self;
+        formatter.begin_object_key(out, is_first).map_err(Error::io)?;
+        out.write_all(b"\"").map_err(Error::io)?;
+        out.write_all(name.as_bytes()).map_err(Error::io)?;
+        out.write_all(b"\"").map_err(Error::io)?;
+        formatter.end_object_key(out).and_then(|()| formatter.begin_object_value(out)).map_err(Error::io)
     }
 
     /// Opens the JSON object that wraps an enum variant. The variant's name is the object's only key.
