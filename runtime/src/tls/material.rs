@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lictor_core::status::Validity;
 use lictor_tls::{Credentials, provider, system_roots, verifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::ring;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -123,17 +123,29 @@ impl Material {
                 | CertificateError::NotValidYetContext { .. }),
             )) => super::explain(&rustls::Error::InvalidCertificate(why)),
             Err(rustls::Error::InvalidCertificate(
-                CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                CertificateError::BadSignature
+                | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
                 | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
             )) if !trust::is_self_signed(certificate) => Some(
-                "its CA uses an unsupported algorithm, such as SHA-1 or P-521. Issue a certificate with SHA-256 from a \
-                 CA with an RSA, P-256 or P-384 key"
+                "its CA's signature cannot be verified. Issue a certificate with SHA-256, from a CA whose key is P-256, \
+                 P-384, or RSA with at least 2,048 bits"
                     .to_owned(),
             ),
             // Do not warn about a self-signed certificate, because peers may trust it directly.
             Err(error) if !trust::is_self_signed(certificate) => trust::unusable(&error, certificate),
             _ => None,
         }
+    }
+
+    /// Returns a warning if our certificate is not valid for the name that peers expect of a server.
+    #[must_use]
+    pub fn name_warning(&self, name: &str) -> Option<String> {
+        let parsed = ParsedCertificate::try_from(self.identity.as_ref()?.cert.first()?).ok()?;
+        verify_server_name(&parsed, &ServerName::try_from(name).ok()?).err()?;
+        Some(format!(
+            "peers will reject this server's certificate, because {name} is not among its subject alternative names: \
+             create a new one with `lictor tls cert create -server`"
+        ))
     }
 
     /// Returns a warning if TLS 1.2 is enabled but none of its configured cipher suites supports our key type.

@@ -157,6 +157,25 @@ async fn replaced_certificates_apply_to_new_connections() {
 }
 
 #[test]
+fn certificate_that_peers_cannot_verify_is_a_warning() {
+    let authority = Authority::new();
+    let files = authority.sign("server.dc1.consul", 4000);
+    let material = Material::load(&files).unwrap();
+    assert_eq!(material.name_warning("server.dc1.consul"), None);
+    assert!(material.name_warning("server.dc2.consul").unwrap().contains("subject alternative names"));
+
+    // Replace ecdsa-with-SHA256 by ecdsa-with-SHA224, which is as unsupported as SHA-1.
+    let sha256 = [0x2A, 0x86, 0x48, 0xCE, 0x3D, 4, 3, 2];
+    let mut der = material.identity.as_ref().unwrap().cert[0].to_vec();
+    while let Some(at) = der.windows(sha256.len()).position(|window| window == sha256) {
+        der[at + sha256.len() - 1] = 1;
+    }
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(der));
+    std::fs::write(files.cert_file.as_ref().unwrap(), pem).unwrap();
+    assert!(Material::load(&files).unwrap().warning().unwrap().contains("signature cannot be verified"));
+}
+
+#[test]
 fn an_expired_certificate_is_a_warning_and_a_wrong_key_an_error() {
     let authority = Authority::new();
     let (valid, expired) = (authority.sign("a", 4000), authority.sign("b", 2020));

@@ -37,6 +37,11 @@ impl Certificates {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
         let (material, https_material) = load(&plan.tls, !plan.https.is_empty(), issued.as_ref(), report)?;
+        let needs_server_name = plan.core.server && policy.verify_server_hostname;
+        if needs_server_name && let Some(why) = material.name_warning(&policy.server_name) {
+            report(why);
+        }
+
         let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
         let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
         Ok(Self {
