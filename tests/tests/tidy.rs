@@ -72,6 +72,13 @@ fn dependency_tree(package: &str, options: &[&str]) -> BTreeSet<String> {
     names.filter(|name| *name != package).map(str::to_owned).collect()
 }
 
+/// Returns each package that `cargo tree` lists with these options, with its enabled features.
+fn features(options: &[&str]) -> BTreeSet<(String, String)> {
+    let tree = cargo(&[&["tree", "--prefix=none", "--format={p}|{f}", "--locked"], options].concat());
+    let rows = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
+    rows.map(|(package, features)| (package.to_owned(), features.to_owned())).collect()
+}
+
 /// Packages that perform I/O or read the machine's clock or random source.
 const IMPURE: [&str; 9] = ["tokio", "madsim", "mio", "rustix", "nix", "getrandom", "fastrand", "socket2", "ahash"];
 
@@ -96,11 +103,6 @@ fn http_translation_has_no_impure_dependencies() {
 /// Cargo compiles a crate again if the features of any of its dependencies differ.
 #[test]
 fn both_programs_and_the_tests_share_one_build_of_the_engine() {
-    let features = |options: &[&str]| -> BTreeSet<(String, String)> {
-        let tree = cargo(&[&["tree", "--prefix=none", "--format={p}|{f}", "--locked"], options].concat());
-        let rows = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
-        rows.map(|(package, features)| (package.to_owned(), features.to_owned())).collect()
-    };
     let engine = features(&["-p", "lictor-api", "--edges=no-dev"]);
     let workspace = features(&["--workspace"]);
     for program in ["lictor", "lictor-sim"] {
@@ -111,6 +113,17 @@ fn both_programs_and_the_tests_share_one_build_of_the_engine() {
             .collect();
         assert!(differing.is_empty(), "the manifest of {program} must enable these features: {differing:?}");
     }
+}
+
+#[test]
+fn tests_reuse_the_build_of_readmes_first_command() {
+    let agent = features(&["-p", "lictor", "--edges=no-dev"]);
+    let without_tests = features(&["--workspace", "--edges=no-dev"]);
+    let with_tests = features(&["--workspace"]);
+
+    let is_in_agent = |package: &String| agent.iter().any(|(used, _)| used == package);
+    let differing: Vec<_> = with_tests.difference(&without_tests).filter(|(package, _)| is_in_agent(package)).collect();
+    assert!(differing.is_empty(), "[dependencies] in tests/Cargo.toml must enable these features: {differing:?}");
 }
 
 #[test]
