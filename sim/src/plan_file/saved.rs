@@ -8,10 +8,13 @@ use super::node::Node;
 use super::overlay::{host_name, scalar};
 use super::{COMPLETE, REQUIRED, check, datacenter_mut, datacenters, fields_of, read_fields};
 use crate::fault::spelling;
-use crate::plan::Plan;
+use crate::plan::{GUESTS, Plan};
 
 /// The lengths of the phases, each by its key in the file and by its serde name.
 const PHASES: [(&str, &str); 2] = [("duration", "trouble_ms"), ("recovery", "calm_ms")];
+
+/// The times of a guest's fault, named in the same way.
+const GUEST_TIMES: [(&str, &str); 2] = [("at", "at_ms"), ("for", "ms")];
 
 /// The keys that are written first, in their order.
 const FIRST: [&str; 6] = [COMPLETE, "seed", "scenario", "duration", "recovery", "faults"];
@@ -37,9 +40,9 @@ fn write(plan: &Plan, indent: &str) -> String {
     if indent.is_empty() {
         fields.insert(COMPLETE.to_owned(), true.into());
     }
-    for (key, serde_key) in PHASES {
-        let length = fields.remove(serde_key).unwrap_or_default();
-        fields.insert(key.to_owned(), spelling::value(serde_key, &length));
+    spell_durations(&mut fields, PHASES);
+    for fault in guest_faults(&mut fields) {
+        spell_durations(fault, GUEST_TIMES);
     }
     for client in fields.get_mut("clients").and_then(Value::as_array_mut).into_iter().flatten() {
         client["host"] = spelling::value("host", &client["host"]);
@@ -58,6 +61,33 @@ fn write(plan: &Plan, indent: &str) -> String {
         format!("{}: {text}", json!(key))
     });
     block("{", lines, "}", indent)
+}
+
+fn guest_faults(plan: &mut Map<String, Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
+    let list = plan.get_mut(GUESTS).and_then(|guests| guests.get_mut("faults")).and_then(Value::as_array_mut);
+    list.into_iter().flatten().filter_map(Value::as_object_mut)
+}
+
+/// Converts durations from their serde form to the spelling of the file.
+fn spell_durations(fields: &mut Map<String, Value>, keys: [(&str, &str); 2]) {
+    for (key, serde_key) in keys {
+        if let Some(millis) = fields.remove(serde_key) {
+            fields.insert(key.to_owned(), spelling::value(serde_key, &millis));
+        }
+    }
+}
+
+/// Converts durations to their serde form. `node` is the object in the file from which `fields` was copied.
+fn read_durations(fields: &mut Map<String, Value>, keys: [(&str, &str); 2], node: &Node<'_>) -> Result<(), String> {
+    for (key, serde_key) in keys {
+        let Some(length) = node.get(key) else { continue };
+        length.nanos()?;
+        fields.remove(key);
+        if fields.insert(serde_key.to_owned(), scalar(&json!(0), serde_key, &length)?).is_some() {
+            return Err(length.error(format!("`{serde_key}` sets the same value: remove one of the two")));
+        }
+    }
+    Ok(())
 }
 
 fn write_wan(plan: &Plan, wan: Map<String, Value>, indent: &str) -> String {
@@ -111,12 +141,11 @@ fn without_faults(node: &Node<'_>) -> Result<Value, String> {
     fields.remove("faults");
     fields.entry("troubles").or_insert_with(|| json!([]));
 
-    for (key, serde_key) in PHASES {
-        let Some(length) = node.get(key) else { continue };
-        length.nanos()?;
-        fields.remove(key);
-        if fields.insert(serde_key.to_owned(), scalar(&json!(0), serde_key, &length)?).is_some() {
-            return Err(length.error(format!("`{serde_key}` sets the same value: remove one of the two")));
+    read_durations(&mut fields, PHASES, node)?;
+    if let Some(list) = node.get(GUESTS).and_then(|guests| guests.get("faults")) {
+        let entries = list.items("a list of faults")?.into_iter().filter(|entry| entry.value.is_object());
+        for (fault, entry) in guest_faults(&mut fields).zip(entries) {
+            read_durations(fault, GUEST_TIMES, &entry)?;
         }
     }
     if let Some(missing) = REQUIRED.into_iter().find(|key| !fields.contains_key(*key)) {

@@ -99,6 +99,14 @@ fn guest_fault_accepts_its_released_name() {
 }
 
 #[test]
+fn saved_plan_spells_the_times_of_guest_faults() {
+    let original = plan(&json!({ "guests": { "faults": [{ "at": "3s", "for": "4s" }] } }));
+    let saved = original.to_json();
+    assert!(saved.contains(r#""at":"3s","for":"4s""#), "{saved}");
+    assert_eq!(saved.parse(), Ok(original));
+}
+
+#[test]
 fn late_fault_is_a_warning_only_in_a_complete_plan() {
     let mut json = json!(plan(&json!({ "duration": "6s" })));
     json["troubles"] = json!([{ "at_ms": 10_000, "fault": { "crash": {} } }]);
