@@ -43,11 +43,12 @@ impl Engine {
                     }
                     assert!(stream.read_buf(&mut request).await.unwrap() > 0, "half a request: {text}");
                 }
+                // The client closes the connection early if it needs only the headers.
                 for chunk in answer.chunks(5) {
-                    stream.write_all(chunk).await.unwrap();
+                    let _ = stream.write_all(chunk).await;
                     tokio::task::yield_now().await;
                 }
-                stream.shutdown().await.unwrap();
+                let _ = stream.shutdown().await;
             }
             // After the last scripted response, the daemon stops responding.
             let _silent = listener.accept().await;
