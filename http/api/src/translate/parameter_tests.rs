@@ -137,13 +137,18 @@ fn sample(name: &str) -> String {
 fn translate(method: &str, route: &Route, query: &str) -> Translation {
     let (name, body) = match route.path {
         "agent/token/" => ("default", "{}"),
+        "acl/token" | "acl/binding-rule" => ("", "{}"),
         "txn" => ("", r#"[{"KV": {"Verb": "get", "Key": "a"}}]"#),
         "coordinate/update" => ("", r#"{"Node": "a", "Coord": {"Vec": [0, 0, 0, 0, 0, 0, 0, 0]}}"#),
         _ if route.name.is_empty() => ("", r#"{"Name": "a"}"#),
         _ => (ID, "{}"),
     };
     let target = format!("/v1/{}{name}{}?{query}", route.path, route.name_suffix());
-    let request = http::Request::builder().method(method).uri(target).body(Bytes::from_static(body.as_bytes()));
+    let request = http::Request::builder()
+        .method(method)
+        .uri(target)
+        .header("x-consul-token", ID)
+        .body(Bytes::from_static(body.as_bytes()));
     let options = Options { acl_datacenter: Some("dc1".to_owned()), ..Options::new("dc1") };
     Api::new(options).translate(request.unwrap(), Peer::local())
 }
@@ -186,12 +191,15 @@ fn no_parameter_of_consul_is_ignored_if_it_changes_the_result() {
             if outcome("datacenter=dc2") != outcome("dc=dc2") {
                 problems.push(format!("{request}: ?datacenter differs from ?dc"));
             }
-            if outcome("unknown=1") != outcome("") || !route.takes("filter") && outcome("filter=1") != outcome("") {
-                problems.push(format!("{request}: a parameter without a meaning has an effect"));
+            if outcome("unknown=1") != outcome("") {
+                problems.push(format!("{request}: an unknown parameter has an effect"));
             }
 
             if OTHER_PATHS.split(' ').any(|path| route.path.starts_with(path)) {
                 continue;
+            }
+            if !route.takes("filter") && outcome("filter=1") != outcome("") {
+                problems.push(format!("{request}: ?filter has an effect, but is not listed"));
             }
             let params = consul_params(method, route).unwrap_or_else(|| panic!("add {request} to a list of this test"));
             for param in params {
