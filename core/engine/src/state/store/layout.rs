@@ -69,7 +69,12 @@ impl Annotation {
 
 /// Encodes a command in the oldest protocol version that can represent it. Returns the bytes and that version.
 pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
-    let mut out = Writer::new(Vec::with_capacity(128), Protocol::default());
+    // A buffer that grows to fit a value would double again for the few bytes that follow the value.
+    let capacity = match command.as_unstamped() {
+        Command::Kv(kv::Command::Put { key, value, .. }) => key.len() + value.len() + 64,
+        _ => 128,
+    };
+    let mut out = Writer::new(Vec::with_capacity(capacity), Protocol::default());
     command.write(&mut out);
     let mut written = out.finish();
     // Tag the command so that release 0.2.0 rejects the log. That release would otherwise activate a version that it

@@ -87,8 +87,19 @@ struct Packed(Arc<[u8]>);
 impl Packed {
     fn new(fields: &Fields<'_>, value: &[u8]) -> Self {
         let length = u32::try_from(fields.key.len()).expect("a key is smaller than 4 GiB").to_le_bytes();
-        let (created, modified) = (fields.create_index.0.to_le_bytes(), fields.modify_index.0.to_le_bytes());
-        Self([&length[..], &created, &modified, fields.key, value].concat().into())
+
+        // Converting a `Vec` would allocate and copy twice.
+        let mut shared: Arc<[u8]> = std::iter::repeat_n(0, HEADER_BYTES + fields.key.len() + value.len()).collect();
+        let buffer = Arc::get_mut(&mut shared).expect("a new buffer is not shared");
+        let (header, rest) = buffer.split_at_mut(HEADER_BYTES);
+        header[..4].copy_from_slice(&length);
+        header[4..12].copy_from_slice(&fields.create_index.0.to_le_bytes());
+        header[12..].copy_from_slice(&fields.modify_index.0.to_le_bytes());
+
+        let (key, rest) = rest.split_at_mut(fields.key.len());
+        key.copy_from_slice(fields.key);
+        rest.copy_from_slice(value);
+        Self(shared)
     }
 
     fn header<const N: usize>(&self, at: usize) -> [u8; N] {
