@@ -425,7 +425,7 @@ impl<'a> Layout<'a> {
 
         let items = periods.into_iter().take(MAX_PERIODS).map(|(lane, period)| {
             let (tag, label) = if period.has_quorum {
-                ("quorum", "the leader has a quorum".to_owned())
+                ("quorum", "a leader is active".to_owned())
             } else {
                 ("outage", format!("no quorum for {}", span(period.to.since(period.from))))
             };

@@ -99,6 +99,8 @@ pub(super) fn field(settings: &Map<String, Value>, key: &str) -> (String, Value)
         _ if is_duration && number.as_u64() != Some(0) => "for",
         // `for` must not be zero, and `wipe` names a fault.
         Some("for" | "wipe") | None => key,
+        // A percentage and a duration can have the same short name.
+        Some(short) if key.ends_with("_ms") && settings.contains_key(&format!("{short}_ppm")) => key,
         Some(short) => short,
     };
     (short.to_owned(), value(key, number))
