@@ -1,6 +1,8 @@
 //! Compares the store's read results with the model. Also compares two indexes for each read: the index returned to the
 //! client, and the index at which the result last changed.
 
+use std::collections::BTreeSet;
+
 use std::sync::Arc;
 
 use lictor_core::api::kv::{self, Key, PageRequest};
@@ -22,6 +24,14 @@ fn scanned(model: &State, query: StoreQuery<'_>) -> usize {
         }
         // The estimate does not count the first session.
         (StoreQuery::Session(session::Request::List { .. }), _) => model.sessions.len().saturating_sub(1),
+        (StoreQuery::Catalog(catalog::Request::Services { node_meta, .. }), _) if node_meta.is_empty() => {
+            let mut names_and_tags = BTreeSet::new();
+            for (_, service) in model.catalog.services() {
+                names_and_tags.insert((&service.name, None));
+                names_and_tags.extend(service.tags.iter().flatten().map(|tag| (&service.name, Some(tag))));
+            }
+            names_and_tags.len()
+        }
         (StoreQuery::Catalog(_), None) | (_, Some(T::Nodes | T::Coordinates)) => model.nodes().count(),
         (_, Some(T::ServiceNames)) => model.catalog.services().count(),
         (_, Some(T::Node(name))) => model.services_of(name.as_str()).count(),
