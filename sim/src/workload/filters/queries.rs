@@ -3,6 +3,7 @@
 use lictor_core::api::catalog::{self, Check, Deregistration, Filter, Meta, Node, Registration, Service};
 use lictor_core::api::filter::Criteria;
 use lictor_core::api::{ReadOptions, Request, health, refined};
+use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_model::State;
@@ -70,6 +71,17 @@ pub(super) fn write(rng: &mut Rng, state: &State) -> catalog::Request {
         return catalog::Request::Deregister(Deregistration { node: name, service_id, check_id });
     }
     let node = node(rng, &name);
+    // A new port alone changes filtered lists of services, but not the unfiltered one.
+    if let Some(service) = state.services_of(&name).next().filter(|_| rng.one_in(4)) {
+        let service = Some(Service {
+            port: *rng.pick(PORTS),
+            create_index: Index(0),
+            modify_index: Index(0),
+            ..Service::clone(service)
+        });
+        let registration = Registration { node, service, checks: Vec::new() };
+        return catalog::Request::RegisterKeepingNode(Box::new(registration));
+    }
     let service = rng.percent(80).then(|| service(rng, &name));
     let check = rng.percent(80).then(|| Check {
         id: "alive".to_owned(),
