@@ -227,7 +227,8 @@ impl KnownTokens {
         }
     }
 
-    fn cached(&self, id: &str) -> Option<&Answer> {
+    /// Returns the last result of a lookup of the token `id`, however old it is.
+    pub(crate) fn cached(&self, id: &str) -> Option<&Answer> {
         self.known.get(id).or_else(|| self.unknown.get(id))
     }
 

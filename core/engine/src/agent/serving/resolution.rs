@@ -144,8 +144,9 @@ impl Agent {
         let meta = ReadMeta { index, known_leader: false, last_contact: FALLBACK_AGE };
         Some(Relay::Answer(match value {
             value if !is_own => Ok(Response::Tokens(Read { meta, value: value.into_iter().collect() })),
-            // The primary datacenter may have created the token since this server last reached it.
-            None => Err(unreachable()),
+            // A token that this server has never looked up may be newer than its replica.
+            None if tokens.cached(id).is_none() => Err(unreachable()),
+            None => Err(Error::UnknownToken),
             // A cached answer has no links to policies and roles.
             Some(_) if self.store.token(id).is_none() => Err(unreachable()),
             Some(_) => self.own_token_from_replica(&open.call, index),
