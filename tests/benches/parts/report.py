@@ -20,10 +20,10 @@ def number(value):
     return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
 
 
-def ratio(ours, theirs):
+def ratio(ours, theirs, digits=2):
     """Formats the median of the rounds' ratios, with the lowest and the highest."""
     ratios = [one / other for one, other in zip(ours, theirs)]
-    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
+    return f"{statistics.median(ratios):.{digits}f} ({min(ratios):.{digits}f}–{max(ratios):.{digits}f})"
 
 
 def in_turns(rounds, measures):

@@ -368,7 +368,7 @@ def cells(title: str, ours: list[Figures], others: list[list[Figures]]) -> Itera
     for rounds in others:
         theirs = [figures[title] for figures in rounds if title in figures]
         yield report.number(statistics.median(theirs)) if theirs else ""
-        yield report.ratio(mine, theirs) if theirs and min(theirs) > 0 else ""
+        yield report.ratio(mine, theirs, digits=3) if theirs and min(theirs) > 0 else ""
 
 
 def run(options: argparse.Namespace) -> None:

@@ -31,7 +31,7 @@ fn with_checks(ids: &[String]) -> Driver {
 }
 
 #[test]
-fn only_a_worse_status_is_synced_and_awaited() {
+fn worse_status_is_synced_and_awaited() {
     let mut driver = with_checks(&["a".to_owned()]);
     let steps = [("passing", false), ("warning", true), ("warning", false), ("critical", true), ("critical", false)];
     for (number, (status, is_worse)) in steps.into_iter().chain([("passing", false), ("critical", true)]).enumerate() {
@@ -44,6 +44,21 @@ fn only_a_worse_status_is_synced_and_awaited() {
         driver.complete_jobs();
         assert_eq!(driver.reply(call), is_worse.then_some(Ok(Response::Done(true))));
         assert!(!driver.agent.has_unfinished());
+    }
+}
+
+#[test]
+fn one_better_status_per_second_is_synced_without_delaying_its_reply() {
+    let mut driver = with_checks(&["a".to_owned()]);
+    for (pause_ms, is_synced) in [(1_000, true), (999, false), (1, true)] {
+        driver.call(update("a", "critical", ""));
+        driver.complete_jobs();
+        driver.wait_until(driver.now + Duration::from_millis(pause_ms));
+
+        let call = driver.call(update("a", "passing", ""));
+        assert!(driver.reply(call).is_some());
+        assert_eq!(driver.unsynced.contains(&driver.jobs[0].id), !is_synced, "after {pause_ms} ms");
+        driver.complete_jobs();
     }
 }
 

@@ -289,7 +289,7 @@ impl Registrations {
     pub fn close_batch(&mut self, now: Instant) {
         self.start_check_runs(now);
         self.update_aliases(now);
-        self.persist_states();
+        self.persist_states(now);
         if !self.is_sync_paused {
             self.sync_catalog(now);
             self.query_other_nodes(now);

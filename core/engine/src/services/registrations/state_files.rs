@@ -5,7 +5,8 @@
 //!
 //! | the new status | the write | the client's update |
 //! |---|---|---|
-//! | is the same, or better | is not synced | is answered immediately |
+//! | is the same | is not synced | is answered immediately |
+//! | is better | is synced, except in a burst of improvements | is answered immediately |
 //! | is worse | is synced, which erases all earlier versions | is answered after the sync |
 //!
 //! Between two syncs, the status in a file can only improve. The version that an agent reads at its start is therefore
@@ -22,9 +23,14 @@ use super::{Registrations, RegistrationsOutput};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
+use crate::time::{Duration, Instant};
 
 /// The maximum number of files in a batch that is not synced. A synced batch has one file.
 const UNSYNCED_BATCH: usize = 16;
+
+/// The minimum time between two syncs of better statuses. A lost improvement only keeps a check failing until its next
+/// update, so many services that start together are not worth two syncs each.
+const IMPROVEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A check's status, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +63,8 @@ pub(super) struct StateFiles {
     batch: Option<Batch>,
     /// Whether the latest batch was synced. The two kinds of batch take turns.
     has_just_synced: bool,
+    /// The time from which the next better status is synced.
+    next_improvement: Instant,
     /// The ID after which the next unsynced batch continues, so that busy checks cannot starve the others.
     cursor: String,
 }
@@ -105,6 +113,16 @@ impl StateFiles {
     /// Returns the best status that a check may have after a power loss.
     fn best(&self, id: &str) -> Severity {
         self.known.get(id).map_or(Severity::Passing, |file| file.best)
+    }
+
+    /// Decides whether a state is synced because its status is better than the stored one.
+    fn claim_improvement(&mut self, now: Instant, state: &PersistedState) -> bool {
+        let stored = self.known.get(&state.id).map_or(Severity::Critical, |file| file.best);
+        let is_synced = Severity::new(&state.status) < stored && now >= self.next_improvement;
+        if is_synced {
+            self.next_improvement = now + IMPROVEMENT_INTERVAL;
+        }
+        is_synced
     }
 
     /// Records that a write begins. Returns whether the file keeps its size.
@@ -202,13 +220,13 @@ impl Registrations {
     }
 
     /// Starts the next batch, unless one is in flight.
-    pub(super) fn persist_states(&mut self) {
+    pub(super) fn persist_states(&mut self, now: Instant) {
         if self.state_files.batch.is_some() || !self.has_queued_states() {
             return;
         }
 
         let changes = if self.state_files.has_just_synced { None } else { self.begin_synced_batch() };
-        let changes = changes.or_else(|| self.begin_unsynced_batch()).or_else(|| self.begin_synced_batch());
+        let changes = changes.or_else(|| self.begin_unsynced_batch(now)).or_else(|| self.begin_synced_batch());
         self.state_files.has_just_synced = matches!(self.state_files.batch, Some(Batch::Synced { .. }));
         self.outputs.extend(changes.map(RegistrationsOutput::PersistStates));
     }
@@ -248,7 +266,7 @@ impl Registrations {
     }
 
     /// Starts a batch of the unsaved states that need no sync, and returns its changes. Queues the others for a sync.
-    fn begin_unsynced_batch(&mut self) -> Option<Vec<StateFileChange>> {
+    fn begin_unsynced_batch(&mut self, now: Instant) -> Option<Vec<StateFileChange>> {
         let mut changes = Vec::new();
         let mut ids = Vec::new();
         let mut same_size = BTreeSet::new();
@@ -256,7 +274,7 @@ impl Registrations {
             && let Some(id) = self.pop_unsaved()
         {
             let Some(state) = self.current_state(&id) else { continue };
-            if self.needs_sync(&id) {
+            if self.needs_sync(&id) || self.state_files.claim_improvement(now, &state) {
                 self.state_files.queue_sync(&id);
                 continue;
             }

@@ -55,10 +55,12 @@ fn update(local: &mut Registrations, id: &str, status: &str) -> CheckOutcome {
 /// Checks that states are persisted in limited batches, one batch at a time.
 fn slow_disk(rng: &mut Rng, config: Config) -> CheckOutcome {
     let excess = rng.between(1, 3) as usize;
-    let ids: Vec<_> = (0..BATCH + excess).map(|number| number.to_string()).collect();
+    let ids: Vec<_> = (0..=BATCH + excess).map(|number| number.to_string()).collect();
     let mut local = start(rng, config, ids.iter().map(|id| CheckDefinition { ttl: SECOND, ..named(id) }).collect());
     ids.iter().try_for_each(|id| update(&mut local, id, PASSING))?;
-    for (is_confirmed, expected) in [(false, vec![BATCH]), (false, vec![]), (true, vec![excess]), (true, vec![])] {
+    // The first improvement is synced, in a batch of its own.
+    let steps = [(false, vec![BATCH]), (false, vec![]), (true, vec![1]), (true, vec![excess]), (true, vec![])];
+    for (is_confirmed, expected) in steps {
         if is_confirmed {
             local.handle_states_persisted();
         }
