@@ -2,7 +2,6 @@
 //! client, and the index at which the result last changed.
 
 use std::collections::BTreeSet;
-
 use std::sync::Arc;
 
 use lictor_core::api::kv::{self, Key, PageRequest};

@@ -13,6 +13,7 @@ use lictor_core::id::{CallId, Index};
 use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
+use lictor_model::acl::Tables;
 
 use super::rows::{Row, normalized, result, rows_of};
 use crate::check::window::{Window, sees_everything, unwrapped};
@@ -28,14 +29,13 @@ const WAKE_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Copies;
 
-/// Returns the rows that a call's token may read in `state`, or `None` if the token does not exist.
-fn readable(world: &World, call: &OpenCall, state: &State) -> Option<Vec<Row>> {
+/// Returns the rows of `state` that a call's token may read by the rules in `acl`, or `None` if the token does not exist.
+fn readable(world: &World, call: &OpenCall, state: &State, acl: &Tables) -> Option<Vec<Row>> {
     let mut rows = normalized(result(state, &call.call.request)?);
     let config = &world.hosts[call.host].config;
     if !sees_everything(world, call) {
         let default = if config.acl.by_default == DefaultPolicy::Deny { Access::Deny } else { Access::Write };
-        let rights =
-            state.acl.rights(call.call.token.as_ref()?, &config.datacenter, default)?.enforcing(config.acl.enforced);
+        let rights = acl.rights(call.call.token.as_ref()?, &config.datacenter, default)?.enforcing(config.acl.enforced);
         rows.retain(|row| {
             let may_read_node = row.node_name().is_empty() || rights.allows("node", row.node_name(), Access::Read);
             may_read_node && rights.allows("service", row.service_name(), Access::Read)
@@ -83,7 +83,7 @@ impl Checker for Copies {
         let is_sorted_by_node = state_filter.is_some_and(|filter| filter.near.is_none());
         let shown =
             rows_of(unwrapped(response)).map(|(rows, _)| if is_sorted_by_node { rows } else { normalized(rows) });
-        let expected = |state: &State| readable(world, call, state);
+        let expected = |state: &State| readable(world, call, state, &state.acl);
         let is_hidden = || shown.as_ref().is_some_and(Vec::is_empty) && window.may_hide();
         require!(
             states.iter().any(|state| expected(state) == shown)
@@ -98,7 +98,8 @@ impl Checker for Copies {
         // The hostile client's tokens are deleted and created again, which no index shows.
         if read.index > Index(0) && call.invoked < due && !call.is_hostile && window.is_local() {
             let at_index = window.state_at(read.index);
-            let known = expected(&at_index);
+            // A result can be older than its token.
+            let known = expected(&at_index).or_else(|| readable(world, call, &at_index, &states[0].acl));
             // Before protocol 9, a service's tags are not part of its checks, so a change of the tags wakes no query.
             let may_miss_tags = state_filter.is_some() && at_index.protocol < Protocol::V9;
             let is_unchanged = |state: &State| state.visible_index() <= read.index || expected(state) == known;
