@@ -95,8 +95,12 @@ impl Command {
     /// Encodes the command for the log. Also returns the oldest protocol version that can represent the command.
     #[must_use]
     pub fn encode(&self) -> (Bytes, Protocol) {
-        let (bytes, needed) = layout::encode(self);
-        (bytes.into(), needed)
+        const MAX_SPARE_BYTES: usize = 1 << 10;
+        let (buffer, needed) = layout::encode(self);
+
+        // The log's memory limits count only an entry's length. Allocators rarely shrink a block in place, so copy it.
+        let is_oversized = buffer.capacity() - buffer.len() > MAX_SPARE_BYTES;
+        (if is_oversized { Bytes::copy_from_slice(&buffer) } else { buffer.into() }, needed)
     }
 
     /// Decodes a command from the log.
@@ -208,6 +212,15 @@ impl fmt::Display for Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_entries_have_little_spare_capacity() {
+        let put = kv::Command::Put { key: "a".into(), value: vec![0; 100_000].into(), flags: 0, mode: kv::Mode::Set };
+        for command in [Command::Txn(vec![txn::Op::Write(put.clone())]), put.into()] {
+            let buffer = command.encode().0.try_into_mut().unwrap();
+            assert!(buffer.capacity() < 102_000, "{command}: {} bytes", buffer.capacity());
+        }
+    }
 
     #[test]
     fn commands_round_trip_and_display() {
