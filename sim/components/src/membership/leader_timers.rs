@@ -287,7 +287,9 @@ pub(super) fn initial_writes(rng: &mut Rng) -> CheckOutcome {
     let rest = millis(rng.between(1, 999));
     cluster.run(secs(seconds) - rest);
     set_space(&mut cluster, true);
-    writes_after(&mut cluster, "the settings, the tokens and the upgrade", rest, 3 + u64::from(upgrades))?;
+    // The read-only policy follows the upgrade.
+    let entries = if upgrades { 5 } else { 3 };
+    writes_after(&mut cluster, "the settings, the built-in records and the upgrade", rest, entries)?;
     writes_after(&mut cluster, "the server's node", secs(5 - seconds), 1)?;
     let tokens = [ANONYMOUS, "root"].map(|id| cluster.us().store().token(id).cloned().unwrap_or_default());
     for (token, name) in tokens.iter().zip(["Anonymous Token", "Master Token"]) {
