@@ -168,7 +168,10 @@ impl World {
         });
         if let Some((id, outcome)) = refused.or_else(|| target.disk.complete_job()) {
             self.stats.jobs += 1;
-            self.stats.jobs_without_room += u64::from(outcome == JobOutcome::NoRoom);
+            if outcome == JobOutcome::NoRoom {
+                self.stats.jobs_without_room += 1;
+                target.refused_tasks += 1;
+            }
             log_event!(self, Kind::Detail, "{} has completed file task {id}: {outcome:?}", name(host));
             let learned = self.hosts[host].runs_at(self.now);
             self.hosts[host].log_marks.end(learned, id, outcome);

@@ -79,6 +79,8 @@ pub(crate) struct Host {
     pub(crate) disk_factor: u32,
     /// Disk slowdown factor for file tasks.
     pub(crate) job_factor: u32,
+    /// The number of file tasks that have found the disk full.
+    pub(crate) refused_tasks: u64,
     /// Whether the disk is damaged, so that the agent refuses to start.
     pub(crate) refuses: bool,
     /// Whether the disk was damaged in a way that left the server's state intact.
@@ -247,6 +249,7 @@ impl Host {
             started_empty: None,
             disk_factor: 1,
             job_factor: 1,
+            refused_tasks: 0,
             refuses: false,
             has_harmless_damage: false,
             received_snapshots: BTreeSet::new(),

@@ -48,7 +48,7 @@ struct Host {
     arrival: Option<(CallId, Instant)>,
     /// The acknowledged updates that the agent may still be writing.
     heartbeats: Vec<Heartbeat>,
-    /// The number of file tasks that had found a full disk when the agent started.
+    /// The number of file tasks that had found the host's disk full when the agent started.
     refused_tasks: u64,
 }
 
@@ -135,7 +135,7 @@ impl Checker for StoredStates {
         let known = self.hosts.entry(host).or_default();
         let is_wiped = world.hosts[host].started_empty == Some(world.now());
         let failures = if is_wiped { BTreeMap::new() } else { std::mem::take(&mut known.failures) };
-        let refused_tasks = world.stats.jobs_without_room;
+        let refused_tasks = world.hosts[host].refused_tasks;
         *known = Host { failures, is_untouched: true, refused_tasks, ..Host::default() };
         self.handle_step(world, host)
     }
@@ -208,7 +208,7 @@ impl Checker for StoredStates {
         }
 
         let now = target.clock.local(world.now());
-        let may_lack_space = world.stats.jobs_without_room != known.refused_tasks;
+        let may_lack_space = target.refused_tasks != known.refused_tasks;
         for Heartbeat { check, lasts_until } in std::mem::take(&mut known.heartbeats) {
             if now >= lasts_until {
                 continue;
