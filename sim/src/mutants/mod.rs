@@ -115,7 +115,7 @@ fn try_all(args: &Args) -> Result<usize, String> {
         let builds = Builds::new(&tree, folder.join("build"));
         let baseline = folder.join("lictor-sim");
         let merged = builds.merged(&changes, &baseline)?;
-        let trial = Trial { baseline, seeds: args.seeds, timeout: Duration::from_secs(args.timeout) };
+        let trial = Trial::new(baseline, args.seeds, Duration::from_secs(args.timeout));
         let (together, apart): (Vec<_>, Vec<_>) = due.iter().partition(|bug| merged.contains(bug));
         complain!(
             "testing {} injected bugs in one shared build and {} in separate builds",

@@ -1,5 +1,7 @@
 //! Searches for a planted bug by running the simulator or a test, and confirms that the bug caused the failure.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -34,11 +36,17 @@ pub(super) struct Found {
 pub(super) struct Trial {
     /// The path of a simulator binary in which all bugs are disabled by default.
     pub(super) baseline: PathBuf,
-    pub(super) seeds: u64,
-    pub(super) timeout: Duration,
+    seeds: u64,
+    timeout: Duration,
+    /// The scenarios and seeds that are known to pass without a bug.
+    passed: RefCell<BTreeSet<(String, u64)>>,
 }
 
 impl Trial {
+    pub(super) fn new(baseline: PathBuf, seeds: u64, timeout: Duration) -> Self {
+        Self { baseline, seeds, timeout, passed: RefCell::default() }
+    }
+
     /// Runs a simulator binary until a seed fails. If several planted bugs were compiled into the binary, `bug` selects
     /// the one to enable.
     pub(super) fn search(&self, simulator: &Path, bug: Option<usize>, scenario: ScenarioName) -> Result<Found, String> {
@@ -50,7 +58,18 @@ impl Trial {
         let (seed, found_by, what) = failure
             .ok_or_else(|| format!("the bug was not found in {} seeds of the scenario {scenario}", self.seeds))?;
         let seconds = begin.elapsed().as_secs_f64();
-        // The failure counts only if the seed passes without the bug.
+        self.confirm(scenario, seed)?;
+        Ok(Found { seed: Some(seed), seconds, found_by, what })
+    }
+
+    /// Fails unless a seed passes without a planted bug. Most bugs show in the first few seeds, so each seed runs only
+    /// once.
+    fn confirm(&self, scenario: ScenarioName, seed: u64) -> Result<(), String> {
+        let run = (scenario.to_string(), seed);
+        if self.passed.borrow().contains(&run) {
+            return Ok(());
+        }
+
         let mut baseline = limited(&Command::new(&self.baseline));
         baseline.args(["run", "--seed", &seed.to_string(), "--scenario", &scenario.to_string()]);
         let output = baseline.output().map_err(|why| format!("cannot run {baseline:?}: {why}"))?;
@@ -59,7 +78,8 @@ impl Trial {
                 "seed {seed} of {scenario} fails even without the injected bug: fix that failure first"
             ));
         }
-        Ok(Found { seed: Some(seed), seconds, found_by, what })
+        self.passed.borrow_mut().insert(run);
+        Ok(())
     }
 
     /// Runs a test that should detect the planted bug. Returns an error if the test passes.
