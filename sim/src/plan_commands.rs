@@ -235,7 +235,7 @@ impl Case {
         Explanation::of(Simulation::new(self.plan.clone()))
     }
 
-    fn replay(&self) -> String {
+    pub(crate) fn replay(&self) -> String {
         format!("lictor-sim run {}", self.options)
     }
 
@@ -386,6 +386,9 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<ExitCode, String> {
     let case = args.source.case()?;
     let explanation = case.explain();
     say!("{}", explanation.story());
+    if let Some(faults) = summary::skipped(&explanation.report().stats) {
+        say!("skipped: {faults}; `{} -v` gives the reasons", case.replay());
+    }
     let usual = PathBuf::from(format!("{}.html", case.stem));
     save("page", args.output.as_deref().unwrap_or(&usual), &explanation.page(&case.replay()))?;
     if let Some(path) = &args.picture {

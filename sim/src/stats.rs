@@ -51,6 +51,8 @@ pub struct Stats {
     pub committed: u64,
     /// Number of faults that became due, by name. `damage.skipped` counts those that did not fire.
     pub faults: BTreeMap<&'static str, u64>,
+    /// The faults that became due or were skipped, by their names in plan files.
+    pub(crate) faults_by_key: BTreeMap<&'static str, FaultCount>,
     /// Messages sent.
     pub messages: u64,
     /// Messages lost.
@@ -112,6 +114,15 @@ pub struct Stats {
     pub simulated: Duration,
     /// How often each rule was checked and exempted.
     pub rules: BTreeMap<String, RuleCount>,
+}
+
+/// The counters of one kind of fault.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FaultCount {
+    /// The number of planned faults whose start time was reached.
+    pub(crate) due: u64,
+    /// The number of faults that did not fire. A workload or another fault can cause these too.
+    pub(crate) skipped: u64,
 }
 
 /// Defines a struct of counters, each with a display name.
@@ -224,7 +235,7 @@ counts! {
         died: "crashed while leaving",
         /// Times that all servers were replaced while the client agents were cut off.
         all_replaced: "all servers replaced",
-        /// The number of faults that the simulator skipped because they could have cost the cluster its quorum.
+        /// The number of faults that the simulator skipped, for example to protect the quorum.
         skipped: "skipped",
     }
 }
@@ -249,6 +260,23 @@ impl Stats {
         self.workloads.get(title).cloned().unwrap_or_default()
     }
 
+    /// Returns the number of skipped faults, by their names in plan files. This is for the `lictor-sim` binary only.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skipped_faults(&self) -> Counts {
+        let skipped = self.faults_by_key.iter().filter(|(_, count)| count.skipped > 0);
+        skipped.map(|(key, count)| (*key, count.skipped)).collect()
+    }
+
+    /// Returns the names of the faults that were skipped whenever they became due. This is for the `lictor-sim` binary
+    /// only.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unfired_faults(&self) -> Vec<&'static str> {
+        let unfired = self.faults_by_key.iter().filter(|(_, count)| count.due > 0 && count.skipped >= count.due);
+        unfired.map(|(key, _)| *key).collect()
+    }
+
     /// Returns the number of operations.
     #[must_use]
     pub fn operations(&self) -> u64 {
@@ -267,6 +295,11 @@ impl AddAssign<&Self> for Stats {
         self.committed += other.committed;
         for (name, count) in &other.faults {
             *self.faults.entry(name).or_default() += count;
+        }
+        for (key, count) in &other.faults_by_key {
+            let sum = self.faults_by_key.entry(key).or_default();
+            sum.due += count.due;
+            sum.skipped += count.skipped;
         }
         self.messages += other.messages;
         self.messages_lost += other.messages_lost;
@@ -324,12 +357,12 @@ impl fmt::Display for Stats {
             self.elections, self.campaigns, self.step_downs, self.inherited_logs
         )?;
         writeln!(f, "log         {} committed entries, {} truncated", self.committed, self.entries_cut_off)?;
-        let faults: Vec<String> = self.faults.iter().map(|(name, count)| format!("{name} {count}")).collect();
-        let skipped = match self.damage.skipped {
-            0 => String::new(),
-            count => format!(" ({count} of these skipped)"),
+        let fault = |(key, count): (&&str, &FaultCount)| match count.skipped {
+            0 => format!("{key} {}", count.due),
+            skipped => format!("{key} {} ({skipped} skipped)", count.due),
         };
-        writeln!(f, "faults      {}{skipped}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;
+        let faults: Vec<String> = self.faults_by_key.iter().map(fault).collect();
+        writeln!(f, "faults      {}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;
         writeln!(
             f,
             "network     {} messages, {} lost, {} duplicated, {} damaged, {} dropped by agents",

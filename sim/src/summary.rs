@@ -26,12 +26,16 @@ pub(crate) fn totals(stats: &Stats) -> String {
     )
 }
 
+/// Lists the skipped faults, as in `3 faults (move 1, wipe 2)`. Returns `None` if no fault was skipped.
+pub(crate) fn skipped(stats: &Stats) -> Option<String> {
+    let faults: Vec<String> = stats.skipped_faults().iter().map(|(key, number)| format!("{key} {number}")).collect();
+    (!faults.is_empty()).then(|| format!("{} ({})", count(stats.damage.skipped, "fault"), faults.join(", ")))
+}
+
 /// Describes a run in a few lines, which show whether its faults and workloads took effect.
 pub(crate) fn of_run(stats: &Stats) -> String {
     let mut lines = vec![format!("totals      {}, {}", totals(stats), count(stats.elections, "election"))];
-    if stats.damage.skipped > 0 {
-        lines.push(format!("skipped     {} (-v gives the reasons)", count(stats.damage.skipped, "fault")));
-    }
+    lines.extend(skipped(stats).map(|faults| format!("skipped     {faults}; -v gives the reasons")));
     let is_active = |counts: &Counts| counts.iter().any(|(_, count)| *count > 0);
     let active: Vec<_> = stats.workloads.iter().filter(|(_, counts)| is_active(counts)).collect();
     if active.len() > MAX_WORKLOAD_LINES {

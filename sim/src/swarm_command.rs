@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use lictor_sim::coverage::{missing, unreached};
+use lictor_sim::fault;
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::stats::Stats;
@@ -272,6 +273,9 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         let seeds = seeds.start..seeds.start + (summary.stats.runs - 1) * args.shard.count.get() + 1;
         // Scripts compare the standard output with "passed".
         complain!("{source}: {}", totals(&seeds, args.shard, &summary.stats));
+        if matches!(source, Source::File(_)) {
+            report_skipped(source, &summary.stats, seeds.start);
+        }
         if args.fresh {
             let check = if args.check_determinism { " --check-determinism" } else { "" };
             complain!("repeat:  lictor-sim swarm {} --seeds {seeds:?}{check}", source.options());
@@ -303,6 +307,17 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
 fn totals(seeds: &Range<u64>, shard: Shard, stats: &Stats) -> String {
     let step = if shard.count.get() > 1 { format!(" in steps of {}", shard.count) } else { String::new() };
     format!("{} ({seeds:?}{step}), {}", summary::count(stats.runs, "seed"), summary::totals(stats))
+}
+
+/// Prints the skipped faults, and a warning for each kind of fault that never fired. `seed` is one of the swarm's seeds.
+fn report_skipped(source: &Source, stats: &Stats, seed: u64) {
+    if let Some(faults) = summary::skipped(stats) {
+        complain!("skipped: {faults}");
+    }
+    for key in stats.unfired_faults() {
+        let replay = format!("lictor-sim run {} --seed {seed} -v", source.options());
+        complain!("warning: the fault `{key}` fired in no seed; `{replay}` gives the reason");
+    }
 }
 
 /// Runs the seeds of one source with a progress bar. Returns their summary and the elapsed time.
@@ -355,7 +370,14 @@ fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<
     }
     let missing =
         if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
+    let missing: Vec<String> = missing.into_iter().map(with_plan_key).collect();
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
+}
+
+/// Replaces the name of a fault's counter with the fault's name in plan files. Returns other counters unchanged.
+fn with_plan_key(counter: String) -> String {
+    let kind = fault::kinds().find(|kind| counter.strip_prefix("faults: ") == Some(kind.name));
+    kind.map_or(counter, |kind| format!("faults: {}", kind.key))
 }
 
 /// Returns a message that lists the coverage marks missed by all seeds in this process. Returns `None` if no mark was

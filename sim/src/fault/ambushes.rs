@@ -133,15 +133,15 @@ impl Ambush {
         }
     }
 
-    /// Waits for the next event, on any host or only on `host`.
-    pub(super) fn arm(self, world: &mut World, host: Option<usize>) {
+    /// Waits for the next event, on any host or only on `host`. `unfired` names the fault until its first blow.
+    pub(super) fn arm(self, world: &mut World, host: Option<usize>, unfired: Option<&'static str>) {
         if self.times == 0 || world.phase() != Phase::Faults {
             return;
         }
         let trigger = self.moment;
         let after = Duration::from_micros(self.after_us);
         let strike = Box::new(move |world: &mut World, actor| self.strike(world, actor, host.is_some()));
-        world.aims.push(Aim { trigger, host, after, strike });
+        world.aims.push(Aim { trigger, host, after, strike, unfired });
     }
 
     /// Injects the blow, and waits for the next event. An ambush that follows its victim waits from the end of the blow.
@@ -150,14 +150,14 @@ impl Ambush {
         let blow = self.blow.fault(target, self.ms);
         let rest = Self { times: self.times - 1, ..self };
         if !follows_victim {
-            rest.arm(world, None);
+            rest.arm(world, None, None);
         } else if rest.times > 0 {
             // Actions of the same instant run in order, so this one precedes the victim's restart.
             world.schedule(
                 Duration::from_millis(rest.ms),
                 format!("{} begins to recover", name(actor)),
                 move |world| {
-                    rest.arm(world, Some(actor));
+                    rest.arm(world, Some(actor), None);
                     Ok(())
                 },
             );
@@ -170,7 +170,7 @@ impl Fault for Ambush {
     of_kind!();
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        self.clone().arm(world, None);
+        self.clone().arm(world, None, Some(Self::KIND.key));
         Ok(())
     }
 }
@@ -240,7 +240,7 @@ impl Fault for Handover {
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = resolve_server(world, self.target);
         if world.leader() == Some(host) {
-            world.skip_fault("the target of the handover already leads");
+            world.skip_fault(Self::KIND.key, "its target already leads");
             return Ok(());
         }
         log_fault!(world, [host], 0, "the operator makes {} the leader", world.title(host));

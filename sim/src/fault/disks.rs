@@ -189,6 +189,7 @@ impl Fault for LyingSyncs {
         // Skip a host that is down. When its server starts, it may set aside a previous server's log. If the disk faked
         // that sync, a power loss would restore the old log.
         if world.hosts[host].agent.is_none() {
+            world.skip_fault(Self::KIND.key, "its target is down");
             return Ok(());
         }
         world.hosts[host].disk.lie();
@@ -286,7 +287,7 @@ impl Fault for BitRot {
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
         let damage = BitFlip { concerns: self.file.selects() };
-        world.damage_disk(host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
+        world.damage_disk(Self::KIND.key, host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
     }
 }
 
@@ -318,7 +319,7 @@ impl Fault for LostFiles {
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
         let damage = LostFile { concerns: self.file.selects() };
-        world.damage_disk(host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
+        world.damage_disk(Self::KIND.key, host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
     }
 }
 
@@ -349,7 +350,13 @@ impl Fault for ZeroedLog {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        world.damage_disk(host, &ZeroedEnd { end: self.end }, Duration::from_millis(self.wipe_ms), false)
+        world.damage_disk(
+            Self::KIND.key,
+            host,
+            &ZeroedEnd { end: self.end },
+            Duration::from_millis(self.wipe_ms),
+            false,
+        )
     }
 }
 

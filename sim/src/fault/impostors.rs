@@ -57,9 +57,15 @@ impl Fault for Impostor {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        let Some(agent) = &world.hosts[host].agent else { return Ok(()) };
+        let Some(agent) = &world.hosts[host].agent else {
+            world.skip_fault(Self::KIND.key, "its target is down");
+            return Ok(());
+        };
         let name = &world.hosts[host].config.name;
-        let Some(member) = agent.gossip().member(name).filter(|_| world.can_do_without(host)) else { return Ok(()) };
+        let Some(member) = agent.gossip().member(name).filter(|_| world.can_do_without(host)) else {
+            world.skip_fault(Self::KIND.key, "the cluster cannot spare its target now");
+            return Ok(());
+        };
         let mut tags = member.tags.clone();
         if self.likeness == Likeness::Name {
             // With the same ID, the impostor would look like the member itself at a new address.

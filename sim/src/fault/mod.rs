@@ -103,7 +103,7 @@ pub enum Needs {
 pub struct Kind {
     /// The fault's key in a plan.
     pub key: &'static str,
-    /// The name shown in summaries.
+    /// The fault's name in [`Stats::faults`](crate::stats::Stats::faults).
     pub name: &'static str,
     /// What a cluster requires in order to recover from the fault.
     pub needs: Needs,
@@ -186,6 +186,10 @@ macro_rules! of_kind {
     ($($host:ident)?) => {
         fn name(&self) -> &'static str {
             Self::KIND.name
+        }
+
+        fn plan_key(&self) -> &'static str {
+            if $crate::fault::spelling::isolates(&self.json()) { $crate::fault::spelling::ISOLATE } else { Self::KIND.key }
         }
 
         fn logs_itself(&self) -> bool {
@@ -279,7 +283,8 @@ impl ScheduledFault {
 
     /// Checks that the fault's target hosts exist and that the cluster can recover from the fault.
     pub(crate) fn check(&self, hosts: usize, available: &[Needs]) -> Result<(), String> {
-        let (at_ms, name) = (self.at_ms, self.fault.name());
+        let at_ms = self.at_ms;
+        let name = self.fault.plan_key();
         if !self.needs().are_met(available) {
             return Err(format!("the fault at {at_ms} ms ({name}) requires {}", self.needs()));
         }

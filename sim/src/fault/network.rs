@@ -5,6 +5,7 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::draw::draw_target;
+use super::spelling::ISOLATE;
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::event_log::name;
 use crate::event_log::text::{list, percent};
@@ -111,11 +112,11 @@ impl Cut {
         let who = if let [host] = hit { world.title(*host) } else { list(hit) };
         let those = |is_in: &dyn Fn(usize) -> bool| list(&(0..hosts).filter(|host| is_in(*host)).collect::<Vec<_>>());
         match self {
-            Self::Halves(_) => {
+            Self::Halves(side) if side.len() != 1 => {
                 format!("the network is partitioned into {who} | {}", those(&|host| !hit.contains(&host)))
             }
             Self::OneWay(_) | Self::Mute(_) => format!("messages from {who} to the other hosts are blocked"),
-            Self::Alone(_) => format!("{who} is isolated from all others"),
+            Self::Halves(_) | Self::Alone(_) => format!("{who} is isolated from all others"),
             Self::Deaf(_) => format!("messages to {who} are blocked"),
             Self::Bridge(bridge) => {
                 let side = |low| those(&|host| host != *bridge && is_low(host, *bridge, hosts) == low);
@@ -173,7 +174,8 @@ impl Fault for Partition {
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let links = self.cut.begin(world, self.ms, "");
         world.net.block(&links);
-        world.schedule(Duration::from_millis(self.ms), "the partition heals", move |world| {
+        let end = if self.plan_key() == ISOLATE { "the isolation ends" } else { "the partition heals" };
+        world.schedule(Duration::from_millis(self.ms), end, move |world| {
             world.net.unblock(&links);
             Ok(())
         });

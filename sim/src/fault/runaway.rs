@@ -42,7 +42,7 @@ impl Fault for Runaway {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         if world.overload.is_some() {
-            world.skip_fault("another client is still running away");
+            world.skip_fault(Self::KIND.key, "another client is still running away");
             return Ok(());
         }
 

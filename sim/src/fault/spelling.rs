@@ -111,6 +111,12 @@ pub(crate) fn subject(settings: &Map<String, Value>) -> Option<&'static str> {
     SUBJECTS.into_iter().find(|key| settings.contains_key(*key))
 }
 
+/// Returns whether a fault, given in its serde form, is a partition that separates one host from all others.
+pub(crate) fn isolates(fault: &Value) -> bool {
+    let cut = &fault["partition"]["cut"];
+    cut.get("alone").is_some() || cut["halves"].as_array().is_some_and(|side| side.len() == 1)
+}
+
 /// Formats the fault as an entry of a plan's `faults`.
 impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -120,8 +126,7 @@ impl fmt::Display for ScheduledFault {
         let parts = json.as_object().and_then(|fault| fault.iter().next());
         let Some((kind, Value::Object(settings))) = parts else { return write!(f, ", \"fault\": {json} }}") };
 
-        let isolates = kind == "partition" && settings.get("cut").is_some_and(|cut| cut.get("alone").is_some());
-        let kind = if isolates { ISOLATE } else { kind.as_str() };
+        let kind = if isolates(&json) { ISOLATE } else { kind.as_str() };
         let subject = subject(settings);
         write!(f, ", \"{kind}\": {}", subject.map_or(Value::Bool(true), |key| value(key, &settings[key])))?;
 

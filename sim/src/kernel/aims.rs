@@ -133,6 +133,8 @@ pub(crate) struct Aim {
     /// Delay between the trigger and the fault.
     pub(crate) after: Duration,
     pub(crate) strike: Strike,
+    /// The fault's name in plan files, or `None` if the fault has already struck once.
+    pub(crate) unfired: Option<&'static str>,
 }
 
 impl fmt::Debug for Aim {

@@ -53,7 +53,7 @@ enum Verdict {
 impl World {
     /// Gives a host an empty disk, unless that could cost the cluster its quorum.
     pub fn wipe_host(&mut self, host: usize, down: Duration, moves: bool) -> CheckOutcome {
-        if !self.may_damage(host) {
+        if !self.may_damage("wipe", host) {
             return Ok(());
         }
         self.replace_machine(host, down, moves)
@@ -95,15 +95,24 @@ impl World {
         })
     }
 
-    /// Returns whether the cluster can tolerate the loss of a host's disk or address. If not, counts the damage as
-    /// skipped.
-    fn may_damage(&mut self, host: usize) -> bool {
+    /// Returns whether the cluster can tolerate the loss of a host's disk or address. If not, counts the fault `key`
+    /// as skipped.
+    fn may_damage(&mut self, key: &'static str, host: usize) -> bool {
         let target = &self.hosts[host];
         let may = !target.refuses && !target.is_setting_log_aside && self.can_do_without(host);
         if !may {
-            self.skip_fault("the cluster cannot spare its target now");
+            self.skip_fault(key, &format!("the cluster cannot spare {} now", name(host)));
         }
         may
+    }
+
+    /// Like [`Self::may_damage`], but also requires that all agents know the host's current address and ID.
+    fn may_change_identity(&mut self, key: &'static str, host: usize) -> bool {
+        if self.has_outdated_entries(host) {
+            self.skip_fault(key, &format!("some agents still know an earlier address or ID of {}", name(host)));
+            return false;
+        }
+        self.may_damage(key, host)
     }
 
     /// Stops the process of a host whose disk is lost or unusable.
@@ -155,15 +164,16 @@ impl World {
     }
 
     /// Simulates a power loss that damages the disk, and checks the outcome. If the server refuses to start, an
-    /// operator replaces the disk. `replace` is the delay until the replacement.
+    /// operator replaces the disk. `replace` is the delay until the replacement. `key` names the fault.
     pub(crate) fn damage_disk(
         &mut self,
+        key: &'static str,
         host: usize,
         damage: &dyn Damage,
         replace: Duration,
         moves: bool,
     ) -> CheckOutcome {
-        if self.has_outdated_entries(host) || !self.may_damage(host) {
+        if !self.may_change_identity(key, host) {
             return Ok(());
         }
         log_fault!(self, [host], 0, "{} loses power", self.title(host));
@@ -224,7 +234,7 @@ impl World {
         if !self.hosts[host].disk.is_lying() {
             return Ok(());
         }
-        if !self.may_damage(host) {
+        if !self.may_damage("lying_syncs", host) {
             self.hosts[host].disk.stop_lying();
             return Ok(());
         }
@@ -292,7 +302,7 @@ impl World {
 
     /// Stops a host and restarts it at a new address after `down`.
     pub fn move_host(&mut self, host: usize, down: Duration) -> CheckOutcome {
-        if self.has_outdated_entries(host) || !self.may_damage(host) {
+        if !self.may_change_identity("move", host) {
             return Ok(());
         }
         self.stats.damage.moved += 1;
@@ -308,7 +318,7 @@ impl World {
     /// `peers.json`.
     pub fn renumber(&mut self, down: Duration) -> CheckOutcome {
         let Some(mut members) = self.undisputed_members() else {
-            self.skip_fault("the servers disagree on the raft configuration");
+            self.skip_fault("renumber", "the servers disagree on the raft configuration");
             return Ok(());
         };
         for host in 0..self.hosts.len() {
@@ -351,7 +361,7 @@ impl World {
     pub fn leave(&mut self, host: usize, down: Duration, then: Return) {
         let leaver = &self.hosts[host];
         if leaver.agent.is_none() || leaver.leaving.is_some() || !self.can_do_without(host) {
-            self.skip_fault("its target is down or leaving, or the cluster cannot spare it now");
+            self.skip_fault("leave", "its target is down or leaving, or the cluster cannot spare it now");
             return;
         }
         log_fault!(self, [host], 0, "{} is asked to leave", self.title(host));

@@ -16,8 +16,14 @@ pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
 
 /// A fault that can be injected into a simulated cluster.
 pub trait Fault: fmt::Debug + Send + Sync {
-    /// Returns the name shown for the fault in summaries.
+    /// Returns the fault's name in [`Stats::faults`](crate::stats::Stats::faults).
     fn name(&self) -> &'static str;
+
+    /// Returns the name that a plan file uses for the fault.
+    #[doc(hidden)]
+    fn plan_key(&self) -> &'static str {
+        self.name()
+    }
 
     /// Starts the fault and schedules its end.
     ///

@@ -26,7 +26,7 @@ impl World {
     /// cluster.
     pub(crate) fn lose_ends(&mut self, damage: &dyn Damage, down: Duration) -> CheckOutcome {
         let Some(members) = self.undisputed_members().filter(|members| members.servers.len() > 1) else {
-            self.skip_fault("it needs several servers that agree on the raft configuration");
+            self.skip_fault("lost_ends", "it needs several servers that agree on the raft configuration");
             return Ok(());
         };
         log_fault!(self, [], 0, "every server loses the tail of its log");

@@ -32,8 +32,8 @@ impl World {
         self.disturb_by_fault(None);
         self.net.heal();
         self.disconnect();
-        for _ in std::mem::take(&mut self.aims) {
-            self.skip_fault("the event that it waited for did not occur before the faults ended");
+        for key in std::mem::take(&mut self.aims).into_iter().filter_map(|aim| aim.unfired) {
+            self.skip_fault(key, "the event that it waited for did not occur before the faults ended");
         }
         self.phase = Phase::Liveness { since: self.now };
         self.record.liveness_since = Some(self.now);

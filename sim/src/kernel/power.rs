@@ -144,6 +144,7 @@ impl World {
         }
         let fault = self.plan.faults[number].fault.clone();
         *self.stats.faults.entry(fault.name()).or_default() += 1;
+        self.stats.faults_by_key.entry(fault.plan_key()).or_default().due += 1;
         self.note(Mark::Fault, number as u64);
         self.disturb_by_fault(Some(fault.name()));
         // Built-in faults log a description themselves, once they have resolved their targets.
@@ -155,10 +156,11 @@ impl World {
         fault.begin(self)
     }
 
-    /// Records that a planned fault does not fire.
-    pub(crate) fn skip_fault(&mut self, why: &str) {
+    /// Records that a planned fault does not fire. `key` is the fault's name in plan files.
+    pub(crate) fn skip_fault(&mut self, key: &'static str, why: &str) {
         self.stats.damage.skipped += 1;
-        log_event!(self, Kind::Action, "a fault is skipped: {why}");
+        self.stats.faults_by_key.entry(key).or_default().skipped += 1;
+        log_event!(self, Kind::Action, "the fault `{key}` is skipped: {why}");
     }
 
     /// Cuts power to all machines simultaneously. Each machine restarts after a random delay of at most `down`.

@@ -62,6 +62,7 @@ fn saved_plan_spells_faults_as_users_write_them() {
         r#"{ "at": "2s", "crash": "n2", "for": "1.5s" }"#,
         r#"{ "at": "2s", "crash": "leader", "down": "0s" }"#,
         r#"{ "at": "250ms", "isolate": "follower", "for": "1s" }"#,
+        r#"{ "at": "2s", "isolate": ["n1"], "for": "1s" }"#,
         r#"{ "at": "2s", "partition": ["n1","n3"], "for": "1s" }"#,
         r#"{ "at": "2s", "partition": {"mute":"n2"}, "for": "1s" }"#,
         r#"{ "at": "2s", "drift": "n1", "by": "-2.5%" }"#,

@@ -31,7 +31,7 @@ fn ambush_strikes_at_a_marked_branch_as_often_as_planned() {
 fn ambush_without_its_event_is_reported_as_skipped() {
     let events = events(r#"{ "ambush": "a leader commits its own removal" }"#);
 
-    assert_eq!(count(&events, "a fault is skipped: the event that it waited for did not occur"), 1);
+    assert_eq!(count(&events, "the fault `ambush` is skipped: the event that it waited for did not occur"), 1);
 }
 
 #[test]

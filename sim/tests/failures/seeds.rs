@@ -87,6 +87,22 @@ fn failing_seed_of_a_plan_is_shrunk_saved_and_replayed() {
 }
 
 #[test]
+fn skipped_faults_are_reported_by_their_names_in_the_plan() {
+    let folder = folder_with(
+        r#"{ "duration": "1s", "recovery": "0s", "clients": 0, "faults": [
+          { "at": "500ms", "isolate": "n1", "for": "100ms" },
+          { "at": "500ms", "ambush": "a leader commits its own removal" }] }"#,
+    );
+    let (_, printed) = lictor_sim(folder.path(), "swarm --plan plan.json --seeds 0..2 -v");
+    assert_eq!(line_after(&printed, "skipped: "), "2 faults (ambush 2)");
+    assert_eq!(line_after(&printed, "faults ").trim(), "ambush 2 (2 skipped), isolate 2");
+    assert!(line_after(&printed, "warning: ").starts_with("the fault `ambush` fired in no seed"), "{printed}");
+
+    let (_, printed) = lictor_sim(folder.path(), "explain --plan plan.json");
+    assert!(line_after(&printed, "skipped: ").starts_with("1 fault (ambush 1)"), "{printed}");
+}
+
+#[test]
 fn fresh_seeds_differ_and_can_be_repeated() {
     let folder = folder_with(CRASH);
     let fresh = || lictor_sim(folder.path(), "swarm --plan plan.json --fresh --for 0s --jobs 1").1;

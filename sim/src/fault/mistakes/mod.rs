@@ -52,7 +52,7 @@ pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
 }
 
 /// Makes a mistake as soon as the cluster can survive it.
-fn when_healthy<M: Send + 'static>(
+fn when_healthy<M: Fault + 'static>(
     world: &mut World,
     mistake: M,
     make: fn(M, &mut World) -> CheckOutcome,
@@ -65,7 +65,10 @@ fn when_healthy<M: Send + 'static>(
         if world.phase() == Phase::Faults {
             return when_healthy(world, mistake, make);
         }
-        world.skip_fault("the fault phase ended before the cluster could survive the operator's mistake");
+        world.skip_fault(
+            mistake.plan_key(),
+            "the fault phase ended before the cluster could survive the operator's mistake",
+        );
         Ok(())
     });
     Ok(())
