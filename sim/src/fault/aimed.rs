@@ -47,7 +47,7 @@ fault! {
         blow: Blow = Blow::Crash,
         /// Whether the fault hits the leader instead of the agent that performed the action.
         hits_leader: bool = false,
-        /// Delay from the triggering action (`moment`) until the fault is injected, in microseconds.
+        /// Delay from the triggering action (`moment`) until the fault is injected.
         after_us: u64 = 0,
         /// Duration of the injected fault.
         ms: u64 = 1_000,

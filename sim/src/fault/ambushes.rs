@@ -100,7 +100,7 @@ fault! {
         blow: Strike = Strike::Crash,
         /// Whether the fault hits the leader instead of the agent that caused the event.
         hits_leader: bool = false,
-        /// Delay from the event until the fault is injected, in microseconds.
+        /// Delay from the event until the fault is injected.
         after_us: u64 = 0,
         /// Number of events that trigger the fault.
         times: u32 = 1,
@@ -184,7 +184,7 @@ fault! {
         blow: Strike = Strike::PowerCut,
         /// Event of the recovery that triggers the next fault.
         moment: Trigger = Trigger::Action(Moment::Writes),
-        /// Delay from the event until the fault is injected, in microseconds.
+        /// Delay from the event until the fault is injected.
         after_us: u64 = 0,
         /// Number of faults after the first.
         times: u32 = 1,

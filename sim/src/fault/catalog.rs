@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
 
+use super::network::Partition;
 use super::{Field, Kind, Needs, kinds, spelling};
 use crate::event_log::text::wrap;
 use crate::kernel::aims::Trigger;
@@ -178,14 +179,14 @@ faults under `faults`. Each entry gives a fault's start time, its name and its f
     { "at": "3.231s", "power_cut": "n2", "for": "400ms" }
 
 The value after the name sets the fault's target, or else its main field. `true` keeps the default, and so does
-omitting a field. `isolate` is a `partition` that separates one host from all others.
+omitting a field. Durations need a unit, as in "150ms", and shares are percentages, as in "5%".
 
 A host is a simulated machine that runs one agent. An agent is either a server, which takes part in raft,
 or a client agent, which forwards requests to the servers. Host names start at `n1`.
 
 Each fault specifies its own duration, so a plan needs no separate entry to end the fault. In addition, the
-plan's `duration` sets a deadline by which all faults end. Clock drift and clock jumps are
-exceptions: they last for the rest of the run.
+plan's `duration` sets a deadline by which all faults end, even those with a longer `for`. `drift` and
+`clock_jump` are exceptions: they last for the rest of the run.
 
 A workload is a group of simulated users. After some faults, the cluster can recover only if servers
 are added or removed. These faults require a workload that makes such changes possible:
@@ -195,14 +196,36 @@ are added or removed. These faults require a workload that makes such changes po
   each other, so the cluster adds and removes servers by itself. The agents that gossip with each other form
   a gossip pool, and are called its members. The scenario `mixed` has such a pool even without this workload.
 
+Some faults are skipped if losing their target could cost the cluster its quorum. While a link is cut, or any
+host is down, paused, stalled or leaving, the simulator assumes one server fewer. Three servers can then spare
+none, even if only a client agent is affected.
+
 Some faults include manual steps, such as replacing a disk. A simulated person, "the operator", performs them.
 "#;
+
+/// The entry for `isolate`, which plans read as a partition.
+const ISOLATE: Kind = Kind {
+    key: spelling::ISOLATE,
+    about: &[
+        "A `partition` that separates one host from all others in its datacenter.",
+        "With a datacenter's name, such as \"dc2\", separates that datacenter from the others.",
+    ],
+    ..Partition::KIND
+};
+
+/// Returns the entries of the list: every kind of fault, with `isolate` before `partition`.
+fn entries() -> Vec<&'static Kind> {
+    let mut entries: Vec<&'static Kind> = kinds().collect();
+    let place = entries.iter().position(|kind| kind.key == Partition::KIND.key).unwrap_or_default();
+    entries.insert(place, &ISOLATE);
+    entries
+}
 
 /// Returns the fault list as plain text for a terminal.
 #[must_use]
 pub fn text() -> String {
     let mut text = INTRODUCTION.to_owned();
-    for kind in kinds() {
+    for kind in entries() {
         let _ = writeln!(text, "\n{}\n  {}", kind.key, wrap(&about(kind), 100).join("\n  "));
         for field in kind.fields {
             let choice = if has_choices(field) { format!(" ({})", field.of_type) } else { String::new() };
@@ -227,7 +250,7 @@ pub fn markdown() -> String {
          `sim/src/fault`.\n\n{INTRODUCTION}\n| fault | effect | fields and defaults \
          |\n|---|---|---|\n"
     );
-    for kind in kinds() {
+    for kind in entries() {
         let field = |field: &Field| {
             let choice = format!(" See [{}](#{}).", field.of_type, field.of_type.to_lowercase());
             let choice = if has_choices(field) { choice.as_str() } else { "" };
@@ -326,9 +349,7 @@ mod tests {
             names
         }
         let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/plans.md")).unwrap();
-        let mut listed = names(page.split_once("\n## All faults\n").unwrap().1);
-        // `isolate` is a short form of `partition`.
-        listed.retain(|name| *name != "isolate");
+        let listed = names(page.split_once("\n## All faults\n").unwrap().1);
         assert_eq!(listed, names(&markdown()));
     }
 }

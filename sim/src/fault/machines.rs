@@ -158,7 +158,7 @@ fault! {
     Drift("drift", "clock drift", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
-        /// Drift in parts per million. A negative value slows the clock.
+        /// Change of the clock's rate. A negative value slows the clock.
         ppm: i32 = 20_000,
     }
 }
@@ -185,7 +185,7 @@ fault! {
     ClockJump("clock_jump", "clock jump", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
-        /// Size of the jump in seconds. A negative value sets the clock back.
+        /// Size of the jump. A negative value sets the clock back.
         by_s: i64 = 3_600,
     }
 }

@@ -59,7 +59,7 @@ fault! {
         action: Treatment = Treatment::Drop,
         /// Host that sends or receives the messages.
         target: Scope = None,
-        /// Affected messages per million.
+        /// Share of the messages that are affected.
         share_ppm: u32 = 1_000_000,
         /// Delay of a held or repeated message.
         delay_ms: u64 = 500,

@@ -217,11 +217,11 @@ impl Fault for Backlog {
 fault! {
     /// The network drops, duplicates and delays messages.
     Lossy("weather", "lossy network", Nothing) {
-        /// Dropped messages per million.
+        /// Share of the messages that are dropped. The default also applies if a plan sets only other fields.
         loss_ppm: u32 = 100_000,
-        /// Duplicated messages per million.
+        /// Share of the messages that are duplicated.
         duplicate_ppm: u32 = 0,
-        /// Delayed messages per million.
+        /// Share of the messages that are delayed.
         held_ppm: u32 = 0,
         /// Maximum delay.
         held_ms: u64 = 100,
@@ -310,9 +310,9 @@ fault! {
         target: Target = Target::Leader,
         /// Size in bytes above which a message counts as large.
         above: usize = 1_000,
-        /// Number of large messages, out of every million, that are dropped.
+        /// Share of the large messages that are dropped.
         loss_ppm: u32 = 100_000,
-        /// Additional latency per byte of a large message, in microseconds.
+        /// Additional latency per byte of a large message.
         byte_us: u64 = 0,
         /// Duration of the fault.
         ms: u64 = 1_000,

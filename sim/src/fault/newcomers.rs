@@ -12,7 +12,7 @@ fault! {
     /// which connects the servers of all datacenters. The new server keeps running until the run ends. The run fails if
     /// another server sends the new server a request that is meant for the existing datacenter.
     TakenName("taken_name", "taken name", Datacenters) {
-        /// Index of the datacenter whose name the new server uses, counted from 0.
+        /// The datacenter whose name the new server uses.
         datacenter: usize = 0,
     }
 }

@@ -61,7 +61,7 @@ impl Fault for FullDisks {
 }
 
 fault! {
-    /// A host's inbound bandwidth is limited. If `down_ms` is greater than 0, the agent also crashes when the limit
+    /// A host's inbound bandwidth is limited. If the downtime is not zero, the agent also crashes when the limit
     /// starts, and has to catch up over the slow link after it restarts.
     Bandwidth("bandwidth", "limited bandwidth", Nothing) {
         /// Affected host.

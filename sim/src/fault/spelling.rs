@@ -27,8 +27,15 @@ pub(crate) const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
 pub(crate) const SUBJECTS: [&str; 6] = ["message", "target", "cut", "moment", "datacenter", "choice"];
 
 /// The fields with an irregular short name. Normally, the short name is the key without its unit suffix.
-const SHORT_NAMES: [(&str, &str); 4] =
-    [("ms", "for"), ("ppm", "by"), ("trouble_ms", "duration"), ("calm_ms", "recovery")];
+/// However, `held` is the short name of `held_ppm`, and `wipe` names a fault.
+const SHORT_NAMES: [(&str, &str); 6] = [
+    ("ms", "for"),
+    ("held_ms", "held_for"),
+    ("wipe_ms", "wipe_after"),
+    ("ppm", "by"),
+    ("trouble_ms", "duration"),
+    ("calm_ms", "recovery"),
+];
 
 /// The unit of a numeric field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,10 +66,15 @@ impl Unit {
     }
 }
 
-/// Returns a field's name without its unit suffix, or `None` if the field has no unit.
+/// Returns a field's name in hand-written plans, or `None` if the field has no unit.
 pub(crate) fn short_name(key: &str) -> Option<&str> {
     let special = SHORT_NAMES.iter().find(|(full, _)| *full == key).map(|(_, short)| *short);
-    special.or_else(|| Unit::of(key).and(key.rsplit_once('_')).map(|(short, _)| short))
+    special.or_else(|| without_unit(key))
+}
+
+/// Returns a key without its unit suffix, or `None` if the key has no such suffix.
+pub(crate) fn without_unit(key: &str) -> Option<&str> {
+    Unit::of(key).and(key.rsplit_once('_')).map(|(short, _)| short)
 }
 
 /// Spells the value of the field `key`: a number gets its unit, and a host gets its name.
@@ -97,10 +109,8 @@ pub(super) fn field(settings: &Map<String, Value>, key: &str) -> (String, Value)
     let is_duration = DURATIONS.into_iter().find(|key| settings.contains_key(*key)) == Some(key);
     let short = match short_name(key) {
         _ if is_duration && number.as_u64() != Some(0) => "for",
-        // `for` must not be zero, and `wipe` names a fault.
-        Some("for" | "wipe") | None => key,
-        // A percentage and a duration can have the same short name.
-        Some(short) if key.ends_with("_ms") && settings.contains_key(&format!("{short}_ppm")) => key,
+        // `for` must not be zero.
+        Some("for") | None => key,
         Some(short) => short,
     };
     (short.to_owned(), value(key, number))

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::node::{Node, nearest, short};
 use super::{OPTIONAL, REQUIRED, SHORT, fields_of, workload_keys};
 use crate::event_log::{HostName, datacenter_name, name};
-use crate::fault::spelling::{SECOND, Unit, short_name};
+use crate::fault::spelling::{SECOND, Unit, short_name, without_unit};
 use crate::scenario::Outline;
 
 /// The maximum duration, in nanoseconds.
@@ -102,9 +102,9 @@ pub(super) fn resolve(fields: &Map<String, Value>, written: &str, node: &Node<'_
     if fields.contains_key(written) {
         return Ok(Some(written.to_owned()));
     }
-    // `held` is short for both `held_ms` and `held_ppm`.
+    // `held` is accepted for both `held_ms` and `held_ppm`.
     let is_percentage = node.value.as_str().is_some_and(|text| text.ends_with('%'));
-    let keys = fields.keys().filter(|key| short_name(key) == Some(written));
+    let keys = fields.keys().filter(|key| short_name(key) == Some(written) || without_unit(key) == Some(written));
     let key = keys.max_by_key(|key| (Unit::of(key) == Some(Unit::Ppm)) == is_percentage);
     key.and_then(|key| Unit::of(key)).map_or(Ok(()), |unit| unit.require_string(node))?;
     Ok(key.cloned())

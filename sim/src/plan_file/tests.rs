@@ -170,6 +170,8 @@ fn short_forms_expand() {
     }
     let weather = &expanded(&json!({ "weather": { "loss": "0.5%", "held": "20%" }, "held": "1s" }))["weather"];
     assert_eq!([&weather["loss_ppm"], &weather["held_ppm"], &weather["held_ms"]], [5_000, 200_000, 1_000]);
+    assert_eq!(expanded(&json!({ "weather": { "held_for": "2s" } }))["weather"]["held_ms"], 2_000);
+    assert_eq!(expanded(&json!({ "lying_syncs": "n1", "wipe_after": "2s" }))["lying_syncs"]["wipe_ms"], 2_000);
 }
 
 #[test]
