@@ -114,7 +114,8 @@ impl FromStr for ScenarioName {
         let found = all().find(|scenario| scenario.name == text);
         found.map(|scenario| Self { name: scenario.name, forces_access_control: false }).ok_or_else(|| {
             let names: Vec<&str> = all().map(|scenario| scenario.name).collect();
-            format!("unknown scenario `{text}`: use one of {}", names.join(", "))
+            let suffix = if text.contains('+') { ". The only suffix is `+acl`" } else { "" };
+            format!("unknown scenario `{text}`: use one of {}{suffix}", names.join(", "))
         })
     }
 }

@@ -231,6 +231,9 @@ fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
     let known: Vec<&str> = fields().chain(workload_keys()).collect();
     let is_known = |key: &str| known.contains(&key) || SERDE_ONLY.contains(&key);
     match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || is_known(key))) {
+        Some((key, _)) if matches!(key.as_str(), "acl" | "acls") => Err(format!(
+            "unknown key `{key}`: to enable ACLs, add `+acl` to the scenario, as in \"scenario\": \"kv+acl\""
+        )),
         Some((key, _)) => {
             let (fields, workloads) = known.split_at(fields().count());
             let all =
@@ -323,7 +326,11 @@ fn read_scenario(node: &Node<'_>) -> Result<ScenarioName, String> {
     let name = text.strip_suffix(WITH_ACCESS_CONTROL).unwrap_or(text);
     let known: Vec<&str> = scenario::all().map(|scenario| scenario.name).collect();
     if !known.contains(&name) {
-        return Err(node.error(format!("unknown scenario `{}`: {}", node::short(name), suggest(name, &known))));
+        let hint = match name.split_once('+') {
+            Some((base, _)) if known.contains(&base) => format!("the only suffix is `+acl`, as in `{base}+acl`"),
+            _ => suggest(name, &known),
+        };
+        return Err(node.error(format!("unknown scenario `{}`: {hint}", node::short(name))));
     }
     text.parse().map_err(|why: String| node.error(why))
 }

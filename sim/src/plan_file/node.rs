@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use crate::event_log::text::shorten;
 
 /// Words that users often write by mistake. Each word is paired with the correct keyword.
-const SYNONYMS: [(&str, &str); 24] = [
+const SYNONYMS: [(&str, &str); 25] = [
     ("nodes", "servers"),
     ("agents", "client_agents"),
     ("workload", "scenario"),
@@ -34,6 +34,7 @@ const SYNONYMS: [(&str, &str); 24] = [
     ("delay", "slow_link"),
     ("latency", "slow_link"),
     ("clock_drift", "drift"),
+    ("disk_full", "full_disk"),
     ("bit_rot", "rot"),
     ("decommission", "dismissal"),
 ];
@@ -112,15 +113,22 @@ impl<'a> Node<'a> {
         }
         let text = self.value.as_str().map_or_else(|| self.value.to_string(), str::to_lowercase).replace(' ', "");
         let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+        let number = number.replace(',', ".");
+        let is_bare = unit.is_empty();
         let unit = match unit {
             "" | "sec" | "secs" | "second" | "seconds" => "s",
             "msec" | "millis" | "millisecond" | "milliseconds" => "ms",
             "min" | "mins" | "minute" | "minutes" => "m",
             unit => unit,
         };
-        let guess = format!("{}{unit}", number.replace(',', "."));
-        let hint = duration::parse_nanos(&guess).map(|_| format!(": did you mean \"{guess}\"?"));
-        Err(self.expected(WHAT) + &hint.unwrap_or_default())
+
+        let guess = format!("{number}{unit}");
+        let hint = match duration::parse_nanos(&guess) {
+            Some(_) if is_bare => format!("did you mean \"{number}ms\" or \"{guess}\"?"),
+            Some(_) => format!("did you mean \"{guess}\"?"),
+            None => "the units are us, ms, s, m and h".to_owned(),
+        };
+        Err(format!("{}: {hint}", self.expected(WHAT)))
     }
 }
 
