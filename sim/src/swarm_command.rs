@@ -1,5 +1,6 @@
 //! The `swarm` subcommand, which runs many seeds and prints the verdict, followed by the details of any failures.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::num::NonZeroU64;
@@ -252,7 +253,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 
 pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
     let mut has_passed = true;
-    let mut has_reported = false;
+    let mut reported_rules = BTreeSet::new();
     let sources = args.sources()?;
     let is_all = sources.len() > 1;
     let seeds = args.shard.range(&args.seeds())?;
@@ -290,10 +291,15 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         for report in &summary.failures {
             let Some(failure) = &report.failure else { continue };
             let case = source.case(report.seed)?;
-            match std::mem::replace(&mut has_reported, true) {
-                false => report_first(args, &case, failure)?,
-                true => case.report(failure, None)?,
+            let rule = failure.violation().rule;
+            if reported_rules.is_empty() {
+                report_first(args, &case, failure)?;
+            } else if reported_rules.contains(&rule) {
+                complain!("also:    seed {} breaks {rule}: {} -v", report.seed, case.replay());
+            } else {
+                case.report(failure, None)?;
             }
+            reported_rules.insert(rule);
         }
     }
     if let Some(gaps) = coverage_gaps(args).filter(|_| is_all) {

@@ -294,7 +294,8 @@ impl Event {
         if let Kind::Lease { until } | Kind::Lock { until } = self.kind
             && until < Instant::NEVER
         {
-            sentence += &format!(", until {} s", text::seconds(until));
+            let renewed = if matches!(self.kind, Kind::Lease { .. }) { "extended by renewals " } else { "" };
+            sentence += &format!(", {renewed}until {} s", text::seconds(until));
         }
         if let Kind::Message { to: Some(_), arrivals, .. } = self.kind {
             let after = |arrival: Instant| text::span(arrival.since(self.at));

@@ -72,7 +72,11 @@ pub(super) fn find(plan: &Plan, recording: &Recording, violation: &Violation, mo
         let clock = clocks.filter(|clock| clock.drift_ppm * sign > 0).max_by_key(|clock| clock.drift_ppm * sign)?;
         let second = Duration::from_secs(1).div_f64(clock.speed());
         let start = clock.exceeds(DRIFT_PERCENT, "the checkers allow for timers");
-        Some(format!("{start}, so each second of its TTLs, lock delays and timeouts lasts {}", span(second)))
+        Some(format!(
+            "{start} (leases have their own limit of {} %), so each second of its TTLs, lock delays and timeouts lasts {}",
+            options.clock_drift_percent,
+            span(second)
+        ))
     };
     match violation.rule.as_str() {
         "lease/no-overlap" => {

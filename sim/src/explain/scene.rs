@@ -82,7 +82,7 @@ const BUDGETS: [(Group, &str, usize); 5] = [
 ];
 
 /// The CSS class and legend text of each kind of shape.
-pub(super) const LEGEND: [(&str, &str); 13] = [
+pub(super) const LEGEND: [(&str, &str); 14] = [
     ("outage", "no quorum"),
     ("leader t2", "leader, by term"),
     ("follower t2", "follower"),
@@ -91,6 +91,7 @@ pub(super) const LEGEND: [(&str, &str); 13] = [
     ("lease", "lease"),
     ("lock", "lock held"),
     ("fault", "fault"),
+    ("fault lasting", "drift"),
     ("read", "read"),
     ("done", "successful write"),
     ("refused", "refused"),
@@ -123,7 +124,7 @@ pub(super) struct Scene {
     /// The maximum number of message arrows that a view draws for one event group. More arrows would obscure everything
     /// else.
     pub(super) most_arrows: usize,
-    legend: [(&'static str, &'static str); 13],
+    legend: [(&'static str, &'static str); 14],
     hint: &'static str,
     pub(super) lanes: Vec<Lane>,
     pub(super) items: Vec<Item>,

@@ -77,9 +77,9 @@ fn failing_seed_of_a_plan_is_shrunk_saved_and_replayed() {
     let (status, printed) = lictor_sim(folder.path(), "swarm --plan plan.json --seeds 3..5");
     assert!(status == 1 && printed.contains("2 failed; failing seeds: 3, 4"), "{printed}");
     let replays: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("replay:  lictor-sim ")).collect();
-    let expected =
-        ["run --plan plan.json --seed 3 -v", "run --plan plan-3.min.json -v", "run --plan plan.json --seed 4 -v"];
+    let expected = ["run --plan plan.json --seed 3 -v", "run --plan plan-3.min.json -v"];
     assert_eq!(replays, expected);
+    assert!(line_after(&printed, "also:    seed 4 ").ends_with("run --plan plan.json --seed 4 -v"), "{printed}");
     for replay in replays {
         let (status, again) = lictor_sim(folder.path(), replay);
         assert!(status == 1 && printed.contains(line_after(&again, "FAILED")), "{replay}: {again}");
