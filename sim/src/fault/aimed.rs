@@ -85,11 +85,8 @@ impl Fault for Aimed {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let Self { moment, blow, hits_leader, after_us, ms } = *self;
-        Ambush { moment: Trigger::Action(moment), blow: blow.into(), hits_leader, after_us, times: 1, ms }.arm(
-            world,
-            None,
-            Some(Self::KIND.key),
-        );
+        let ambush = Ambush { moment: Trigger::Action(moment), blow: blow.into(), hits_leader, after_us, times: 1, ms };
+        ambush.arm(world, None, Some(Self::KIND.key));
         Ok(())
     }
 }

@@ -189,7 +189,8 @@ macro_rules! of_kind {
         }
 
         fn plan_key(&self) -> &'static str {
-            if $crate::fault::spelling::isolates(&self.json()) { $crate::fault::spelling::ISOLATE } else { Self::KIND.key }
+            let isolates = $crate::fault::spelling::isolates(&self.json());
+            if isolates { $crate::fault::spelling::ISOLATE } else { Self::KIND.key }
         }
 
         fn logs_itself(&self) -> bool {

@@ -10,7 +10,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
 use super::draw::draw_common;
-use super::{Frame, Kind, Needs, ScheduledFault, Target};
+use super::{Fault, Frame, Kind, Needs, ScheduledFault, Target};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{CheckOutcome, Phase, World};
 use crate::plan::Plan;
