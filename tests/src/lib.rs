@@ -13,11 +13,12 @@ pub mod installed;
 pub mod load;
 pub mod netns;
 mod ports;
+mod threads;
 pub mod wait;
 
 use lictor_test_signals as _;
 
 pub use agent::Agent;
 pub use http::{Answer, Http};
-pub use lictor_test_require::{find_program, require, require_program};
+pub use lictor_test_require::{find_program, require, require_program, sweep};
 pub use wait::until;

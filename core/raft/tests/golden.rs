@@ -13,6 +13,7 @@ use cluster::{Cluster, MessageFilter, address};
 use goldenscript::{Command, Context, Runner};
 use lictor_base::id::PeerId;
 use lictor_raft::Change;
+use lictor_test_require::sweep;
 
 #[test]
 fn golden_scripts() {
@@ -31,7 +32,7 @@ fn golden_scripts() {
 /// snapshots.
 #[test]
 fn random_walks() {
-    for seed in 0..200 {
+    for seed in 0..sweep(20, 200) {
         println!("seed {seed}");
         Cluster::walk(seed, 2000);
     }

@@ -66,7 +66,8 @@ impl<'a> Builds<'a> {
         build.args(arguments);
         succeed(build)?;
         let mut test = self.cargo(&["test"]);
-        test.args(arguments);
+        // Some bugs show only in a later seed of the test.
+        test.args(arguments).env("LICTOR_TEST_SWEEPS", "long");
         Ok(test)
     }
 

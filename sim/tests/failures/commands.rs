@@ -24,6 +24,13 @@ fn checkout() -> tempfile::TempDir {
     folder
 }
 
+/// Returns a temporary folder with `quick.json`, a plan that passes in few events.
+fn folder_with_quick_plan() -> tempfile::TempDir {
+    let folder = tempfile::tempdir().expect("there is room");
+    fs::write(folder.path().join("quick.json"), r#"{ "servers": 1, "duration": "1s", "recovery": "0s" }"#).unwrap();
+    folder
+}
+
 /// Returns the words of a line, without numbers and time units. Those parts can vary with any change to the engine.
 fn words(line: &str) -> String {
     let words = line.split_whitespace().map(|word| word.replace(|c: char| c.is_ascii_digit() || c == '.', ""));
@@ -152,9 +159,9 @@ fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
 
 #[test]
 fn shard_runs_every_nth_seed() {
-    let folder = checkout();
+    let folder = folder_with_quick_plan();
     let events = |options: &str| -> u64 {
-        let (_, printed) = lictor_sim(folder.path(), &format!("swarm -v {options}"));
+        let (_, printed) = lictor_sim(folder.path(), &format!("swarm --plan quick.json -v {options}"));
         let count = printed.lines().find_map(|line| line.strip_suffix(" events")?.rsplit(' ').next()?.parse().ok());
         count.expect(&printed)
     };
@@ -163,13 +170,13 @@ fn shard_runs_every_nth_seed() {
 
 #[test]
 fn swarm_ends_at_its_time_limit_or_its_last_seed() {
-    let folder = checkout();
+    let folder = folder_with_quick_plan();
     for (options, expected) in [
         ("--for 0s", "1 seed (0..1)"),
         ("--for 1ns --seeds 5.. --shard 3/4", "1 seed (7..8 in steps of 4)"),
         ("--for 1h --seeds 7..9", "2 seeds (7..9)"),
     ] {
-        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --jobs 1 {options}"));
+        let (status, printed) = lictor_sim(folder.path(), &format!("swarm --plan quick.json --jobs 1 {options}"));
         assert!(status == 0 && printed.contains(expected), "{options}: {printed}");
     }
 }

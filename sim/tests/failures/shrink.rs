@@ -8,7 +8,9 @@ use lictor_sim::fault::machines::Crash;
 use lictor_sim::fault::{ScheduledFault, Target};
 use lictor_sim::shrink::{Options, Shrunk, is_alike, shrink};
 use lictor_sim::{Answer, CheckOutcome, Checker, OpenCall, Plan, Simulation, World, ensure};
+use lictor_tests::sweep;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 /// A checker that reports any write after a restart as a violation. It imitates a bug that needs both a fault and a
 /// client.
@@ -61,7 +63,7 @@ fn failing_plan(seed: u64, scenario: &str, crash_ms: u64) -> Plan {
 
 proptest! {
     // The fixed seed keeps the cases, and therefore the test's duration, the same in every run.
-    #![proptest_config(ProptestConfig { cases: 6, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: sweep(2, 6), rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn smallest_plan_fails_in_the_same_way(

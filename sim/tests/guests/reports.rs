@@ -6,6 +6,7 @@ use lictor_client::endpoints::agent::NewService;
 use lictor_client::{Client, LockError};
 use lictor_sim::guest::{Action, Guest, GuestFault, Target};
 use lictor_sim::{Sim, Test};
+use lictor_tests::sweep;
 
 use crate::outside_worker::{fenced_worker, worker};
 use crate::{on_each_runtime, plan_with};
@@ -63,7 +64,9 @@ fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
 
 #[test]
 fn fenced_worker_passes_and_is_deterministic() {
-    for test in on_each_runtime(Test::servers(3).seeds(0..2).fault_phase(Duration::from_secs(60)).check_determinism()) {
+    for test in
+        on_each_runtime(Test::servers(3).seeds(0..sweep(1, 2)).fault_phase(Duration::from_secs(60)).check_determinism())
+    {
         test.try_run(fenced).unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! Skips a test visibly if the machine lacks a program, a privilege or a file that the test needs.
+//! Adapts tests to the machine. [`require`] skips a test visibly if the machine lacks a program, a privilege or a file
+//! that the test needs. [`sweep`] shortens the repetitions that would be slow in an unoptimized build.
 //!
 //! Every prerequisite has a one-word name. For a program, this is the name of the executable. A script that installs
 //! prerequisites should list their names in the environment variable `LICTOR_TEST_PROVIDED`, separated by spaces. If a
@@ -13,10 +14,14 @@
 //! let Some(full_disk) = require("/dev/full", std::fs::File::open("/dev/full")) else { return };
 //! ```
 
+mod sweep;
+
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::{env, thread};
+
+pub use sweep::sweep;
 
 /// Unwraps `attempt`, which is the result of trying to obtain the prerequisite `name`. If the attempt failed, prints a
 /// `SKIPPED` line with the test's name and the error, and returns `None`.

@@ -8,6 +8,7 @@ use lictor_base::time::Duration;
 use lictor_gossip::member::{Intent, IntentKind};
 use lictor_gossip::message::{Message, PushPull, Record};
 use lictor_gossip::{Event, Name, Profile, State, packet};
+use lictor_test_require::sweep;
 
 use crate::pool::{Pool, address};
 use crate::seconds;
@@ -91,10 +92,11 @@ fn single_stream_adds_a_limited_number_of_fake_members() {
 
 #[test]
 fn large_pool_is_discovered_in_a_few_exchanges() {
-    let mut pool = Pool::joined(11, 300);
+    let members = sweep(100, 300);
+    let mut pool = Pool::joined(11, members);
     pool.options.max_newcomers = 16;
     pool.start("late", address(400), false);
     pool.join("late", "n7");
-    pool.run_until(seconds(5), |pool| pool.machines["late"].gossip.as_ref().unwrap().live() == 301);
+    pool.run_until(seconds(5), |pool| pool.machines["late"].gossip.as_ref().unwrap().live() == members + 1);
     pool.run_until(seconds(5), Pool::agree);
 }

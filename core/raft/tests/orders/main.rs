@@ -20,12 +20,14 @@ mod search;
 mod server;
 mod world;
 
+use lictor_test_require::sweep;
+
 use script::Script;
 use search::{SearchResult, search};
 use server::Input;
 use world::Atlas;
 
-/// The default limit on the number of states in one search.
+/// The default limit on the number of states in one search of a long sweep.
 const MAX_STATES: usize = 150_000;
 
 /// The maximum number of crashes in any one sequence of steps that the search explores.
@@ -61,7 +63,7 @@ fn under_a_leader(script: Script<'_>) -> Script<'_> {
 #[expect(clippy::disallowed_methods, reason = "whoever runs the test chooses how long it may take")]
 fn max_states() -> usize {
     let chosen = std::env::var("LICTOR_MOST_STATES");
-    chosen.map_or(MAX_STATES, |number| number.parse().expect("LICTOR_MOST_STATES is a number"))
+    chosen.map_or(sweep(MAX_STATES / 10, MAX_STATES), |number| number.parse().expect("LICTOR_MOST_STATES is a number"))
 }
 
 #[test]

@@ -11,6 +11,7 @@ use lictor_core::id::CallId;
 use lictor_core::time::{Duration, Instant};
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{gossip_address, server};
+use lictor_tests::sweep;
 use uuid::Uuid;
 
 use crate::support::SECOND;
@@ -147,7 +148,8 @@ impl Pool {
 #[test]
 fn events_are_delivered_exactly_once_under_faults() {
     let (mut restarts, mut fired) = (0, 0);
-    for seed in 0..8 {
+    let seeds: usize = sweep(2, 8);
+    for seed in 0..seeds as u64 {
         println!("seed {seed}");
         let mut pool = Pool::new(seed);
         pool.wait_until_all_meet();
@@ -181,5 +183,5 @@ fn events_are_delivered_exactly_once_under_faults() {
         let (last, ..) = pool.fired.last().unwrap();
         assert!(pool.listeners.values().all(|listener| listener.received.contains(last)), "all receive events again");
     }
-    assert!(restarts > 20 && fired > 200, "too little happens: {restarts} restarts, {fired} events");
+    assert!(restarts > seeds * 5 / 2 && fired > seeds * 25, "too little happens: {restarts} restarts, {fired} events");
 }

@@ -8,6 +8,7 @@ use lictor_core::backup::{Clocks, Report, Schedule, TAG};
 use lictor_core::io::Input;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
+use lictor_tests::sweep;
 
 use crate::support::{SECOND, three_servers};
 
@@ -114,7 +115,7 @@ fn gaps(times: &[Duration]) -> Vec<u64> {
 
 #[test]
 fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
-    for seed in 0..2 {
+    for seed in 0..sweep(1, 2) {
         let mut servers = Servers::start(seed);
         for round in 0..12 {
             servers.run(23);

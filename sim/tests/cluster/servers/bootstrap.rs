@@ -7,6 +7,7 @@ use lictor_core::raft::Configuration;
 use lictor_core::rpc::{Body, BootstrapMessage, Envelope};
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, client, expecting_server, peer_id};
+use lictor_tests::sweep;
 
 use crate::support::{ClusterExt as _, DONE, SECOND, put, three_servers};
 
@@ -22,7 +23,7 @@ fn bootstraps(cluster: &Cluster) -> usize {
 /// servers' addresses from its copy of the raft log.
 #[test]
 fn clone_of_a_server_does_not_replace_the_original() {
-    for seed in 0..4 {
+    for seed in 0..sweep(1, 4) {
         let mut cluster = three_servers(seed);
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
         for original in [follower, leader] {
@@ -45,7 +46,7 @@ fn clone_of_a_server_does_not_replace_the_original() {
 
 #[test]
 fn clone_of_a_client_agent_leaves_no_node_in_the_catalog() {
-    for seed in 0..8 {
+    for seed in 0..sweep(2, 8) {
         let mut cluster = three_servers(seed);
         cluster.start(client(4));
         cluster.join(4, 1);
@@ -64,7 +65,7 @@ fn clone_of_a_client_agent_leaves_no_node_in_the_catalog() {
 
 #[test]
 fn clone_with_the_same_name_does_not_change_the_original_node() {
-    for seed in 0..8 {
+    for seed in 0..sweep(2, 8) {
         let mut cluster = three_servers(seed);
         cluster.start(client(4));
         cluster.join(4, 1);
@@ -142,7 +143,7 @@ fn server_expecting_one_bootstraps_alone() {
 
 #[test]
 fn lossy_network_only_delays_bootstrap() {
-    for seed in 0..8 {
+    for seed in 0..sweep(2, 8) {
         let mut cluster = Cluster::new(seed);
         cluster.set_packet_loss(33);
         (1..=3).for_each(|n| cluster.start(expecting_server(n, 3)));
@@ -163,7 +164,7 @@ fn lossy_network_only_delays_bootstrap() {
 /// both can reach server 3. Either pair reaches the expected count of three servers by including server 3.
 #[test]
 fn partial_views_never_bootstrap_two_clusters() {
-    for seed in 0..8 {
+    for seed in 0..sweep(2, 8) {
         let mut cluster = Cluster::new(seed);
         (1..=5).for_each(|n| cluster.start(expecting_server(n, 3)));
         cluster.partition(&[1, 2], &[4, 5]);

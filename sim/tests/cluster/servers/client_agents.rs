@@ -7,6 +7,7 @@ use lictor_core::raft::{MessageKind, Position};
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, client, peer_id};
+use lictor_tests::sweep;
 
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, value};
 
@@ -98,7 +99,7 @@ fn calls_without_servers_fail_after_a_timeout() {
 /// detects the failure, so the client agent must not wait for gossip.
 #[test]
 fn writes_resume_soon_after_leader_loss() {
-    for seed in 0..6 {
+    for seed in 0..sweep(2, 6) {
         let mut cluster = with_client(seed);
         assert_eq!(cluster.put_at(ME, "a", "0"), DONE);
         cluster.power_off(cluster.leader().unwrap());
@@ -200,7 +201,7 @@ fn blocking_query_stays_with_its_server() {
 /// still reach each other, so the leader does not change.
 #[test]
 fn unreachable_leader_is_called_through_other_servers() {
-    for seed in 0..2 {
+    for seed in 0..sweep(1, 2) {
         let mut cluster = with_client(seed);
         let leader = cluster.leader().unwrap();
         cluster.partition(&[ME], &[leader]);

@@ -7,6 +7,7 @@ use lictor_core::error::CommitFailure;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{client, peer_id};
+use lictor_tests::sweep;
 
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers, value};
 
@@ -50,7 +51,7 @@ fn wait_for_writes(cluster: &mut Cluster) {
 
 #[test]
 fn writes_fail_with_the_cause_when_most_disks_are_full() {
-    for seed in 0..4 {
+    for seed in 0..sweep(2, 4) {
         let (mut cluster, leader, followers) = start_cluster(seed);
         let full = if seed % 2 == 0 { followers } else { [leader, followers[0]] };
         full.into_iter().for_each(|n| cluster.fill_disk(n, true));

@@ -7,6 +7,7 @@ use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, peer_id};
+use lictor_tests::sweep;
 
 use super::client_agents::{ME, with_client};
 use crate::support::{ClusterExt as _, DONE, SECOND, create, get, value};
@@ -36,7 +37,7 @@ fn chosen_server(cluster: &mut Cluster) -> u64 {
 
 #[test]
 fn writes_in_flight_succeed_once_and_soon_after_the_leader_is_killed() {
-    for seed in 0..4 {
+    for seed in 0..sweep(1, 4) {
         let mut cluster = with_client(seed);
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
         let mut calls = Vec::new();

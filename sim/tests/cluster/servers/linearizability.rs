@@ -8,6 +8,7 @@ use lictor_core::id::Index;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::initial_servers;
+use lictor_tests::sweep;
 
 use crate::support::SECOND;
 
@@ -77,7 +78,7 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 
 #[test]
 fn operations_are_linearizable_under_faults() {
-    for seed in 0..15 {
+    for seed in 0..sweep(3, 15) {
         let mut cluster = faulty_servers(seed);
         for step in 0..400 {
             let pause = cluster.rng().duration(ms(1), ms(120));

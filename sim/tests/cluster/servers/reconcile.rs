@@ -10,6 +10,7 @@ use lictor_core::io::ServerEvent;
 use lictor_core::rng::Rng;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{client, expecting_server, peer_id};
+use lictor_tests::sweep;
 
 use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
 
@@ -159,7 +160,7 @@ fn pruned_server_is_added_again_after_a_restart() {
 /// After any sequence of joins and failures, the catalog matches the gossip pool and the log stops growing.
 #[test]
 fn catalog_converges_and_then_stops_changing() {
-    for seed in 0..4 {
+    for seed in 0..sweep(1, 4) {
         let mut rng = Rng::seeded(seed);
         let mut cluster = three_servers(seed);
         for n in 10..14 {

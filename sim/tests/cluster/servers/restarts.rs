@@ -4,13 +4,14 @@ use lictor_core::api::Consistency;
 use lictor_core::config::DownPolicy;
 use lictor_core::io::Input;
 use lictor_sim::cluster::address;
+use lictor_tests::sweep;
 
 use super::guarded::{CLIENT, ROOT, guarded};
 use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers};
 
 #[test]
 fn first_write_after_a_restart_of_the_leader_succeeds() {
-    for seed in 0..6 {
+    for seed in 0..sweep(2, 6) {
         let mut cluster = guarded(seed, DownPolicy::ExtendCache);
         assert_eq!(cluster.ask_as(CLIENT, ROOT, put("k", "1")), DONE);
         let leader = cluster.leader().unwrap();

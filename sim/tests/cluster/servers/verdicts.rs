@@ -5,6 +5,7 @@ use lictor_core::gossip::Status;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{client, peer_id};
+use lictor_tests::sweep;
 
 use crate::support::{ClusterExt as _, SECOND, three_servers};
 
@@ -43,7 +44,7 @@ fn lead_without_harm(cluster: &mut Cluster, server: u64) {
 
 #[test]
 fn returned_server_does_not_fail_healthy_agents() {
-    for seed in 0..3 {
+    for seed in 0..sweep(1, 3) {
         let mut cluster = with_clients(seed);
         let server = cluster.follower();
         cluster.isolate(server);

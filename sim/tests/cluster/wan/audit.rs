@@ -15,6 +15,7 @@ use lictor_core::id::CallId;
 use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
+use lictor_tests::sweep;
 use serde_json::{Value, json};
 
 use super::joined_datacenters;
@@ -122,7 +123,7 @@ impl Audited {
 
 #[test]
 fn acknowledged_write_has_one_audit_record_with_its_accessor() {
-    for seed in 0..3 {
+    for seed in 0..sweep(1, 3) {
         let mut audited = Audited::start(seed);
         let tokens: Vec<Token> = (0..3).map(|_| audited.cluster.create_token(with_policy("app"))).collect();
         let mut acknowledged = Vec::new();

@@ -12,6 +12,7 @@ use lictor_core::snapshot::Decoder;
 use lictor_core::wire::cluster_tag;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{address, peer_id};
+use lictor_tests::sweep;
 use uuid::Uuid;
 
 use super::joined_datacenters;
@@ -36,7 +37,7 @@ fn calls_reach_their_target_datacenter() {
 
 #[test]
 fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
-    for seed in 0..3 {
+    for seed in 0..sweep(1, 3) {
         let mut cluster = joined_datacenters(seed, |_| {});
         for restarted in 11..=13 {
             (1..=4).for_each(|at| assert_eq!(cluster.ask_in(at, "dc2", put("k", "1")), DONE, "seed {seed}, at {at}"));

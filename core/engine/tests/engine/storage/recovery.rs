@@ -405,7 +405,7 @@ fn invalid_peers_file_is_refused() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(3, 12), ..ProptestConfig::default() })]
 
     /// A flipped bit in any byte of any file is either detected or has no effect.
     #[test]

@@ -307,7 +307,7 @@ fn check_continues(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: lictor_test_require::sweep(16, 96), ..ProptestConfig::default() })]
 
     /// The log survives restarts over many segments.
     #[test]
