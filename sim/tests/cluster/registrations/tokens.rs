@@ -2,7 +2,7 @@
 
 use lictor_core::api::acl::{self, AgentToken};
 use lictor_core::api::agent::{Request, ServiceDefinition};
-use lictor_core::api::catalog::{self, Deregistration, Node, Registration, Service};
+use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use lictor_core::config::Config;
 use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
@@ -109,6 +109,20 @@ fn row_of_another_owner_is_removed_with_the_agents_token() {
     cluster.run(SECOND * 3);
     assert_eq!(in_catalog(&cluster), ["web"]);
     assert!(cluster.agent(1).store().check(NODE, "service:one").is_some() && cluster.agent(ME).local().is_in_sync());
+}
+
+#[test]
+fn node_check_that_names_the_service_is_replaced_by_the_services_check() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |_| {});
+    let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
+    let check = Check { id: "service:one".into(), name: "x".into(), service_name: "web".into(), ..Check::default() };
+    let stray = Registration { node, service: None, checks: vec![check] };
+    assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Register(Box::new(stray))), DONE);
+
+    assert_eq!(cluster.ask_as(ME, "web", register(checked("one", "web"))), DONE);
+    cluster.run(SECOND * 3);
+    assert_eq!(cluster.agent(1).store().check(NODE, "service:one").unwrap().service_id, "one");
+    assert!(cluster.agent(ME).local().is_in_sync());
 }
 
 #[test]

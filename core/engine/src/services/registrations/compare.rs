@@ -327,12 +327,7 @@ impl Registrations {
     ) {
         let mut displaced = BTreeSet::new();
         if !refused.is_empty() {
-            let services = services.iter().filter(|(id, _)| !is_same_id(id, SERVER_SERVICE));
-            let checks = checks.iter().filter(|(id, _)| !is_same_id(id, SERF_CHECK_ID));
-            let owners: BTreeMap<Item, &str> = services
-                .map(|(id, service)| (Item::Service(folded(id)), service.name.as_str()))
-                .chain(checks.map(|(id, check)| (Item::Check(folded(id)), check.service_name.as_str())))
-                .collect();
+            let owners = catalog_owners(services, checks);
             displaced.extend(refused.into_iter().filter(|item| {
                 let (key, owner) = match item {
                     Item::Service(id) => (Item::Service(folded(id)), self.service(id).map(|service| &service.name)),
@@ -384,6 +379,28 @@ impl Registrations {
             }
         }
     }
+}
+
+/// Returns the service that owns each row, as the servers determine it when they authorize a write. The name is empty
+/// for a check of the node. The keys have folded IDs, and omit the rows that the leader maintains.
+fn catalog_owners<'a>(
+    services: &BTreeMap<&str, &'a Service>,
+    checks: &BTreeMap<&str, &'a Check>,
+) -> BTreeMap<Item, &'a str> {
+    let mut owners = BTreeMap::new();
+    for (id, service) in services.iter().filter(|(id, _)| !is_same_id(id, SERVER_SERVICE)) {
+        owners.insert(Item::Service(folded(id)), service.name.as_str());
+    }
+
+    for (id, check) in checks.iter().filter(|(id, _)| !is_same_id(id, SERF_CHECK_ID)) {
+        // A check of the node can have any `service_name`, and a renamed service can leave an outdated one.
+        let owner = match check.service_id.as_str() {
+            "" => "",
+            service => owners.get(&Item::Service(folded(service))).copied().unwrap_or(check.service_name.as_str()),
+        };
+        owners.insert(Item::Check(folded(id)), owner);
+    }
+    owners
 }
 
 /// Records whether an item's entry in the catalog is up to date.
