@@ -157,8 +157,12 @@ impl World {
         }
         let mut output = self.watch_marks(host, |target| {
             let agent = target.agent.as_mut().expect("a host that processes an event should have a running agent");
-            // Any input also makes the agent handle its due timeouts.
-            inputs.drain(..).for_each(|input| agent.handle(local, input));
+            target.peak_checks = 0;
+            for input in inputs.drain(..) {
+                target.peak_checks = target.peak_checks.max(agent.local().counts().checks);
+                // Any input also makes the agent handle its due timeouts.
+                agent.handle(local, input);
+            }
             // The first output closes the batch.
             agent.poll()
         });

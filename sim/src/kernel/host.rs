@@ -69,6 +69,8 @@ pub(crate) struct Host {
     /// The time of the agent's last idle step, and the number of idle steps at that instant. A step is *idle* if the
     /// agent has no input.
     pub(super) idle_steps: (Instant, u32),
+    /// The highest number of health checks that the agent had before any input of its last step.
+    pub(crate) peak_checks: usize,
     /// End of the current pause, during which nothing runs on the host.
     pub(crate) paused_until: Instant,
     /// End of the current stall, during which the agent's thread does not run.
@@ -244,6 +246,7 @@ impl Host {
             is_scheduled: false,
             armed: Instant::NEVER,
             idle_steps: (Instant::ZERO, 0),
+            peak_checks: 0,
             paused_until: Instant::ZERO,
             stalled_until: Instant::ZERO,
             started_empty: None,

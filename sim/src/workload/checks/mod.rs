@@ -18,7 +18,7 @@ use lictor_core::id::CheckRunId;
 use lictor_core::io::{CheckResult, Input, Notice};
 use lictor_core::registrations::RegistrationEvent;
 use lictor_core::rng::Rng;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, Clients, Step, Traffic, Turn};
@@ -33,7 +33,6 @@ use crate::kernel::workload::CheckRunEvent;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::stats::{Counts, counts};
-use crate::tally::exempts;
 use requests::{Drawn, Requests};
 
 pub(super) const KIND: Kind = Kind {
@@ -128,7 +127,6 @@ struct Host {
     possible: BTreeMap<String, BTreeSet<Option<u64>>>,
     /// The services that the agent has deregistered automatically.
     reaped: BTreeSet<String>,
-    reaped_at: Instant,
 }
 
 /// The pending result of a check run. It has not been delivered to the agent yet.
@@ -197,10 +195,7 @@ impl Checks {
             "{} rejected a valid request with {reply:?}",
             name(host)
         );
-        // The number of checks at the time of the request is unknown if the same step reaped a service.
-        if !exempts("checks/limit", self.hosts[host].reaped_at == world.now()) {
-            check_limit(world, host, &drawn, reply)?;
-        }
+        check_limit(world, host, &drawn, reply)?;
         self.calls.refused += u64::from(drawn.is_invalid);
         if reply.is_ok() {
             self.calls.done += 1;
@@ -237,8 +232,10 @@ fn check_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) -> Chec
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let (count, limit) = (agent.local().counts().checks, world.hosts[host].config.local.checks);
     let added = drawn.changes.iter().filter(|(_, number)| number.is_some()).count().max(1);
+    // After a rejection, the same step may remove checks for another client, or reap a service.
+    let peak = count.max(world.hosts[host].peak_checks);
     let is_right = match reply {
-        Err(Error::Busy { what: Busy::Checks, .. }) => drawn.is_invalid || count + added > limit,
+        Err(Error::Busy { what: Busy::Checks, .. }) => drawn.is_invalid || peak + added > limit,
         Ok(_) if matches!(drawn.request, Request::Redefine(_)) => count <= limit,
         _ => true,
     };
@@ -317,11 +314,10 @@ impl Workload for Checks {
         Ok(())
     }
 
-    fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+    fn handle_notice(&mut self, _world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         if let Notice::Local(RegistrationEvent::Reaped { service, .. }) = notice {
             self.calls.reaped += 1;
             self.hosts[host].reaped.insert(service.clone());
-            self.hosts[host].reaped_at = world.now();
         }
         Ok(())
     }
