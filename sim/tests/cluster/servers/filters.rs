@@ -118,6 +118,24 @@ fn filtered_service_list_follows_the_instances_that_the_token_can_read() {
 }
 
 #[test]
+fn filtered_service_list_wakes_when_only_a_port_has_changed() {
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    register_on_port(&mut cluster, "x1", "web", 80);
+    register_on_port(&mut cluster, "x1", "db", 1);
+    let (names, index) = names_in(&cluster.ask_as(1, ROOT, names_on_port_80(ReadOptions::default())));
+    assert_eq!(names, ["web"]);
+
+    let call = cluster.call_as(1, ROOT, names_on_port_80(blocking(index)));
+    cluster.run(SECOND);
+    assert!(!cluster.has_reply(call));
+
+    // The index of the unfiltered list stays at or below the client's index.
+    register_on_port(&mut cluster, "x1", "db", 80);
+    assert!(cluster.has_reply(call));
+    assert_eq!(names_in(&cluster.wait_for_reply(call)).0, ["db", "web"]);
+}
+
+#[test]
 fn lagging_server_does_not_mistake_its_older_result_for_the_clients() {
     let mut cluster = guarded(2, DownPolicy::ExtendCache);
     register(&mut cluster, "x1", "db");

@@ -160,9 +160,11 @@ impl Agent {
                 let Some((ticket, read_at)) = waiting else { return self.free_in_background(evaluation) };
 
                 // The call had no watch while the task ran, so it may have missed a change.
-                let may_have_changed = |open: &OpenCall| match StoreQuery::of(&open.call.request) {
-                    _ if open.needs_instances() => self.store.have_instances_changed(read_at),
-                    query => !is_current && query.is_some_and(|query| self.store.may_have_changed(query, read_at)),
+                let may_have_changed = |open: &OpenCall| {
+                    let Some(query) = StoreQuery::of(&open.call.request) else { return false };
+                    // The shared result tracks only the unfiltered query's data.
+                    let is_known_current = is_current && !open.needs_instances();
+                    !is_known_current && self.store.may_have_changed_with(query, open.refinement.as_deref(), read_at)
                 };
                 let may_have_missed_change = matches!(evaluation, Evaluation::Block { .. })
                     && self.calls.get(ticket).is_some_and(may_have_changed);

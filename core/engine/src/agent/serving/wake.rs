@@ -58,7 +58,8 @@ impl Agent {
             return true;
         }
         match request.read_options() {
-            Some(read) => StoreQuery::of(request).is_some_and(|query| self.store.may_have_changed(query, read.index)),
+            Some(read) => StoreQuery::of(request)
+                .is_some_and(|query| self.store.may_have_changed_with(query, open.refinement.as_deref(), read.index)),
             None => matches!(request, Request::Agent(_)),
         }
     }

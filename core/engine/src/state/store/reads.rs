@@ -5,6 +5,7 @@ use super::catalog::CatalogTopic;
 use super::session::SessionTopic;
 use super::{LONG_QUERY, QueryResult, Store, StoreQuery, Topic};
 use crate::api;
+use crate::api::refined::Refinement;
 use crate::id::Index;
 
 impl Store {
@@ -82,9 +83,19 @@ impl Store {
         QueryResult { index: changed.max(Index(1)), changed, reply: Ok(response) }
     }
 
-    /// Returns whether the result of [`read_instances`](Self::read_instances) may have changed after `index`.
-    pub(crate) fn have_instances_changed(&self, index: Index) -> bool {
-        self.catalog.instances_changed().max(self.restored_at) > index
+    /// Returns whether the result of a query with the filter in `refinement` may have changed after `index`. A filter
+    /// that [needs instances](Refinement::needs_instances) depends on more data than the unfiltered query.
+    pub(crate) fn may_have_changed_with(
+        &self,
+        query: StoreQuery<'_>,
+        refinement: Option<&Refinement>,
+        index: Index,
+    ) -> bool {
+        if refinement.is_some_and(Refinement::needs_instances) {
+            self.catalog.instances_changed().max(self.restored_at) > index
+        } else {
+            self.may_have_changed(query, index)
+        }
     }
 
     /// Returns whether [`read_instances`](Self::read_instances) scans at least `rows` rows.

@@ -86,10 +86,7 @@ pub(crate) fn evaluate(
         }
         _ => None,
     };
-    let may_have_changed = || match instances_on {
-        Some(_) => store.have_instances_changed(read.index),
-        None => store.may_have_changed(query, read.index),
-    };
+    let may_have_changed = || store.may_have_changed_with(query, refinement, read.index);
 
     // Try to decide from the indexes alone. A caller that sees only a part of the result cannot block before it has a
     // fingerprint to compare later results with.
