@@ -459,7 +459,7 @@ impl Raft {
                 self.handle_chunk_reply(from, transfer, next, missing);
             }
             MessageKind::TimeoutNow => self.handle_timeout_now(from),
-            MessageKind::Heartbeat { commit, round } => self.handle_heartbeat(from, commit, round),
+            MessageKind::Heartbeat { commit, round } => self.handle_heartbeat(from, commit, round, annotation),
             MessageKind::HeartbeatReply { round, hampered } => self.handle_heartbeat_reply(from, round, hampered),
         }
     }

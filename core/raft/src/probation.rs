@@ -178,6 +178,8 @@ impl Raft {
                     probation.ends_at.get_or_insert(self.leader_commit.max(Index(1)));
                 }
             }
+            // A snapshot covers only committed entries.
+            (MessageKind::Piece(chunk), _) => self.leader_commit = self.leader_commit.max(chunk.snapshot.index),
             (MessageKind::Heartbeat { commit, .. }, Some(annotation)) => {
                 self.leader_commit = self.leader_commit.max(annotation.commit);
 

@@ -7,6 +7,7 @@
 
 use super::log::{Entry, Payload, Position};
 use super::message::{Message, MessageKind};
+use super::probation::Annotation;
 use super::progress::Progress;
 use super::{Raft, Role, quorum};
 use lictor_base::id::{Index, PeerId, Round};
@@ -156,12 +157,24 @@ impl Raft {
         progress.rejected(prev, agreement.index);
     }
 
-    pub(super) fn handle_heartbeat(&mut self, leader: PeerId, commit: Index, round: Round) {
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        leader: PeerId,
+        commit: Index,
+        round: Round,
+        annotation: Option<Annotation>,
+    ) {
         if !self.accept_leader(leader) {
             return;
         }
 
-        self.note_leader_commit(commit);
+        // Only the annotation has the leader's own commit index. Without it, a heartbeat that is visibly capped does not
+        // show how far the leader has advanced since its last report.
+        let is_capped = commit < self.leader_commit.max(Index(1));
+        if annotation.is_some() || !is_capped {
+            self.note_leader_commit(commit);
+        }
+
         // The leader caps `commit` at this server's match index, so these entries are durable and match the leader's.
         self.advance_commit(commit.min(self.log.last().index));
 

@@ -295,3 +295,31 @@ fn read_rounds_do_not_postpone_the_leaders_timer() {
     assert!(settle(&mut raft).iter().any(|(_, sent)| matches!(sent.kind, MessageKind::Heartbeat { .. })));
     assert_eq!(raft.poll_timeout(), due);
 }
+
+/// Checks that the heartbeats during a snapshot transfer do not make the snapshot look recent. They have no annotations,
+/// so their commit index is capped at the follower's match index.
+#[test]
+fn capped_heartbeats_do_not_reduce_staleness() {
+    let snapshot = position(9, 6);
+    let append = MessageKind::Append { prev: snapshot, entries: Vec::new(), commit: snapshot.index };
+    let chunk = MessageKind::Piece(Piece { transfer: 1, snapshot, number: 0, last: true, bytes: bytes::Bytes::new() });
+    let meta = SnapshotMeta { position: snapshot, configuration: members(&[1, 2, 3]), configuration_index: Index(1) };
+    let heartbeat =
+        |commit| message(6, MessageKind::Heartbeat { commit: Index(commit), round: lictor_base::id::Round(1) });
+    let start = Instant::ZERO + MS;
+    let later = start + MS * 50;
+
+    for (first, current_at) in [(append, Some(start)), (chunk, None)] {
+        let mut raft = server(&[1, 2, 3]);
+        raft.handle_message(start, peer(2), heartbeat(0));
+        assert_eq!(raft.current_at(), None);
+
+        raft.handle_message(start, peer(2), message(6, first));
+        raft.handle_message(later, peer(2), heartbeat(2));
+        assert!(raft.install(&meta));
+        assert_eq!(raft.current_at(), current_at);
+
+        raft.handle_message(later, peer(2), heartbeat(9));
+        assert_eq!(raft.current_at(), Some(later));
+    }
+}
