@@ -9,7 +9,7 @@ unset RUSTFLAGS RUSTDOCFLAGS
 export CARGO_PROFILE_DEV_OPT_LEVEL=2 RUSTC_WRAPPER=$PWD/.ci/rustc
 
 # These take more build time than they are worth here.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_LTO=off
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_LTO=off
 
 # Each codegen unit compiles its own copy of the inline functions that it calls.
 export CARGO_PROFILE_DEV_CODEGEN_UNITS=4
