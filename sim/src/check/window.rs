@@ -32,7 +32,8 @@ pub(crate) struct Progress {
     /// The highest index that a client has observed.
     observed: Index,
     may_miss_primary: bool,
-    has_old_agent: bool,
+    has_agent_before_v9: bool,
+    has_agent_before_v10: bool,
 }
 
 impl Checker for Progress {
@@ -51,7 +52,8 @@ impl Checker for Progress {
             slowest: published.min().unwrap_or(self.slowest),
             observed: world.record.reads.highest(),
             may_miss_primary: world.may_miss_primary_since(world.now()),
-            has_old_agent: world.hosts.iter().any(|host| host.config.protocol < Protocol::V9),
+            has_agent_before_v9: world.hosts.iter().any(|host| host.config.protocol < Protocol::V9),
+            has_agent_before_v10: world.hosts.iter().any(|host| host.config.protocol < Protocol::V10),
         };
         if progress != *self {
             let mut histories = world.record.shared.lock::<Histories>();
@@ -112,10 +114,22 @@ impl<'a> Window<'a> {
     }
 
     /// Returns whether the reply may have passed through an agent whose protocol lacks some fields of services, checks
-    /// and prepared queries. Other agents learn of an upgrade by gossip, so they may use the old protocol a little longer.
+    /// and prepared queries.
     pub(crate) fn may_lack_fields(&self) -> bool {
+        self.including_gossip_delay().has_been(|it| it.has_agent_before_v9)
+    }
+
+    /// Returns whether the reply may have passed through an agent whose protocol lacks the gRPC fields of a check's
+    /// definition.
+    pub(crate) fn may_lack_grpc(&self) -> bool {
+        self.including_gossip_delay().has_been(|it| it.has_agent_before_v10)
+    }
+
+    /// Returns a window that starts earlier. Agents learn of another agent's upgrade by gossip, so they may use the old
+    /// protocol a little longer.
+    fn including_gossip_delay(&self) -> Self {
         let since = Instant::ZERO + self.since.since(Instant::ZERO).saturating_sub(self.world.time_to_see_all());
-        Self { since, ..*self }.has_been(|it| it.has_old_agent)
+        Self { since, ..*self }
     }
 
     /// Returns whether a condition has held during the window, in the read's datacenter or the local one.

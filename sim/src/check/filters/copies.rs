@@ -15,7 +15,7 @@ use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 use lictor_model::acl::Tables;
 
-use super::rows::{Row, normalized, result, rows_of};
+use super::rows::{Row, normalized, result, rows_of, without_grpc};
 use crate::check::window::{Window, sees_everything, unwrapped};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
@@ -85,9 +85,11 @@ impl Checker for Copies {
             rows_of(unwrapped(response)).map(|(rows, _)| if is_sorted_by_node { rows } else { normalized(rows) });
         let expected = |state: &State| readable(world, call, state, &state.acl);
         let is_hidden = || shown.as_ref().is_some_and(Vec::is_empty) && window.may_hide();
+        let lacks_only_grpc =
+            || window.may_lack_grpc() && states.iter().any(|state| expected(state).map(without_grpc) == shown);
         require!(
             states.iter().any(|state| expected(state) == shown)
-                || exempts("copies/read-is-current", is_hidden() || window.may_lack_fields()),
+                || exempts("copies/read-is-current", is_hidden() || window.may_lack_fields() || lacks_only_grpc()),
             "copies/read-is-current",
             [],
             "no server had this result during the call\n    result: {shown:?}\n    latest: {:?}",

@@ -29,7 +29,7 @@ use crate::kernel::oracle::session::DRIFT_PERCENT;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
-use rows::{Row, instances_for, normalized, result, rows_of};
+use rows::{Row, instances_for, normalized, result, rows_of, without_grpc};
 
 /// The time that a secondary datacenter may need to resolve a token. A query blocks only afterwards, so until then any
 /// change makes its index outdated.
@@ -111,8 +111,14 @@ fn check_result(
     let may_have_newer_tags = state.protocol < Protocol::V9 && matches!(unwrapped(response), Response::Checks(_));
     let lacks_fields = || (may_have_newer_tags || window.may_lack_fields()) && (is_filtered_checks || has_same_nodes());
     let is_exempt = |rule| exempts(rule, rows.is_empty() && window.may_hide() || lacks_fields());
+    let lacks_only_grpc = |state: &State| {
+        window.may_lack_grpc()
+            && result(state, request).is_some_and(|all| normalized(without_grpc(all)) == normalized(rows.to_vec()))
+    };
     require!(
-        is_result(&state, request, response) || is_exempt("filter/exact-result"),
+        is_result(&state, request, response)
+            || is_exempt("filter/exact-result")
+            || exempts("filter/exact-result", lacks_only_grpc(&state)),
         "filter/exact-result",
         [],
         "the result is not that of its index {}\n    result:   {rows:?}\n    expected: {:?}",
@@ -124,7 +130,9 @@ fn check_result(
     }
     let window = Window { is_stale: window.is_stale && !matches!(response, Response::Refetched(_)), ..window };
     require!(
-        window.states().iter().any(|state| is_result(state, request, response)) || is_exempt("filter/read-is-current"),
+        window.states().iter().any(|state| is_result(state, request, response))
+            || is_exempt("filter/read-is-current")
+            || exempts("filter/read-is-current", window.states().iter().any(|state| lacks_only_grpc(state))),
         "filter/read-is-current",
         [],
         "the result at index {} was outdated before the read began",
