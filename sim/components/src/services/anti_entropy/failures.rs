@@ -283,8 +283,10 @@ impl Agent {
             let name = if is_foreign { "other".to_owned() } else { id.to_uppercase() };
             self.catalog.services.insert(id.clone(), Service { id, name, ..Service::default() });
         } else {
-            let service_name = if is_foreign { "other" } else { "" }.to_owned();
-            self.catalog.checks.insert(id.clone(), Check { id, service_name, ..Check::default() });
+            // Only the service ID makes the check foreign. A check of the node can have any service name.
+            let service_id = if is_foreign { "other" } else { "" }.to_owned();
+            let row = Check { id: id.clone(), service_id, service_name: "other".to_owned(), ..Check::default() };
+            self.catalog.checks.insert(id, row);
         }
         let write = self.add(&item)?;
         self.refuse(&write, &item.name, &Error::PermissionDenied, true)?;

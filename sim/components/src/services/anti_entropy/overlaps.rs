@@ -153,7 +153,8 @@ impl Agent {
         self.accept("deregister service 'web'")?;
         self.accept_registration(&["service 'web'", "check 'web/a'"])?;
 
-        let foreign = Check { id: "eXtra".to_owned(), service_name: "other".to_owned(), ..Check::default() };
+        let other = || "other".to_owned();
+        let foreign = Check { id: "eXtra".to_owned(), service_id: other(), service_name: other(), ..Check::default() };
         self.catalog.checks.insert("extra".to_owned(), foreign);
         self.catalog.checks.entry("disk".to_owned()).or_default().notes.push('x');
         let write = self.add_check(&check("eXtra"))?;
