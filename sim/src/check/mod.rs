@@ -62,7 +62,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(stores::Stores::default()),
         Box::new(power_cuts::PowerCuts::new(plan)),
         Box::new(promises::Promises::default()),
-        Box::new(session_log::SessionLog),
+        Box::new(session_log::SessionLog::default()),
         Box::new(locks::Locks::default()),
         Box::new(elections::Elections),
         Box::new(leases::Leases::default()),

@@ -3,9 +3,11 @@
 
 mod promises;
 
+use std::collections::BTreeMap;
+
 use lictor_core::api::{Request, Response, session};
-use lictor_core::id::{CallId, Index, SessionId};
-use lictor_core::time::Duration;
+use lictor_core::id::{CallId, Index, SessionId, Term};
+use lictor_core::time::{Duration, Instant};
 
 use super::lock::delay_is_over;
 use super::model::{Model, SessionEvent};
@@ -20,10 +22,23 @@ const LATE_RENEWAL: Duration = Duration::from_secs(30);
 
 /// A checker that follows the committed changes to sessions and locks.
 #[derive(Debug, Default)]
-pub(crate) struct SessionLog;
+pub(crate) struct SessionLog {
+    /// The time at which a term's leader began to serve renewals, if it did so before its first entry was committed.
+    /// Only full disks cause this.
+    serving_since: BTreeMap<Term, Instant>,
+}
 
 impl SessionLog {
-    fn follow(world: &mut World) -> CheckOutcome {
+    /// Records when a leader begins to serve renewals without having applied an entry of its term.
+    fn observe_leader(&mut self, world: &World, host: usize) {
+        let Some(agent) = world.agent(host).filter(|agent| agent.raft().confirmed_round().is_some()) else { return };
+        let term = agent.raft_status().term;
+        if agent.raft().applied().term < term {
+            self.serving_since.entry(term).or_insert(world.now());
+        }
+    }
+
+    fn follow(&self, world: &mut World) -> CheckOutcome {
         if !world.record.model.has_session_events() {
             return Ok(());
         }
@@ -45,8 +60,9 @@ impl SessionLog {
                     }
                     counts.created += 1;
                 }
-                SessionEvent::Ended(id, why, term_start) => {
-                    let term_start = record.committed_at(term_start);
+                SessionEvent::Ended(id, why, (term, first_entry)) => {
+                    let serving_since = self.serving_since.get(&term).copied();
+                    let term_start = serving_since.unwrap_or_else(|| record.committed_at(first_entry));
                     promises.get(here, id).map_or(Ok(()), |promise| promise.end(at, why, term_start))?;
                     *(match why {
                         End::Destroyed => &mut counts.destroyed,
@@ -95,11 +111,12 @@ fn describe(model: &Model, index: Index, event: &SessionEvent) -> Option<String>
 
 impl Checker for SessionLog {
     fn handle_start(&mut self, world: &mut World, _: usize) -> CheckOutcome {
-        Self::follow(world)
+        self.follow(world)
     }
 
-    fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
-        Self::follow(world)
+    fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.observe_leader(world, host);
+        self.follow(world)
     }
 
     fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {

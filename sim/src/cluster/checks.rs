@@ -33,7 +33,7 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(stores::Stores::default()),
         Box::new(power_cuts::PowerCuts::new(plan)),
-        Box::new(session_log::SessionLog),
+        Box::new(session_log::SessionLog::default()),
         Box::new(leases::Leases::default()),
         Box::new(Keys::new(plan)),
         Box::new(session_queries::SessionQueries::default()),
@@ -47,7 +47,7 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
 
 /// Returns the checkers to use when the cluster serves external clients.
 pub(super) fn session_checkers() -> Vec<Box<dyn Checker>> {
-    vec![Box::new(session_log::SessionLog)]
+    vec![Box::new(session_log::SessionLog::default())]
 }
 
 impl Cluster {

@@ -57,8 +57,8 @@ impl Promise {
         self.extend(sent)
     }
 
-    /// Checks and records the end of the session. Every TTL restarts at `term_start`, when the current leader committed
-    /// its first entry, because clients could not renew their sessions before that.
+    /// Checks and records the end of the session. Every TTL restarts at `term_start`, when the current leader began
+    /// to serve renewals.
     pub(super) fn end(&mut self, at: Instant, why: End, term_start: Instant) -> CheckOutcome {
         self.ended = Some((at, why));
         self.extend(term_start)

@@ -76,8 +76,8 @@ pub(crate) struct Delayed {
 pub(crate) enum SessionEvent {
     /// A session was created.
     Created(SessionId),
-    /// A session ended. The last field is the first log index of the raft term in which the session ended.
-    Ended(SessionId, End, Index),
+    /// A session ended. The last field is the raft term in which the session ended, and its first log index.
+    Ended(SessionId, End, (Term, Index)),
     /// A free key was locked. The second field is the key's most recent lock delay, if it ever had one.
     Locked(Bytes, Option<Delayed>),
     /// The lock delay of a key ended.
@@ -188,7 +188,7 @@ impl Model {
         };
         for id in before.sessions.keys().filter(|id| !state.sessions.contains_key(*id)) {
             self.sessions.end(state.applied, *id, why);
-            self.event.push((state.applied, SessionEvent::Ended(*id, why, self.term_start.1)));
+            self.event.push((state.applied, SessionEvent::Ended(*id, why, self.term_start)));
         }
         // A restore starts the TTL of every session again.
         for session in state.sessions().filter(|it| effect.is_restore || !before.sessions.contains_key(&it.id)) {

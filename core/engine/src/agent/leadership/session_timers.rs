@@ -2,7 +2,8 @@
 //!
 //! As in Consul, a session expires if it is not renewed for twice its TTL, so that the client gives up before the
 //! servers do. A renewal only moves an in-memory deadline and writes nothing to the log. A new leader therefore
-//! restarts every session's timer once it has applied the first entry of its term.
+//! restarts every session's timer once it can serve renewals. That is when it has applied the first entry of its term,
+//! or all earlier entries if full disks keep that entry from committing.
 //!
 //! After a bootstrap from a snapshot, a client cannot renew its session until its agent is back. The timer of such a
 //! session starts when the agent joins, or at the latest when the leader would give up on the agent's node.
