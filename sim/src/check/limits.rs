@@ -22,6 +22,7 @@ use crate::kernel::history::{Outcome, outcome_of_error};
 use crate::kernel::overload::Flood;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// The name of the runaway client's node and service, and the start of its records' names.
 pub(crate) const RUNAWAY: &str = "runaway";
@@ -152,7 +153,7 @@ impl Limits {
         let before = world.record.model.step(Index(applied.index.0 - 1));
         let has_evicted = step.state.history.evictions() > before.state.history.evictions();
         require!(
-            has_evicted || stored <= limit + RESULT_BYTES,
+            stored <= limit + RESULT_BYTES || exempts("quota/not-exceeded", has_evicted),
             "quota/not-exceeded",
             [Host(host), Entry(applied.index)],
             "entry {} takes the store of {} to {stored} bytes, although the limit is {limit}",
