@@ -1,7 +1,6 @@
 //! Checks the storage quota and the write rate beside a runaway client.
 //!
-//! - No record of the runaway client takes the store beyond the limit for its kind. A key that evicts versions from a
-//!   full history is exempt, because it may add nothing.
+//! - No record of the runaway client takes the store beyond the limit for its kind.
 //! - The quota refuses no deletion, and no write that fits. Sessions, locks and registrations also fit into the reserve.
 //! - A refused write of the runaway client never appears in the model.
 //! - Writes without a valid token do not use up the rate of the other clients.
@@ -22,7 +21,6 @@ use crate::kernel::history::{Outcome, outcome_of_error};
 use crate::kernel::overload::Flood;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
-use crate::tally::exempts;
 
 /// The name of the runaway client's node and service, and the start of its records' names.
 pub(crate) const RUNAWAY: &str = "runaway";
@@ -148,12 +146,8 @@ impl Limits {
         let sizes = leader.store().recount_sizes();
         let limit = if matches!(command, Command::Kv(_)) { quota } else { with_reserve(quota) + sizes.results };
         let stored = sizes.charged();
-
-        // The evicted versions can outweigh the new key, and a write that adds nothing is accepted at any size.
-        let before = world.record.model.step(Index(applied.index.0 - 1));
-        let has_evicted = step.state.history.evictions() > before.state.history.evictions();
         require!(
-            stored <= limit + RESULT_BYTES || exempts("quota/not-exceeded", has_evicted),
+            stored <= limit + RESULT_BYTES,
             "quota/not-exceeded",
             [Host(host), Entry(applied.index)],
             "entry {} takes the store of {} to {stored} bytes, although the limit is {limit}",

@@ -71,8 +71,6 @@ struct Retained {
     readings: OrdMap<Duration, Index>,
     /// The total size of `events`.
     bytes: u64,
-    /// The number of events that the size limit has discarded.
-    evictions: u64,
 }
 
 impl Retained {
@@ -84,7 +82,6 @@ impl Retained {
             events: OrdMap::new(),
             readings: OrdMap::new(),
             bytes: 0,
-            evictions: 0,
         }
     }
 
@@ -117,7 +114,6 @@ impl Retained {
         while self.bytes > self.settings.max_bytes {
             let oldest = self.events.iter().min_by_key(|(_, events)| (events.can_expire(), events.oldest().index));
             self.discard(&oldest.expect("a history with a size has events").0.clone(), false);
-            self.evictions += 1;
         }
     }
 
@@ -163,11 +159,6 @@ impl History {
     /// Returns the age limit of each prefix that has versions to expire, and the index of its oldest change.
     pub fn oldest_changes(&self) -> impl Iterator<Item = (Duration, Index)> {
         self.0.values().filter_map(|retained| Some((retained.settings.max_age, retained.next_to_expire()?.1.index)))
-    }
-
-    /// Returns the number of events that the size limits of the current prefixes have discarded.
-    pub fn evictions(&self) -> u64 {
-        self.0.values().map(|retained| retained.evictions).sum()
     }
 
     fn update_each(&mut self, change: impl Fn(&Key, &mut Retained)) {
