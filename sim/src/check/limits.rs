@@ -1,6 +1,6 @@
 //! Checks the storage quota and the write rate beside a runaway client.
 //!
-//! - No record of the runaway client takes the store beyond the limit for its kind.
+//! - No record of the runaway client takes the store beyond the limit for its kind. A write that adds nothing is exempt.
 //! - The quota refuses no deletion, and no write that fits. Sessions, locks and registrations also fit into the reserve.
 //! - A refused write of the runaway client never appears in the model.
 //! - Writes without a valid token do not use up the rate of the other clients.
@@ -12,7 +12,7 @@ use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Error, Request, catalog, session};
 use lictor_core::error::Busy;
 use lictor_core::id::{CallId, Index, Term};
-use lictor_core::store::{self, Command};
+use lictor_core::store::{self, Command, Store};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
@@ -21,6 +21,7 @@ use crate::kernel::history::{Outcome, outcome_of_error};
 use crate::kernel::overload::Flood;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
+use crate::tally::exempts;
 
 /// The name of the runaway client's node and service, and the start of its records' names.
 pub(crate) const RUNAWAY: &str = "runaway";
@@ -47,6 +48,8 @@ pub(crate) struct Limits {
     leaders: BTreeMap<Term, (Index, Option<u64>)>,
     /// The quota under which each entry was proposed.
     proposals: BTreeMap<(Index, Term), u64>,
+    /// The store of a leader with a quota, after its previous step.
+    earlier: Option<Store>,
     /// The lowest quota that a leader has had.
     lowest_quota: Option<u64>,
     /// An upper bound for the size of a leader's store with its uncommitted entries, after each step under a quota.
@@ -133,6 +136,23 @@ impl Limits {
         }
     }
 
+    /// Returns whether the committed entry at `index` has left the store no larger than it was. A new key can do so if it
+    /// evicts larger versions from a full history.
+    fn adds_nothing(&self, world: &World, index: Index) -> bool {
+        let Some(mut store) = self.earlier.clone().filter(|store| store.index() < index) else {
+            return false;
+        };
+
+        let mut before = 0;
+        for at in (store.index().0 + 1..=index.0).map(Index) {
+            before = store.recount_sizes().charged();
+            if let Some(command) = &world.record.model.step(at).command {
+                store.apply(at, command.clone());
+            }
+        }
+        store.recount_sizes().charged() <= before
+    }
+
     /// Checks the size of a leader's store, if its last entry has created a record of the runaway client.
     fn check_size(&mut self, world: &World, host: usize, leader: &Agent) -> CheckOutcome {
         let applied = leader.raft().applied();
@@ -147,7 +167,7 @@ impl Limits {
         let limit = if matches!(command, Command::Kv(_)) { quota } else { with_reserve(quota) + sizes.results };
         let stored = sizes.charged();
         require!(
-            stored <= limit + RESULT_BYTES,
+            stored <= limit + RESULT_BYTES || exempts("quota/not-exceeded", self.adds_nothing(world, applied.index)),
             "quota/not-exceeded",
             [Host(host), Entry(applied.index)],
             "entry {} takes the store of {} to {stored} bytes, although the limit is {limit}",
@@ -212,7 +232,9 @@ impl Checker for Limits {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(leader) = world.agent(host).filter(|agent| agent.raft().is_leader()) else { return Ok(()) };
         self.note_proposals(world.now(), leader);
-        self.check_size(world, host, leader)
+        self.check_size(world, host, leader)?;
+        self.earlier = leader.quota().map(|_| leader.store().clone());
+        Ok(())
     }
 
     fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {

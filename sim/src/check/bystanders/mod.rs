@@ -6,13 +6,14 @@
 //! - No entry that is proposed while an agent is a bystander fails or removes its node or its healthy service, unless a
 //!   client has written to that node. By the model, nothing else invalidates the node's sessions, and
 //!   [`session_log`](super::session_log) checks that renewed sessions do not expire.
-//! - A server that is a bystander does not understate its staleness.
+//! - A server that is a bystander does not understate its staleness. It is exempt if it has reconnected while the log had
+//!   no ID, until it has caught up.
 //! - A client agent that is a bystander leaves a stale server.
 //! - The leader reports a real failure within a second of gossip's verdict.
 
 mod status;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERF_FAILED};
 use lictor_core::api::{Call, Consistency, ReadOptions, Request, agent, kv};
@@ -70,6 +71,8 @@ pub(crate) struct Bystanders {
     written: BTreeMap<String, Instant>,
     /// The first and the last of the consecutive stale answers of each client agent.
     stale_answers: BTreeMap<usize, (Instant, Instant)>,
+    /// The servers that were disconnected or restarted while the log had no ID, and have not caught up since.
+    reconnected: BTreeSet<usize>,
     /// The state of the report about each host that is down.
     failures: BTreeMap<usize, Failure>,
 }
@@ -164,14 +167,28 @@ impl Bystanders {
         Ok(())
     }
 
+    /// Records a disconnected or restarted server, if the log has no ID. Heartbeats then omit the leader's commit index.
+    fn note_disconnection(&mut self, world: &World, host: usize) {
+        let has_id = |leader: usize| world.agent(leader).is_some_and(|agent| agent.view().identity().log_id.is_some());
+        if world.hosts[host].config.server && world.leader().is_some_and(|leader| !has_id(leader)) {
+            self.reconnected.insert(host);
+        }
+    }
+
     /// Checks that a server has applied all entries that were committed before the time that its `LastContact` names.
-    fn check_staleness(&self, world: &World, host: usize) -> CheckOutcome {
+    fn check_staleness(&mut self, world: &World, host: usize) -> CheckOutcome {
         let target = &world.hosts[host];
         let Some(agent) = world.agent(host).filter(|_| target.config.server) else { return Ok(()) };
         let missing = agent.store().index().next();
-        if missing > world.record.model.applied() || !self.connections.is_bystander(world, host) {
+        if missing > world.record.model.applied() {
+            self.reconnected.remove(&host);
             return Ok(());
         }
+        if !self.connections.is_bystander(world, host) {
+            self.note_disconnection(world, host);
+            return Ok(());
+        }
+
         let outdated_for = world.now().since(world.record.committed_at(missing)).min(leader_age(world));
         if outdated_for <= IN_TRANSIT {
             return Ok(());
@@ -186,7 +203,8 @@ impl Bystanders {
             return Ok(());
         }
         require!(
-            outdated_for <= meta.last_contact + meta.last_contact / 20 + IN_TRANSIT,
+            outdated_for <= meta.last_contact + meta.last_contact / 20 + IN_TRANSIT
+                || exempts("bystander/staleness-reported", self.reconnected.contains(&host)),
             "bystander/staleness-reported",
             [Host(host), Entry(missing)],
             "{} reports a last contact of {}, but it has lacked entry {missing} for {}",
@@ -268,6 +286,7 @@ impl Bystanders {
 impl Checker for Bystanders {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.sample(world, world.leader());
+        self.note_disconnection(world, host);
         self.check_commits(world, host)
     }
 

@@ -8,6 +8,7 @@ use lictor_core::api::prepared::{self, Query};
 use lictor_core::api::{ReadOptions, Reply, Response, health};
 use lictor_core::config::{self, DefaultPolicy, DownPolicy};
 use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::client;
@@ -22,6 +23,11 @@ pub(super) const READ_ALL: &str = r#"service "" { policy = "read" } node "" { po
 
 /// Starts three servers and one client agent. All of them have ACLs enabled, with the default policy `deny`.
 pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
+    guarded_at(Protocol::NEWEST, seed, when_down)
+}
+
+/// Starts the cluster of [`guarded`] with agents that support no later protocol than `protocol`.
+pub(super) fn guarded_at(protocol: Protocol, seed: u64, when_down: DownPolicy) -> Cluster {
     let acl = config::Acl {
         datacenter: Some("dc1".to_owned()),
         by_default: DefaultPolicy::Deny,
@@ -34,8 +40,11 @@ pub(super) fn guarded(seed: u64, when_down: DownPolicy) -> Cluster {
         ttl: Some(TTL),
         ..config::Acl::default()
     };
-    let mut cluster = Cluster::servers_with(seed, 3, |config| config.acl = acl.clone());
-    cluster.start(config::Config { acl, ..client(CLIENT) });
+    let mut cluster = Cluster::servers_with(seed, 3, |config| {
+        config.acl = acl.clone();
+        config.protocol = protocol;
+    });
+    cluster.start(config::Config { acl, protocol, ..client(CLIENT) });
     cluster.join(CLIENT, 1);
     cluster.run(SECOND * 2);
     cluster
