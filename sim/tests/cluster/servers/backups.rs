@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::{Response, agent};
 use lictor_core::backup::{Clocks, Report, Schedule, TAG};
+use lictor_core::config::DATACENTER_ID_TAG;
 use lictor_core::io::Input;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
@@ -154,4 +155,23 @@ fn clock_that_is_set_back_neither_stops_backups_nor_deletes_the_newest() {
     // Files with future timestamps are not deleted, and do not cause new files to be deleted.
     let directory = &servers.directories[&servers.cluster.leader().unwrap()];
     assert_eq!(directory.len(), FOREIGN.len() + 2 * RETAIN, "{directory:?}");
+}
+
+#[test]
+fn report_is_advertised_although_a_cluster_id_does_not_fit_in_the_tags() {
+    // The datacenter ID takes 45 bytes. The rest holds the report's 24 bytes, but not the log ID's 26.
+    const FREE_BYTES: usize = 70;
+    const REPORT: &str = "60000,,";
+
+    let mut cluster = Cluster::servers_with(1, 1, |config| {
+        config.settings.revision.push('0');
+        let used: usize = config.identity().tags.iter().map(|(tag, value)| tag.len() + value.len() + 4).sum();
+        config.settings.revision.push_str(&"0".repeat(512 - FREE_BYTES - used));
+    });
+
+    cluster.input(1, Input::Backups(Report::parse(REPORT).unwrap()));
+    cluster.wait_for("n1 advertises its report", INTERVAL, |cluster| {
+        let tags = &cluster.agent(1).gossip().member("n1").unwrap().tags;
+        tags.contains_key(DATACENTER_ID_TAG) && tags.get(TAG).is_some_and(|report| report == REPORT)
+    });
 }

@@ -33,7 +33,7 @@ use crate::agent::raft_view::RaftView;
 use crate::config::{Config, DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
-use crate::gossip::{Gossip, Tags};
+use crate::gossip::{Gossip, Identity, Tags};
 use crate::id::PeerId;
 use crate::identity::{Cluster, LOG_ID_TAG, SnapshotId};
 use crate::io::PoolEvent;
@@ -282,30 +282,29 @@ impl Membership {
     /// that has lost its disk recovers this information from the other servers' tags.
     pub(in crate::agent) fn update_tags(&mut self, cx: &Context) {
         let mut identity = cx.config.identity();
+
+        // Gossip rejects an oversized update as a whole, so the tags are added one by one, the most important first.
+        if let Some(id) = self.bootstrapper.snapshot {
+            add_tag_if_it_fits(&mut identity, SNAPSHOT_TAG, id.to_string());
+        }
+        for (tag, value) in &self.affiliation.tags {
+            add_tag_if_it_fits(&mut identity, tag, value.clone());
+        }
         if let Some(own) = self.own_datacenter.durable {
             let tag = if own.is_agreed { DATACENTER_ID_TAG } else { PROPOSED_DATACENTER_ID_TAG };
-            identity.tags.insert(tag.to_owned(), own.id.to_string());
-        }
-        identity.tags.extend(self.affiliation.tags.clone());
-        identity.tags.extend(self.bootstrapper.snapshot.map(|id| (SNAPSHOT_TAG.to_owned(), id.to_string())));
-        if self.is_syncing {
-            identity.tags.insert(SYNCING_TAG.to_owned(), "1".to_owned());
-            if identity.check().is_err() {
-                identity.tags.remove(SYNCING_TAG);
+            // The affiliation may have a newer ID, which is not durable yet.
+            if !identity.tags.contains_key(tag) {
+                add_tag_if_it_fits(&mut identity, tag, own.id.to_string());
             }
+        }
+        if self.is_syncing {
+            add_tag_if_it_fits(&mut identity, SYNCING_TAG, "1".to_owned());
         }
         if let Some(bytes) = self.memory_limit {
-            identity.tags.insert(MEMORY_TAG.to_owned(), bytes.to_string());
-            if identity.check().is_err() {
-                identity.tags.remove(MEMORY_TAG);
-            }
+            add_tag_if_it_fits(&mut identity, MEMORY_TAG, bytes.to_string());
         }
         for (name, id) in self.wan.iter().flat_map(|wan| wan.names.taken()) {
-            let tag = taken_name_tag(name);
-            identity.tags.insert(tag.clone(), id.to_string());
-            if identity.check().is_err() {
-                identity.tags.remove(&tag);
-            }
+            add_tag_if_it_fits(&mut identity, &taken_name_tag(name), id.to_string());
         }
         // The next leader's schedule depends on the backup report, so only the report's cause yields to the conditions.
         if let Some(report) = &self.backups {
@@ -315,15 +314,16 @@ impl Membership {
         if let Some(report) = &self.backups {
             report.add_to(&mut identity);
         }
-        // If the ID does not fit in the tags, other agents never see it and rely on the name instead.
+        // This fails only if the tags of the configuration alone exceed the limit.
         let _ = self.gossip.set_tags(cx.now, identity.tags);
+
         if let (Some(wan), Some(mut identity)) = (&mut self.wan, cx.config.wan_identity())
             && let Some(id) = self.own_datacenter.agreed()
         {
-            identity.tags.insert(DATACENTER_ID_TAG.to_owned(), id.to_string());
-            identity
-                .tags
-                .extend(self.affiliation.tags.clone().into_iter().filter(|(tag, _)| tag.starts_with(LOG_ID_TAG)));
+            add_tag_if_it_fits(&mut identity, DATACENTER_ID_TAG, id.to_string());
+            for (tag, value) in self.affiliation.tags.iter().filter(|(tag, _)| tag.starts_with(LOG_ID_TAG)) {
+                add_tag_if_it_fits(&mut identity, tag, value.clone());
+            }
             let _ = wan.gossip.set_tags(cx.now, identity.tags);
         }
         // Gossip's timers have already run for this input, but the new tags may have scheduled more.
@@ -332,6 +332,14 @@ impl Membership {
                 gossip.handle_timeout(cx.now);
             }
         }
+    }
+}
+
+/// Adds a tag to `identity`, unless the tags would then exceed gossip's size limit.
+fn add_tag_if_it_fits(identity: &mut Identity, tag: &str, value: String) {
+    identity.tags.insert(tag.to_owned(), value);
+    if identity.check().is_err() {
+        identity.tags.remove(tag);
     }
 }
 
