@@ -54,6 +54,11 @@ impl Newcomer {
         (self.config.wan_name(NAME), address)
     }
 
+    /// Returns the datacenter name that the server claims.
+    pub(crate) fn datacenter(&self) -> &str {
+        &self.config.datacenter
+    }
+
     /// Schedules an input for delivery at time `at`.
     pub(crate) fn receive(&mut self, at: Instant, input: Input) {
         self.input_count += 1;

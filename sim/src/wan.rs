@@ -7,16 +7,21 @@
 //!
 //! Some runs add a `Newcomer`: a server that claims the name of an existing datacenter. All other datacenters already
 //! know the real datacenter by then. No server may send a request to the newcomer, unless it has just lost its disk.
+//! Such a server must learn the real datacenter's ID from its peers, unless their gossip tags have no room for the ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use lictor_core::agent::Agent;
+use lictor_core::config::{Config, DATACENTER_ID_TAG};
 use lictor_core::gossip::{Name, Received, Status, Transmit};
 use lictor_core::id::PeerId;
+use lictor_core::identity::LOG_ID_TAG;
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
+use uuid::Uuid;
 
 use crate::check::CheckOutcome;
 use crate::event_log::text::span;
@@ -372,7 +377,7 @@ impl Datacenters {
             let servers: BTreeSet<PeerId> =
                 world.servers().filter(|(_, host)| !host.left_for_good).map(|(_, host)| host.config.id).collect();
             for here in (0..self.worlds.len()).filter(|here| *here != there) {
-                for (_, agent) in self.worlds[here].agents().filter(|(_, agent)| agent.wan().is_some()) {
+                for (host, agent) in self.worlds[here].agents().filter(|(_, agent)| agent.wan().is_some()) {
                     let called: BTreeSet<PeerId> = agent.servers_of(&name).into_iter().collect();
                     let us = agent.wan().map_or_else(String::new, |pool| pool.name().to_string());
                     require!(
@@ -383,7 +388,8 @@ impl Datacenters {
                          {servers:?}"
                     );
                     require!(
-                        agent.datacenter_ids().any(|(known, _)| known == name),
+                        agent.datacenter_ids().any(|(known, _)| known == name)
+                            || tally::exempts("wan/datacenter-ids", self.cannot_learn_id(here, host, &name)),
                         "wan/datacenter-ids",
                         [],
                         "{us} does not know the ID of datacenter {name}"
@@ -393,6 +399,32 @@ impl Datacenters {
         }
         Ok(())
     }
+
+    /// Returns whether `host` of datacenter `here` has no source for the ID of the datacenter `name`: the host has lost
+    /// its disk, the newcomer contests the name, and no other server has room for the ID in its tags.
+    fn cannot_learn_id(&self, here: usize, host: usize, name: &str) -> bool {
+        let world = &self.worlds[here];
+        let is_emptied = world.hosts[host].started_empty.is_some();
+        let is_contested = self.newcomer.as_ref().is_some_and(|newcomer| newcomer.datacenter() == name);
+        let mut peers = world.agents().filter(|(peer, agent)| *peer != host && agent.wan().is_some()).peekable();
+
+        is_emptied
+            && is_contested
+            && peers.peek().is_some()
+            && peers.all(|(peer, agent)| !has_room_for_id(&world.hosts[peer].config, agent, name))
+    }
+}
+
+/// Returns whether a server's LAN tags can hold the ID of the datacenter `name`, beside the configured tags and the IDs
+/// of the server's own cluster. The `backups` workload fills most of the tags.
+fn has_room_for_id(config: &Config, agent: &Agent, name: &str) -> bool {
+    let own_tags = agent.gossip().member(&config.name).into_iter().flat_map(|member| member.tags.iter());
+    let own_ids = own_tags.filter(|(tag, _)| tag.as_str() == DATACENTER_ID_TAG || tag.starts_with(LOG_ID_TAG));
+
+    let mut identity = config.identity();
+    identity.tags.extend(own_ids.map(|(tag, id)| (tag.clone(), id.clone())));
+    identity.tags.insert(format!("{DATACENTER_ID_TAG}:{name}"), Uuid::nil().to_string());
+    identity.check().is_ok()
 }
 
 /// Adds the datacenter to a violation's description and subjects.
