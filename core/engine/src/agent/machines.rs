@@ -228,7 +228,10 @@ impl Agent {
         let reply = || if outcome == JobOutcome::Done { Ok(Response::Done(true)) } else { Err(Error::DiskFull) };
         match then {
             WhenDurable::Nothing => {}
-            WhenDurable::Answer(ticket) => self.calls.reply(ticket, reply()),
+            WhenDurable::Answer(ticket) => {
+                self.services.registrations.finish_write(ticket, outcome);
+                self.calls.reply(ticket, reply());
+            }
             WhenDurable::DeliverEvents => self.membership.handle_clocks_persisted(&mut self.cx, outcome),
             WhenDurable::Members => self.membership.handle_members_written(self.cx.now, outcome),
             WhenDurable::WanServers => self.membership.handle_wan_servers_written(outcome),

@@ -88,6 +88,27 @@ fn registration_is_durable_once_answered() {
     assert!(lost > 0, "no crash ever lost anything");
 }
 
+/// A service stays registered after a full disk has failed its write, so clients can add checks to the service.
+#[test]
+fn check_of_an_unsaved_service_is_durable_once_answered() {
+    let check =
+        CheckDefinition { name: "c".into(), service_id: "web".into(), ttl: SECOND * 30, ..CheckDefinition::default() };
+    let register = Request::RegisterCheck(Box::new(check));
+    let maintenance = Request::ServiceMaintenance { id: "web".into(), enable: true, reason: String::new() };
+
+    for (request, id) in [(register, "c"), (maintenance, "_service_maintenance:web")] {
+        let mut cluster = lone_server(1);
+        cluster.disks().full = true;
+        assert_eq!(ask_immediately(&mut cluster, web()), Err(Error::DiskFull));
+        cluster.disks().full = false;
+        assert_eq!(ask_immediately(&mut cluster, request), DONE);
+
+        cluster.restart(1);
+        let checks = checks(&mut cluster);
+        assert!(checks.iter().any(|(found, _)| found == id), "{id} is missing from {checks:?}");
+    }
+}
+
 #[test]
 fn no_op_request_is_answered_immediately() {
     let mut cluster = lone_server(1);

@@ -62,7 +62,7 @@ impl Services {
             {
                 unknown(&cx.config, request)
             }
-            request => match self.change(cx.now, request, token) {
+            request => match self.change(cx.now, ticket, request, token) {
                 Ok(changes) => {
                     if cx.change_states(changes, WhenDurable::Answer(ticket)) {
                         return Served::Later(None);
@@ -150,13 +150,21 @@ impl Services {
     }
 
     /// Applies a request that changes the registrations. Returns the resulting changes to the state files.
-    fn change(&mut self, now: Instant, request: agent::Request, token: &str) -> Result<Vec<StateFileChange>, Error> {
+    fn change(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        request: agent::Request,
+        token: &str,
+    ) -> Result<Vec<StateFileChange>, Error> {
         let default_to_caller_token = |own: &mut String| {
             if own.is_empty() {
                 token.clone_into(own);
             }
         };
-        match request {
+        let required_service = required_service(&request).map(str::to_owned);
+
+        let changes = match request {
             agent::Request::RegisterService(mut definition) => {
                 default_to_caller_token(&mut definition.token);
                 self.registrations.register_service(now, &definition)
@@ -179,7 +187,8 @@ impl Services {
             }
             agent::Request::Redefine(definitions) => self.registrations.reload(now, &definitions),
             other => unreachable!("{other:?} is not a registration request"),
-        }
+        }?;
+        Ok(self.registrations.begin_write(ticket, required_service.as_deref(), changes))
     }
 
     /// Drains the outputs of checks and anti-entropy.
@@ -202,6 +211,15 @@ impl Services {
                 RegistrationsOutput::Tell(event) => cx.notify(Notice::Local(event)),
             }
         }
+    }
+}
+
+/// Returns the ID of the existing service to which a request adds a check.
+fn required_service(request: &agent::Request) -> Option<&str> {
+    match request {
+        agent::Request::RegisterCheck(check) if !check.service_id.is_empty() => Some(check.service_id.as_str()),
+        agent::Request::ServiceMaintenance { id, enable: true, .. } => Some(id.as_str()),
+        _ => None,
     }
 }
 

@@ -26,6 +26,7 @@
 //! | `reload.rs` | reloading the definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
 //! | `state_files.rs` | writing the states of TTL checks, with or without a sync |
+//! | `unsaved_services.rs` | services whose state files may be missing after a full disk |
 //! | `startup.rs` | the status of checks between a restart and their first results |
 //! | `imported.rs` | registrations from a Consul agent |
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
@@ -57,6 +58,7 @@ mod state;
 mod state_files;
 mod sync;
 mod tokens;
+mod unsaved_services;
 pub mod validation;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -91,6 +93,7 @@ use state_files::StateFiles;
 use sync::Sync;
 pub(crate) use sync::is_same_id;
 use tokens::Tokens;
+use unsaved_services::UnsavedServices;
 
 /// An action that `Registrations` asks the agent to perform.
 #[derive(Clone, Debug, PartialEq)]
@@ -136,6 +139,7 @@ pub struct Registrations {
     /// The IDs of the checks whose state files are out of date.
     unsaved_states: BTreeSet<String>,
     state_files: StateFiles,
+    unsaved_services: UnsavedServices,
     /// Whether the alias checks must be recomputed because their inputs may have changed.
     are_aliases_stale: bool,
     other_nodes: OtherNodes,
@@ -164,6 +168,7 @@ impl Registrations {
             rng,
             unsaved_states: BTreeSet::new(),
             state_files: StateFiles::default(),
+            unsaved_services: UnsavedServices::default(),
             are_aliases_stale: true,
             other_nodes: OtherNodes::default(),
             is_sync_paused: config.local.sync_interval.is_zero(),

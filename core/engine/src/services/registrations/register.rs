@@ -132,6 +132,7 @@ impl Registrations {
         let token = valid.service.token.clone();
         let entry = definition::catalog_entry(&self.node.name, valid.service);
         let (id, name) = (entry.id.clone(), entry.name.clone());
+        self.unsaved_services.forget(&id);
         self.registry.put_service(Service { entry, token, origin });
         self.sync.touch(Item::Service(id.clone()));
         for check in valid.checks {
@@ -261,6 +262,7 @@ impl Registrations {
 
     pub(super) fn remove_service(&mut self, id: &str) -> Vec<StateFileChange> {
         let service = self.registry.remove_service(id);
+        self.unsaved_services.forget(id);
         self.are_aliases_stale = true;
         if service.is_none() && is_same_id(id, SERVER_SERVICE) {
             return Vec::new();
