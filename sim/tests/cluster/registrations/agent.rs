@@ -110,6 +110,29 @@ fn check_of_an_unsaved_service_is_durable_once_answered() {
 }
 
 #[test]
+fn check_that_a_failed_replacement_omitted_stays_removed_once_answered() {
+    let check =
+        CheckDefinition { name: "c".into(), service_id: "web".into(), ttl: SECOND * 30, ..CheckDefinition::default() };
+    let Request::RegisterService(definition) = web() else { unreachable!() };
+    let replace = Request::ReplaceService(definition);
+
+    for retry in [replace.clone(), Request::DeregisterCheck { id: "c".into() }] {
+        let mut cluster = lone_server(1);
+        assert_eq!(ask_immediately(&mut cluster, web()), DONE);
+        let expected = checks(&mut cluster);
+        assert_eq!(ask_immediately(&mut cluster, Request::RegisterCheck(Box::new(check.clone()))), DONE);
+
+        cluster.disks().full = true;
+        assert_eq!(ask_immediately(&mut cluster, replace.clone()), Err(Error::DiskFull));
+        cluster.disks().full = false;
+        assert_eq!(ask_immediately(&mut cluster, retry), DONE);
+
+        cluster.restart(1);
+        assert_eq!(checks(&mut cluster), expected);
+    }
+}
+
+#[test]
 fn no_op_request_is_answered_immediately() {
     let mut cluster = lone_server(1);
     cluster.disks().task_latency = SECOND * 1000..SECOND * 1000;

@@ -26,7 +26,7 @@
 //! | `reload.rs` | reloading the definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
 //! | `state_files.rs` | writing the states of TTL checks, with or without a sync |
-//! | `unsaved_services.rs` | services whose state files may be missing after a full disk |
+//! | `unsaved_services.rs` | services whose state files may be missing or outdated after a full disk |
 //! | `startup.rs` | the status of checks between a restart and their first results |
 //! | `imported.rs` | registrations from a Consul agent |
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |

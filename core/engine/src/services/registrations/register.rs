@@ -292,10 +292,11 @@ impl Registrations {
         self.unsaved_states.remove(id);
         let mut changes = Vec::new();
         let (item, mut deregistered) = (Item::Check(id.to_owned()), Deregistered::default());
+        if check.as_ref().is_some_and(|check| check.origin == Origin::Client) || self.unsaved_services.has_leftover(id)
+        {
+            changes.push(delete(CHECKS, id));
+        }
         if let Some(check) = check {
-            if check.origin == Origin::Client {
-                changes.push(delete(CHECKS, id));
-            }
             if check.is_persisted {
                 self.state_files.forget(id);
                 changes.push(delete(STATES, id));
