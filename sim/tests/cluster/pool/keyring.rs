@@ -312,6 +312,28 @@ fn start_single_server(seed: u64) -> Cluster {
     cluster
 }
 
+#[test]
+fn restarted_server_waits_for_a_member_whose_address_was_taken() {
+    let mut cluster = start_single_server(12);
+    for n in 1..=3 {
+        cluster.power_off(n);
+    }
+
+    // n2 returns at the address of n3, which stays down.
+    cluster.start_copy(2, 3, "n2");
+    cluster.restart(1);
+
+    // The server meets n2 during the first attempt, and already knows n2 at the second.
+    for attempt in 0..2 {
+        let (_, lan) = cluster.operate(1, Request::Use(NEW.to_owned()));
+        assert_eq!(lan.errors.keys().collect::<Vec<_>>(), ["n3"], "attempt {attempt}");
+        assert_eq!(users(&cluster, OLD), 2);
+    }
+
+    cluster.ask(1, agent::Request::ForceLeave { node: "n3".to_owned(), prune: false }).unwrap();
+    assert_eq!(cluster.operate(1, Request::Use(NEW.to_owned())).1.error(), None);
+}
+
 #[track_caller]
 fn assert_succeeds(cluster: &mut Cluster, call: CallId) {
     let reply = cluster.wait_for_reply(call);

@@ -26,7 +26,7 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::seal;
-use crate::gossip::{Name, Status, Tags, TimedEvent};
+use crate::gossip::{ID_TAG, Name, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
 use crate::services::registrations::StateFileChange;
 use crate::time::{Duration, Instant};
@@ -69,6 +69,11 @@ enum PersistedStatus {
     Left,
 }
 
+/// Returns the node ID in a member's tags. Members that were imported from Consul have none.
+fn node_id(tags: &Tags) -> Option<&str> {
+    tags.get(ID_TAG).map(String::as_str).filter(|id| !id.is_empty())
+}
+
 /// Returns the state file with which an agent rejoins the members that Consul knew.
 pub(crate) fn imported_members(members: BTreeMap<String, SocketAddr>) -> StateFileChange {
     let member =
@@ -92,7 +97,10 @@ pub(super) struct PersistedPool {
     pub(super) former: Vec<PersistedMember>,
     /// The members that had failed before the restart and have not been seen since.
     pub(super) failed: Vec<PersistedMember>,
-    /// The time at which the agent forgets the members that it has not seen since its restart (`former` and `failed`).
+    /// The members that have not been seen since the restart, and whose saved address now belongs to another agent.
+    /// They cannot be contacted, but may have moved, so a keyring change still needs their confirmation.
+    displaced: Vec<PersistedMember>,
+    /// The time at which the agent forgets the members that it has not seen since its restart.
     former_until: Instant,
     /// The last value of the user event clock (a Lamport clock) that was durably written to disk.
     durable: LamportTime,
@@ -106,9 +114,18 @@ pub(super) struct PersistedPool {
 
 impl PersistedPool {
     /// Returns the members that were known before the restart and have not been seen since.
+    fn remembered(&self) -> impl Iterator<Item = &PersistedMember> {
+        self.former.iter().chain(&self.failed).chain(&self.displaced)
+    }
+
+    /// Returns the remembered members, for which a keyring operation must wait.
     pub(super) fn unmet(&self) -> Vec<(Name, SocketAddr)> {
-        let all = self.former.iter().chain(&self.failed);
-        all.map(|member| (Name::from(member.name.as_str()), member.address)).collect()
+        let name_and_address = |member: &PersistedMember| {
+            // Gossip would accept any agent at the address in place of the member. No agent has port 0.
+            let port = if node_id(&member.tags).is_some() { 0 } else { member.address.port() };
+            (Name::from(member.name.as_str()), SocketAddr::new(member.address.ip(), port))
+        };
+        self.remembered().map(name_and_address).collect()
     }
 
     /// Forgets a member that was known before the restart. This is called when an operator forces the member to leave.
@@ -116,6 +133,7 @@ impl PersistedPool {
         let is_other = |member: &PersistedMember| member.name != name;
         self.former.retain(is_other);
         self.failed.retain(is_other);
+        self.displaced.retain(is_other);
     }
 }
 
@@ -144,10 +162,11 @@ impl Membership {
             return;
         }
         let own = cx.config.gossip.address;
-        let was_member = |member: &PersistedMember| member.status != PersistedStatus::Left && member.address != own;
-        let members = members.into_iter().flat_map(|file| file.members).filter(was_member);
+        let was_member = |member: &PersistedMember| member.status != PersistedStatus::Left;
+        let mut members: Vec<_> = members.into_iter().flat_map(|file| file.members).filter(was_member).collect();
+        self.persisted.displaced = members.extract_if(.., |member| member.address == own).collect();
         let was_here = |member: &PersistedMember| member.status == PersistedStatus::Here;
-        (self.persisted.former, self.persisted.failed) = members.partition(was_here);
+        (self.persisted.former, self.persisted.failed) = members.into_iter().partition(was_here);
         self.persisted.former_until = cx.now + cx.config.gossip.options.reconnect_timeout;
         if !self.persisted.former.is_empty() {
             self.timers.set(Due::Rejoin, cx.now);
@@ -157,22 +176,33 @@ impl Membership {
         }
     }
 
-    /// Prunes the members that were remembered from before the restart. A member is forgotten once its name or address
-    /// appears in the pool again. The remaining members are forgotten after the reconnect timeout.
+    /// Prunes the members that were remembered from before the restart. A member is forgotten once its name appears in
+    /// the pool again, or both its address and its node ID do. The address suffices for a member without an ID. The
+    /// remaining members are forgotten after the reconnect timeout.
     pub(super) fn forget_former(&mut self, now: Instant) {
-        if self.persisted.former.is_empty() && self.persisted.failed.is_empty() {
+        let persisted = &mut self.persisted;
+        if persisted.remembered().next().is_none() {
             return;
         }
-        if self.persisted.former_until <= now {
-            self.persisted.failed.clear();
-            return self.persisted.former.clear();
+        if persisted.former_until <= now {
+            persisted.former.clear();
+            persisted.failed.clear();
+            persisted.displaced.clear();
+            return;
         }
+
         let gossip = &self.gossip;
+        let is_missing = |member: &PersistedMember| gossip.member(&member.name).is_none();
         let addresses: BTreeSet<SocketAddr> = gossip.members().map(|member| member.address).collect();
-        let is_met =
-            |member: &PersistedMember| gossip.member(&member.name).is_some() || addresses.contains(&member.address);
-        self.persisted.former.retain(|member| !is_met(member));
-        self.persisted.failed.retain(|member| !is_met(member));
+        for members in [&mut persisted.former, &mut persisted.failed] {
+            members.retain(is_missing);
+            persisted.displaced.extend(members.extract_if(.., |member| addresses.contains(&member.address)));
+        }
+
+        // A member whose ID is in the pool has only been renamed.
+        let ids: BTreeSet<&str> = gossip.members().filter_map(|member| node_id(&member.tags)).collect();
+        let has_unknown_id = |member: &PersistedMember| node_id(&member.tags).is_some_and(|id| !ids.contains(id));
+        persisted.displaced.retain(|member| is_missing(member) && has_unknown_id(member));
     }
 
     /// Schedules a write of the member list.
@@ -225,7 +255,7 @@ impl Membership {
             },
         });
         // Members that have not been seen since the restart stay in the file for the next restart.
-        let unmet = self.persisted.former.iter().chain(&self.persisted.failed).cloned();
+        let unmet = self.persisted.remembered().cloned();
         MembersFile { left, members: members.chain(unmet).collect() }
     }
 
