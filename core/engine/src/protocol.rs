@@ -28,6 +28,8 @@
 //!   instead of resending calls, and large replies travel in chunks.
 //! - Version 12 adds a random ID to the first command of a term. Snapshots and the cursors of change streams record it.
 //!   It also enforces the default [quota](crate::api::storage::Quota), and adds the quota's errors.
+//! - Version 13 records in the log that a cluster was above the default quota at its upgrade, and adds an error for a
+//!   restore that does not fit into memory. A reply can carry a caveat, such as a filter that a server has ignored.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout
 //! (`peers/layout/`). A log command may only use features of the cluster's *active* version (see
@@ -65,8 +67,10 @@ impl Protocol {
     pub const V11: Self = Self(11);
     /// Adds IDs that distinguish a term from its repetition after a disk was rolled back.
     pub const V12: Self = Self(12);
+    /// Adds the lasting suspension of the default quota, and replies with caveats.
+    pub const V13: Self = Self(13);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::V12;
+    pub const NEWEST: Self = Self::V13;
 
     /// Returns the file format version to write while this protocol version is active.
     ///
@@ -80,7 +84,7 @@ impl Protocol {
     /// Returns the protocol version that corresponds to a file format version, or `None` if the format version is unknown.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
-        let known = [Self::V7, Self::V8, Self::V9, Self::V10, Self::V11, Self::V12];
+        let known = [Self::V7, Self::V8, Self::V9, Self::V10, Self::V11, Self::V12, Self::V13];
         known.into_iter().find(|protocol| protocol.of_files(base) == version)
     }
 }

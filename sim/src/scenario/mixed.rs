@@ -202,8 +202,8 @@ mod tests {
         (all, missing)
     }
 
-    /// The workloads, access control, four released protocols and the three other features.
-    const FEATURES: usize = SELECTED.len() - SETTINGS + 8;
+    /// The workloads, access control, five released protocols and the three other features.
+    const FEATURES: usize = SELECTED.len() - SETTINGS + 9;
 
     #[test]
     fn first_block_covers_every_feature_and_most_pairs() {

@@ -47,13 +47,14 @@ pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
     settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&RELEASES));
 }
 
-/// Sets the release at which the upgrade starts, so that four consecutive turns cover all releases.
+/// Sets the release at which the upgrade starts, so that five consecutive turns cover all releases, the latest first.
 pub(crate) fn rotate_release(turn: usize, settings: &mut Value) {
-    settings["from"] = json(&RELEASES[1 + turn % 4]);
+    settings["from"] = json(&RELEASES[5 - turn % 5]);
 }
 
 /// The protocols of the releases. The oldest and the newest are drawn twice as often.
-const RELEASES: [Protocol; 6] = [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::V11];
+const RELEASES: [Protocol; 7] =
+    [Protocol::V7, Protocol::V7, Protocol::V9, Protocol::V10, Protocol::V11, Protocol::V12, Protocol::V12];
 
 /// The operator's pause once three quarters of the fault phase have passed, and the upgrade must be completed.
 const HURRIED_PAUSE: Duration = Duration::from_millis(100);
