@@ -12,6 +12,10 @@ pub(crate) const MAX_LISTED_KEYS: usize = 20;
 /// The keys that hold service and check definitions.
 const DEFINITIONS: [&str; 4] = ["check", "checks", "service", "services"];
 
+/// The sections that an earlier release ignored, and that guard nothing. A file that started that release must still
+/// start the agent, so a mistake in them is only a warning.
+const ONCE_IGNORED: [&str; 1] = ["dns_config.soa"];
+
 /// Parsed configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ParsedFile {
@@ -60,6 +64,10 @@ impl ParsedFile {
             audit::read_block(&mut self.config, value, &mut self.remarks);
             return Ok(());
         }
+        if ONCE_IGNORED.contains(&key) {
+            self.take_leniently(key, value);
+            return Ok(());
+        }
         if !is_object(key) {
             return self.take(key, value);
         }
@@ -71,6 +79,23 @@ impl ParsedFile {
         inner.iter().try_for_each(|(inner_key, value)| {
             self.take_all(&format!("{key}.{}", inner_key.to_ascii_lowercase()), value)
         })
+    }
+
+    /// Reads the valid settings of a section, and warns about the rest.
+    fn take_leniently(&mut self, section: &str, value: &Value) {
+        let Some(settings) = value.as_object() else {
+            let is_empty = value.is_null() || value.as_array().is_some_and(Vec::is_empty);
+            self.remarks.extend((!is_empty).then(|| format!("{}; it is ignored", wrong(section, "an object", value))));
+            return;
+        };
+        let mut problems = Vec::new();
+        for (name, value) in settings {
+            let key = format!("{section}.{}", name.to_ascii_lowercase());
+            let is_known = known_keys().any(|known| known == key);
+            let taken = if is_known { self.take(&key, value) } else { Err(format!("{key:?} is unknown")) };
+            problems.extend(taken.err().map(|why| format!("{why}; it is ignored")));
+        }
+        self.remarks.extend(problems.into_iter().take(MAX_LISTED_KEYS));
     }
 
     fn take(&mut self, key: &str, value: &Value) -> Result<(), String> {
@@ -238,8 +263,9 @@ mod tests {
 
     #[test]
     fn every_supported_key_checks_its_type() {
-        // Skip the `audit` keys, because invalid values there cause only warnings.
-        for key in SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !key.starts_with("audit.")) {
+        let only_warns =
+            |key: &str| ["audit"].iter().chain(&ONCE_IGNORED).any(|section| key.starts_with(&format!("{section}.")));
+        for key in SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !only_warns(key)) {
             let object = key.rsplit('.').fold(json!([7]), |value, word| json!({ word: value }));
             let error = read(&object).unwrap_err();
             // An error never contains a secret, and an error about a list of services refers to its first element.
@@ -253,6 +279,19 @@ mod tests {
         }
         assert!(read(&json!({ "ports": 1 })).unwrap_err().contains("'ports' must be an object"));
         assert!(read(&json!({ "bootstrap_expect": -1 })).unwrap_err().contains("whole number"));
+    }
+
+    #[test]
+    fn mistakes_in_a_section_that_was_once_ignored_are_warnings() {
+        let soa = json!({ "refresh": "1h", "min_ttl": -1, "Retry": 7, "serial": 1 });
+        let parsed = read(&json!({ "dns_config": { "soa": soa } })).unwrap();
+        assert_eq!(parsed.config, PartialConfig { dns_soa_retry: Some(7), ..PartialConfig::default() });
+        assert_eq!((parsed.remarks.len(), parsed.unknown.len()), (3, 0), "{:?}", parsed.remarks);
+
+        let remarks = |soa: Value| read(&json!({ "dns_config": { "soa": soa } })).unwrap().remarks;
+        assert_eq!(remarks(json!(true)), ["'dns_config.soa' must be an object, not true; it is ignored"]);
+        assert_eq!(remarks(json!({ "retry": 7 })), [""; 0]);
+        assert!(read(&json!({ "dns_config": { "node_ttl": [1] } })).is_err());
     }
 
     #[test]
