@@ -55,9 +55,8 @@ impl Pool {
         }
     }
 
-    /// Returns the port for a join address that has none. This is the port on which this agent listens, which differs
-    /// from the advertised port behind NAT.
-    fn default_port(self, config: &Config) -> u16 {
+    /// Returns the port on which this agent listens, which differs from the advertised port behind NAT.
+    fn listening_port(self, config: &Config) -> u16 {
         let name = match self {
             Self::Lan => "SerfLan",
             Self::Wan => "SerfWan",
@@ -127,7 +126,7 @@ enum Purpose {
 #[derive(Clone, Debug)]
 struct Host {
     name: String,
-    port: u16,
+    port: Option<u16>,
     /// The address as the user wrote it.
     text: String,
 }
@@ -143,6 +142,8 @@ struct Join {
     commands: BTreeSet<String>,
     hosts: Vec<Host>,
     awaited: BTreeSet<SocketAddr>,
+    /// The awaited addresses that were given without a port. If one fails, the advertised port is tried next.
+    portless: BTreeSet<SocketAddr>,
     /// The number of other agents that have responded.
     joined: usize,
     /// The number of addresses that turned out to be this agent's own.
@@ -150,6 +151,27 @@ struct Join {
     errors: Vec<String>,
     /// The failures of discovery commands, which are reported even if the join succeeds.
     command_errors: Vec<String>,
+}
+
+impl Join {
+    /// Adds the address of an agent, and returns it if it must be contacted. `own` is this agent's advertised address.
+    fn add(&mut self, address: SocketAddr, own: SocketAddr) -> Option<SocketAddr> {
+        if address == own {
+            self.own += 1;
+            return None;
+        }
+        self.awaited.insert(address).then_some(address)
+    }
+
+    /// Adds an IP address like [`add`](Self::add). The other agent is expected at the port on which this agent listens,
+    /// or else behind the same port mapping.
+    fn add_ip(&mut self, ip: IpAddr, listening_port: u16, own: SocketAddr) -> Option<SocketAddr> {
+        let address = SocketAddr::new(ip, listening_port);
+        if listening_port != own.port() {
+            self.portless.insert(address);
+        }
+        self.add(address, own)
+    }
 }
 
 /// The agent's context and the pool to join.
@@ -176,22 +198,23 @@ pub(super) struct Joins {
 /// The address of an agent, as given by a user.
 enum Address {
     At(SocketAddr),
-    Host { name: String, port: u16 },
+    Ip(IpAddr),
+    Host { name: String, port: Option<u16> },
 }
 
 impl Address {
     /// Parses an IP address or a host name, with an optional port.
-    fn parse(text: &str, default_port: u16) -> Self {
+    fn parse(text: &str) -> Self {
         if let Ok(address) = text.parse() {
             return Self::At(address);
         }
         let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
         if let Ok(ip) = bare.parse::<IpAddr>() {
-            return Self::At(SocketAddr::new(ip, default_port));
+            return Self::Ip(ip);
         }
         let (name, port) = match text.rsplit_once(':').map(|(name, port)| (name, port.parse())) {
-            Some((name, Ok(port))) => (name, port),
-            _ => (text, default_port),
+            Some((name, Ok(port))) => (name, Some(port)),
+            _ => (text, None),
         };
         Self::Host { name: name.to_owned(), port }
     }
@@ -273,8 +296,9 @@ impl Joins {
             self.timers.set(Due::Discover(id), context.cx.now + DISCOVER_TIMEOUT);
             context.cx.output(Output::Discover { command: command.clone() });
         }
-        let (hosts, awaited, errors, command_errors) = Default::default();
-        self.open.insert(id, Join { purpose, commands, hosts, awaited, joined: 0, own: 0, errors, command_errors });
+        let (hosts, awaited, portless, errors, command_errors) = Default::default();
+        let join = Join { purpose, commands, hosts, awaited, portless, joined: 0, own: 0, errors, command_errors };
+        self.open.insert(id, join);
         self.add_addresses(context, id, &addresses);
         self.maybe_end(context, id);
     }
@@ -290,9 +314,9 @@ impl Joins {
                 join.errors.push(COMMAND_REFUSED.to_owned());
                 continue;
             }
-            match Address::parse(text, self.pool.default_port(&context.cx.config)) {
-                Address::At(address) if address == own => join.own += 1,
-                Address::At(address) => wanted.extend(join.awaited.insert(address).then_some(address)),
+            match Address::parse(text) {
+                Address::At(address) => wanted.extend(join.add(address, own)),
+                Address::Ip(ip) => wanted.extend(join.add_ip(ip, self.pool.listening_port(&context.cx.config), own)),
                 Address::Host { name, port } => {
                     let host = Host { name: name.clone(), port, text: text.clone() };
                     if may_be_host(&name) {
@@ -354,12 +378,10 @@ impl Joins {
                     join.errors.push(no_such_host(&host, "no such host"));
                 }
                 for ip in addresses.iter().take(MAX_PER_HOST) {
-                    let address = SocketAddr::new(*ip, host.port);
-                    if address == own {
-                        join.own += 1;
-                    } else if join.awaited.insert(address) {
-                        wanted.insert(address);
-                    }
+                    wanted.extend(match host.port {
+                        Some(port) => join.add(SocketAddr::new(*ip, port), own),
+                        None => join.add_ip(*ip, self.pool.listening_port(&context.cx.config), own),
+                    });
                 }
             }
         }
@@ -393,10 +415,11 @@ impl Joins {
     pub(super) fn settle(&mut self, context: &mut JoinContext<'_>, address: SocketAddr, error: Option<&str>) {
         // Behind a mapped port, this agent answers at an address that differs from the advertised one.
         let config = &context.cx.config;
-        let is_own = address == SocketAddr::new(self.pool.own_address(config).ip(), self.pool.default_port(config));
+        let own = self.pool.own_address(config);
+        let is_own = address == SocketAddr::new(own.ip(), self.pool.listening_port(config));
 
         let waits = self.open.iter_mut().filter(|(_, join)| join.awaited.contains(&address));
-        let mut ids = Vec::new();
+        let (mut ids, mut wanted) = (Vec::new(), BTreeSet::new());
         for (id, join) in waits {
             join.awaited.remove(&address);
             match error {
@@ -404,7 +427,13 @@ impl Joins {
                 None => join.joined += 1,
                 Some(error) => join.errors.push(error.to_owned()),
             }
+            if join.portless.remove(&address) && error.is_some() {
+                wanted.extend(join.add(SocketAddr::new(address.ip(), own.port()), own));
+            }
             ids.push(*id);
+        }
+        if !wanted.is_empty() {
+            context.gossip.join(context.cx.now, wanted);
         }
         ids.into_iter().for_each(|id| self.maybe_end(context, id));
     }
@@ -485,9 +514,10 @@ mod tests {
 
     #[test]
     fn addresses_are_parsed_in_all_supported_forms() {
-        let show = |text: &str| match Address::parse(text, 8301) {
+        let show = |text: &str| match Address::parse(text) {
             Address::At(address) => address.to_string(),
-            Address::Host { name, port } => format!("host {name} {port}"),
+            Address::Ip(ip) => SocketAddr::new(ip, 8301).to_string(),
+            Address::Host { name, port } => format!("host {name} {}", port.unwrap_or(8301)),
         };
         let cases = [
             ("10.0.0.1", "10.0.0.1:8301"),
