@@ -180,6 +180,11 @@ impl Api {
             (Kind::Policy, "global-management") => Ok(lictor_core::api::acl::GLOBAL_MANAGEMENT.to_string()),
             (Kind::Policy, "builtin/global-read-only") => Ok(lictor_core::api::acl::GLOBAL_READ_ONLY.to_string()),
             (_, id) if id.len() == ID_CHARS => Ok(id.to_owned()),
+            // Both built-in policies have the same prefixes, which have always meant `global-management`.
+            (Kind::Policy, _) => self.id_where(kind, beginning, |record| {
+                let id = id_of(record);
+                id.starts_with(beginning) && id != lictor_core::api::acl::GLOBAL_READ_ONLY.to_string()
+            }),
             _ => self.id_where(kind, beginning, |record| id_of(record).starts_with(beginning)),
         }
     }

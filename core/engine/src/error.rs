@@ -394,16 +394,28 @@ pub enum CommitFailure {
         /// The size of the stored data in bytes, including uncommitted writes.
         stored: u64,
     },
-    /// The snapshot to restore does not fit into the quota for stored data, or into memory beside the current data.
+    /// The snapshot to restore does not fit into the quota for stored data. Before protocol 13, it may instead not fit
+    /// into memory beside the current data.
     #[error(
         "storage quota exceeded: the snapshot was not restored, because it does not fit into the quota of {quota} bytes, \
-         or into memory beside the current data; delete data first, give the servers more memory, raise \
-         limits.storage_quota_bytes, or restore with -force"
+         or into memory beside the current data; give the servers more memory, raise limits.storage_quota_bytes, or \
+         restore with -force"
     )]
     #[non_exhaustive]
     RestoreOverQuota {
         /// The quota in bytes.
         quota: u64,
+    },
+    /// The snapshot to restore does not fit into the servers' memory beside the current data.
+    #[error(
+        "storage quota exceeded: the snapshot was not restored, because it does not fit beside the current data into the \
+         servers' memory of {memory_limit} bytes; give the servers more memory, restore into an empty cluster, or \
+         restore with -force and risk that the servers run out of memory"
+    )]
+    #[non_exhaustive]
+    RestoreOverMemory {
+        /// The memory limit of a quorum of the servers in bytes.
+        memory_limit: u64,
     },
 }
 
@@ -420,7 +432,12 @@ impl Error {
     pub const fn is_over_quota(&self) -> bool {
         matches!(
             self,
-            Self::CannotCommit { cause: CommitFailure::OverQuota { .. } | CommitFailure::RestoreOverQuota { .. }, .. }
+            Self::CannotCommit {
+                cause: CommitFailure::OverQuota { .. }
+                    | CommitFailure::RestoreOverQuota { .. }
+                    | CommitFailure::RestoreOverMemory { .. },
+                ..
+            }
         )
     }
 

@@ -221,6 +221,8 @@ pub(crate) enum Shape {
     Read,
     /// Server-sent events instead of JSON lines.
     EventStream,
+    /// A token with its roles and policies, which a [`TokenExpansion`](crate::TokenExpansion) reads.
+    ExpandedToken,
     /// A status code without a body.
     Empty,
     /// A response built by an endpoint-specific function. Falls back to the `Json` variant if the function returns

@@ -65,6 +65,7 @@ pub mod types;
 mod unsupported_fields;
 
 pub use change_stream::ChangeStream;
+pub use endpoints::acl::expanded::TokenExpansion;
 pub use endpoints::acl::records::translate_rules;
 pub use endpoints::exec;
 pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};

@@ -8,6 +8,7 @@ use lictor_core::api::{Call, Consistency, ReadOptions, Request};
 use lictor_core::id::Index;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
+use crate::go_json::go_boolean;
 use crate::path::hex;
 use crate::response::{Layout, Refusal};
 use lictor_core::duration;
@@ -38,6 +39,11 @@ impl<'q> Params<'q> {
     /// Returns whether the parameter is present, regardless of its value: `?pretty=false` also enables pretty output.
     pub fn has(&self, name: &str) -> bool {
         self.first(name).is_some()
+    }
+
+    /// Returns whether the parameter is present, and its value is not false.
+    pub(crate) fn is_enabled(&self, name: &str) -> bool {
+        self.first(name).is_some_and(|value| go_boolean(&String::from_utf8_lossy(value)) != Some(false))
     }
 
     pub(crate) const fn is_empty(&self) -> bool {

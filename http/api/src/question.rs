@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
-use lictor_core::api::{Call, Consistency, Reply, Request, Response, refined};
+use lictor_core::api::{Call, Consistency, Extensions, Reply, Request, Response, refined};
 
 use crate::body_writer::Room;
 use crate::cache_headers;
@@ -115,6 +115,17 @@ impl Question {
             });
         }
         headers
+    }
+
+    /// Unwraps a reply like [`unwrap_reply`](Self::unwrap_reply), given its extensions. A prepared query whose failover
+    /// has failed gets its empty result, which clients of Consul expect. Pass the extensions to
+    /// [`add_extensions`](crate::response::add_extensions) too, which adds the warning.
+    #[inline]
+    pub fn unwrap_reply_with(&self, reply: &mut Reply, extensions: &Extensions) -> ReadHeaders {
+        if let Some(empty) = extensions.uncertain_result() {
+            *reply = Ok(empty.clone());
+        }
+        self.unwrap_reply(reply)
     }
 
     /// Converts a reply into an HTTP response. The reply must already have passed through

@@ -1,6 +1,7 @@
-//! Handles `?filter`, `?max_stale`, `?cached` and additional `?tag` parameters. Each of these parameters wraps the read
-//! in an outer request.
+//! Handles `?filter`, `?max_stale`, `?cached`, `?servicename` and additional `?tag` parameters. Each of these parameters
+//! wraps the read in an outer request.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -74,6 +75,9 @@ fn criteria(request: &Request, route: &Route, name: &[u8], params: &Params<'_>) 
         Request::Coordinate(coordinate::Request::Nodes { .. }) => {
             criteria.selects_nothing = params.text("segment").is_some();
             criteria.node = (!route.name.is_empty()).then(|| text(name));
+        }
+        Request::Acl(_) if route.takes("servicename") => {
+            criteria.service_identity = params.text("servicename").map(Cow::into_owned);
         }
         _ => {}
     }

@@ -26,6 +26,11 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
     {
         return response;
     }
+    if shape == Shape::ExpandedToken
+        && let Some(response) = acl::expanded::unexpanded(reply, target)
+    {
+        return response;
+    }
     let response = match (reply, shape) {
         (Ok(_), Shape::Empty) => return response::empty(),
         (Ok(response), _) => response,

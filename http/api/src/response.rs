@@ -207,8 +207,17 @@ pub(crate) fn confirm(mut response: HttpResponse, parameter: &'static str) -> Ht
 pub fn add_extensions(headers: &mut http::HeaderMap, extensions: &lictor_core::api::Extensions) {
     const HISTORY_DISCARDED: &str = "too many keys were deleted at once, so the whole history of their prefix was \
                                      discarded: only a snapshot can undo the deletion";
+    const FILTER_IGNORED: &str = "the list may be unfiltered, because a server needs Lictor 0.5.0 or later, and \
+                                  protocol 10 or later, to filter the list of services";
+    const FAILOVER_FAILED: &str = "no instances were found, but a failover datacenter did not answer and may have some";
     if extensions.has_discarded_history() {
         headers.append(WARNING, HeaderValue::from_static(HISTORY_DISCARDED));
+    }
+    if extensions.has_ignored_filter() {
+        headers.append(WARNING, HeaderValue::from_static(FILTER_IGNORED));
+    }
+    if extensions.uncertain_result().is_some() {
+        headers.append(WARNING, HeaderValue::from_static(FAILOVER_FAILED));
     }
 }
 

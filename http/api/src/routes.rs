@@ -74,7 +74,7 @@ pub(crate) static SUBJECTS: Table = &[
              checks."),
     ]),
     ("Catalog", &[
-        row("GET", "catalog/services", catalog::services, "reads cached node-meta filter", "`service:read`. Selecting instances also needs `node:read`†.", "guide/services.md",
+        row("GET", "catalog/services", catalog::services, "reads cached node-meta filter", "`service:read`. Selecting by more than names and tags also needs `node:read`†.", "guide/services.md",
             "Returns the names of all services, with their tags. `?filter` selects instances by the fields of \
              `/v1/catalog/service`."),
         row("GET", "catalog/service/<name>", catalog::instances_of, "reads cached tag near node-meta filter", "`service:read` and `node:read`†", "guide/services.md",
@@ -299,17 +299,18 @@ pub(crate) static SUBJECTS: Table = &[
             "Creates a [token](#acl-fields)."),
         row("GET", "acl/token/self", records::own_token, "dc stale consistent index wait", "", "guide/acl.md#tokens",
             "Returns the details of the token that was sent with the request."),
-        row("GET", "acl/token/<accessor>", records::read_token, "dc stale consistent index wait", "`acl:read`", "guide/acl.md#tokens",
+        row("GET", "acl/token/<accessor>", records::read_token, "dc stale consistent index wait expanded", "`acl:read`", "guide/acl.md#tokens",
             "Returns a token, or 403 if it does not exist. The response includes the token's secret only if the \
-             caller has the `acl:write` permission."),
+             caller has the `acl:write` permission. `?expanded` adds the linked roles and policies, and with `agent:read` \
+             the agent's default and down policy."),
         row("PUT", "acl/token/<accessor>/clone", records::clone_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Creates a token with the same permissions as the given token. The body may contain a `Description`."),
         row("PUT", "acl/token/<accessor>", records::update_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Replaces a token's description, policies, roles, identities and inline rules."),
         row("DELETE", "acl/token/<accessor>", records::delete_token, "dc", "`acl:write`", "guide/acl.md#tokens",
             "Deletes a token."),
-        row("GET", "acl/tokens", records::tokens, "dc stale consistent index wait policy role authmethod", "`acl:read`", "guide/acl.md#tokens",
-            "Lists all tokens, without their secrets."),
+        row("GET", "acl/tokens", records::tokens, "dc stale consistent index wait policy role authmethod servicename", "`acl:read`", "guide/acl.md#tokens",
+            "Lists all tokens, without their secrets. `?servicename` selects those with that service identity."),
         row("PUT", "acl/policy", records::set_policy, "", "`acl:write`", "guide/acl.md#policies-roles-and-identities",
             "Creates a [policy](#acl-fields)."),
         row("GET", "acl/policy/name/<name>", records::read_policy, "stale consistent index wait", "`acl:read`", "guide/acl.md#policies-roles-and-identities",

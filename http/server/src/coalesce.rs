@@ -223,13 +223,14 @@ impl Coalescer {
             call
         };
         let (mut reply, extensions) = self.call.call_with(call, Extensions::default()).await;
-        let headers = question.unwrap_reply(&mut reply);
+        let headers = question.unwrap_reply_with(&mut reply, &extensions);
         let mut response = match self.respond_inline(&mut question, &reply) {
             Some(response) => response,
             None => {
                 stop_blocking(&mut question.call);
-                let list =
-                    if is_repeatable(&question.call) { self.list_of(question) } else { CacheEntry::new(question) };
+                // A shared response would lack the warning.
+                let is_shared = is_repeatable(&question.call) && !extensions.has_ignored_filter();
+                let list = if is_shared { self.list_of(question) } else { CacheEntry::new(question) };
                 Box::pin(self.answer_long(list, arrived, Some(reply), client, share)).await
             }
         };

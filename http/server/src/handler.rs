@@ -2,6 +2,7 @@
 //! result.
 
 use std::convert::Infallible;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,8 +12,8 @@ use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
-use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, Unparsed};
-use lictor_core::api::{self, Error};
+use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, TokenExpansion, Unparsed};
+use lictor_core::api::{self, Call, Error};
 use tracing::warn;
 use warp::Filter;
 use warp::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT};
@@ -284,10 +285,33 @@ impl Handler {
         {
             return serving.await;
         }
+        if let Some(serving) =
+            TokenExpansion::new(&question).map(|it| Box::pin(self.expand_token(it, question.call.clone(), memory)))
+        {
+            return serving.await;
+        }
         if question.has_expression() {
             Box::pin(validate(question.clone(), memory)).await?;
         }
         Ok(self.lists.answer(question, client, memory).await)
+    }
+
+    /// Makes the calls of an expansion, starting with `call`. Fails with status 503 if there is no memory for the rules.
+    async fn expand_token(
+        &self,
+        mut expansion: TokenExpansion<'_>,
+        mut call: Call,
+        memory: &Share<'_>,
+    ) -> Result<HttpResponse, HttpResponse> {
+        loop {
+            let held = expansion.rule_bytes();
+            call = match expansion.handle_reply(self.context.call.call(call).await) {
+                ControlFlow::Continue(next) => next,
+                ControlFlow::Break(response) => return Ok(response::of(response)),
+            };
+            // The rules are copied twice on their way into the response.
+            memory.hold(3 * (expansion.rule_bytes() - held)).await?;
+        }
     }
 }
 

@@ -57,6 +57,7 @@ mod quota;
 mod ready;
 mod recovery;
 mod refusals;
+mod released_requests;
 mod releases;
 mod reload;
 mod replace;

@@ -20,7 +20,7 @@ use crate::rare::Choice;
 use crate::recovery::{LOG_BYTES, needed};
 use crate::state::store::kv::Sweeping;
 use crate::state::store::results::Annotation;
-use crate::state::store::{Command, StoreChange, acl, ends_grace, split_epoch};
+use crate::state::store::{Command, StoreChange, acl, split_epoch};
 use crate::time::Duration;
 
 /// The interval between sweeps. A sweep processes part of the store's backlog of deferred work, and trims the in-memory
@@ -176,12 +176,7 @@ impl Agent {
             }
             Payload::Command(bytes) => match Command::decode(bytes, self.cx.config.protocol) {
                 Ok(command) => {
-                    if let (Some(id), _) = split_epoch(bytes) {
-                        self.store.begin_epoch(id);
-                    }
-                    if ends_grace(bytes) {
-                        self.store.has_quota_grace = false;
-                    }
+                    self.store.apply_marks(bytes);
                     self.turnover.note_command(&self.store, &command, bytes.len());
                     self.apply_command(entry.index, command)
                 }
@@ -226,9 +221,13 @@ impl Agent {
             self.storage.snapshots.retire(self.store.clone());
         }
         let restored_at = self.store.restored_at();
+        let is_upgrade = matches!(command, Command::Upgrade { .. });
 
         let applied = self.store.apply(index, command);
 
+        if is_upgrade {
+            self.quota.note_upgrade(&self.store);
+        }
         let has_restored = self.store.restored_at() != restored_at;
         if has_restored && self.raft.is_leader() {
             events::announce_restore(&self.cx, &mut self.membership.gossip, &mut self.rng);

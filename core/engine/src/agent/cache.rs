@@ -25,6 +25,7 @@ use selection::Selection;
 
 use super::context::Context;
 use crate::api::cached::{self, Answer, Refresh};
+use crate::api::caveat::Caveat;
 use crate::api::{Call, Error, Reply, Request, Response, catalog};
 use crate::config::DownPolicy;
 use crate::id::{Index, Ticket};
@@ -289,19 +290,25 @@ impl ReadCache {
         cx: &mut Context,
         rng: &mut Rng,
         id: u64,
-        reply: Reply,
+        mut reply: Reply,
     ) -> Vec<(Ticket, Outcome)> {
         let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
         entry.pending = None;
 
-        let outcomes = match reply {
-            Ok(response) => self.handle_answer(cx, rng, id, response),
+        let outcomes = match (Caveat::detach(&mut reply), reply) {
+            // An uncertain result is never cached.
+            (Some(Caveat::FailoverFailed(error)), Ok(response)) => {
+                let answer = Response::Cached(Answer::new(Arc::new(response), None));
+                let reply = Ok(Caveat::FailoverFailed(error.clone()).attach(answer));
+                self.handle_failure(cx, rng, id, &error, &reply)
+            }
+            (caveat, Ok(response)) => self.handle_answer(cx, rng, id, response, caveat),
             // A lagging server may not know about a new token or prepared query yet. Bypass the cache, so that a normal
             // read gives the final answer.
-            Err(error) if is_refusal(&error) => {
+            (_, Err(error)) if is_refusal(&error) => {
                 self.remove(cx, id).map_or_else(Vec::new, |mut entry| entry.release(|| Outcome::Bypass))
             }
-            Err(error) => self.handle_failure(cx, rng, id, &error),
+            (_, Err(error)) => self.handle_failure(cx, rng, id, &error, &Err(error.clone())),
         };
         for (ticket, _) in &outcomes {
             self.by_call.remove(ticket);
@@ -315,9 +322,10 @@ impl ReadCache {
         rng: &mut Rng,
         id: u64,
         response: Response,
+        caveat: Option<Caveat>,
     ) -> Vec<(Ticket, Outcome)> {
         let old = self.take_response(id);
-        let new = to_cached(cx, &self.entries[&id], response);
+        let new = CachedResponse { caveat, ..to_cached(cx, &self.entries[&id], response) };
         let has_space = self.evict_for(cx, &new);
 
         let entry = self.entry_mut(id);
@@ -356,9 +364,17 @@ impl ReadCache {
         outcomes
     }
 
-    fn handle_failure(&mut self, cx: &mut Context, rng: &mut Rng, id: u64, error: &Error) -> Vec<(Ticket, Outcome)> {
+    /// Handles a failed refresh. The calls for which the cache has no acceptable response get `reply`.
+    fn handle_failure(
+        &mut self,
+        cx: &mut Context,
+        rng: &mut Rng,
+        id: u64,
+        error: &Error,
+        reply: &Reply,
+    ) -> Vec<(Ticket, Outcome)> {
         let now = cx.now;
-        let failed = || Outcome::Reply(Err(error.clone()));
+        let failed = || Outcome::Reply(reply.clone());
 
         // A prepared query fails over only if its local instances are gone, so they must not be served any longer.
         let entry = self.entry_mut(id);
@@ -463,6 +479,7 @@ fn to_cached(cx: &Context, entry: &Entry, response: Response) -> CachedResponse 
         bytes: wire::size(&response) + 2 * entry.key.len() + entry.call.request.compiled_size(),
         response: Arc::new(response),
         ties,
+        caveat: None,
         index: meta.index,
         confirmed: (entry.refresh == Refresh::Poll).then_some(cx.now),
         contact_lost_at: None,

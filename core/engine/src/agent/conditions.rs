@@ -28,6 +28,9 @@ impl Agent {
             }
         }
         conditions.extend(self.quota_condition());
+        for name in self.small_servers() {
+            conditions.push(Condition { level: Level::Warning, kind: Kind::SmallServer, detail: name });
+        }
         for name in self.membership.unreachable_datacenters(&self.cx) {
             conditions.push(Condition { level: Level::Warning, kind: Kind::Datacenter, detail: name.to_owned() });
         }

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use super::action::Action;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::api::audit::Attribution;
+use crate::api::caveat::Caveat;
 use crate::api::history::Answer;
 use crate::api::kv::Key;
 use crate::api::{Error, Extensions, Reply};
@@ -159,6 +160,10 @@ impl Context {
         if let Some(ordinary) = Answer::write_response(&reply) {
             reply = Ok(ordinary);
             self.outputs.push_back(Outgoing::Extensions(id, Extensions::default().with_discarded_history()));
+        }
+
+        if let Some(extensions) = Caveat::resolve(&mut reply) {
+            self.outputs.push_back(Outgoing::Extensions(id, extensions));
         }
 
         if let Some(attribution) = attribution {

@@ -4,22 +4,28 @@
 //! applies the command to the [lookahead store](super::calls::write::Lookahead), which includes all uncommitted entries.
 //! The leader's own commands are never refused. They include ACL replication, because a revocation must arrive.
 
+mod restore;
+mod voters;
+
 use std::collections::VecDeque;
 
+use uuid::Uuid;
+pub(super) use voters::{Voter, VoterMemory};
+
 use crate::api::Error;
-use crate::api::snapshot::{Step, is_forced};
+use crate::api::snapshot::Step;
 use crate::api::storage::{Quota, Settings, WARNING_PERCENT, default_quota};
 use crate::error::CommitFailure;
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::services::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
-use crate::state::store::{Command, Store, Tier};
+use crate::state::store::{Command, QuotaGrace, Store, Tier};
 use crate::time::{Duration, Instant};
 
 /// The interval at which the voters' memory limits are read, and at which the leader's tasks run.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// The time that the leader waits for all voters to report their memory limits before it ends the grace period.
+/// The time that the leader waits for all voters to report their memory limits before it decides on a suspension.
 const REPORT_WAIT: Duration = Duration::from_secs(10);
 
 /// The delay before one of the leader's tasks is proposed again.
@@ -31,22 +37,13 @@ const SMALL_WRITE_BYTES: u64 = 64 << 10;
 /// The divisor of the quota that gives the size at which the tombstones of a nearly full store are reaped early.
 const TOMBSTONE_DIVISOR: u64 = 20;
 
-/// The memory limits of the voters.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct VoterMemory {
-    /// The smallest known limit in bytes.
-    pub(super) smallest: Option<u64>,
-    /// Whether the limit of every voter is known.
-    pub(super) is_complete: bool,
-}
-
 /// A log entry that the leader proposes for the quota.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Task {
     /// Reaps the tombstones up to this index before their time.
     Reap(Index),
-    /// Begins to enforce the default quota after an upgrade.
-    EndGrace,
+    /// Decides whether the default quota stays suspended after an upgrade.
+    DecideGrace { is_kept: bool },
 }
 
 /// A server's state of the quota.
@@ -58,6 +55,9 @@ pub(super) struct QuotaKeeper {
     next_task: Option<Instant>,
     /// The time since which this leader has waited for the missing memory limits.
     waiting_since: Option<Instant>,
+    /// The largest size of the data that this server has seen since it applied an upgrade, while the suspension of the
+    /// default quota is undecided.
+    size_since_upgrade: Option<u64>,
     /// An upper bound for the growth of each proposed entry, by ascending index.
     pending: VecDeque<(Index, u64)>,
     /// The sum of the bounds in `pending`.
@@ -85,16 +85,38 @@ impl QuotaKeeper {
         if let Some(bytes) = self.settings.quota {
             return (bytes > 0).then_some(Quota { bytes, is_enforced: true });
         }
-        let is_enforced = store.protocol() >= Protocol::V12 && !store.has_quota_grace;
-        Some(Quota { bytes: default_quota(self.memory.smallest?), is_enforced })
+        Some(Quota { bytes: default_quota(self.memory.of_quorum?), is_enforced: store.enforces_default_quota() })
     }
 
-    /// Returns the maximum size of the current tables, a restore's chunks and its decoded tables together. The memory has
-    /// room for two full stores.
-    pub(super) fn restore_limit(&self, quota: Quota) -> u64 {
-        let Some(memory_limit) = self.memory.smallest else { return u64::MAX };
-        let largest = Quota { bytes: default_quota(memory_limit).max(quota.bytes), is_enforced: true };
-        largest.hard_limit().saturating_mul(2)
+    /// Returns whether a server with this memory limit is near its own default quota, while the quota in force lets the
+    /// data grow further.
+    pub(super) fn is_too_small(&self, store: &Store, memory_limit: u64) -> bool {
+        let own = Quota { bytes: default_quota(memory_limit), is_enforced: false };
+        self.memory.exceeds(memory_limit)
+            && self.quota(store).is_some_and(|quota| quota.bytes > own.bytes)
+            && own.percent(store.size_bounds().charged()) >= WARNING_PERCENT
+            && own.percent(store.sizes().charged()) >= WARNING_PERCENT
+    }
+
+    /// Checks a step of a restore against the quota and the memory. `ahead` has applied all earlier steps.
+    pub(super) fn admit_restore(&self, ahead: &Store, id: Uuid, step: &Step) -> Result<(), Error> {
+        let checked = restore::admit(ahead, self.settings.quota, self.memory.of_quorum, id, step);
+        checked.map_err(|cause| Error::CannotCommit { cause, is_in_log: false })
+    }
+
+    /// Records the size of the data at an upgrade. A deletion before the leader's decision must not change that decision.
+    pub(super) fn note_upgrade(&mut self, store: &Store) {
+        if store.quota_grace == QuotaGrace::Undecided {
+            self.size_since_upgrade = self.size_since_upgrade.max(Some(store.sizes().charged()));
+        }
+    }
+
+    /// Forgets a suspension of the default quota once it is decided, because a restore can begin another one.
+    pub(super) fn forget_decided_grace(&mut self, store: &Store) {
+        if store.quota_grace != QuotaGrace::Undecided {
+            self.size_since_upgrade = None;
+            self.waiting_since = None;
+        }
     }
 
     /// Records that the entry at `index` grows the store by at most `bytes`.
@@ -131,47 +153,44 @@ impl QuotaKeeper {
     }
 
     fn due_task(&mut self, now: Instant, store: &Store) -> Option<Task> {
+        if let Some(is_kept) = self.decide_grace(now, store) {
+            return Some(Task::DecideGrace { is_kept });
+        }
         let quota = self.quota(store)?;
         let sizes = store.size_bounds();
-
-        if store.has_quota_grace && self.settings.quota.is_none() {
-            // The voter that was upgraded last may have the smallest limit, and its gossip may be late.
-            let has_waited = now.since(*self.waiting_since.get_or_insert(now)) >= REPORT_WAIT;
-            if (self.memory.is_complete || has_waited) && sizes.charged() < quota.bytes {
-                return Some(Task::EndGrace);
-            }
-        }
 
         // A tombstone is larger than a small key, so a deletion alone may free no memory.
         let is_nearly_full = quota.percent(sizes.total()) >= WARNING_PERCENT;
         let has_many_tombstones = sizes.tombstones > quota.bytes / TOMBSTONE_DIVISOR;
         store.newest_tombstone().filter(|_| is_nearly_full && has_many_tombstones).map(Task::Reap)
     }
+
+    /// Returns whether an undecided suspension of the default quota must stay, or `None` if no decision is due.
+    fn decide_grace(&mut self, now: Instant, store: &Store) -> Option<bool> {
+        // Protocol 12 cannot record that the suspension stays. A server that has not seen the upgrade can then not tell
+        // whether data was deleted since.
+        let can_keep = store.protocol() >= Protocol::V13;
+        if store.quota_grace != QuotaGrace::Undecided || !can_keep && self.size_since_upgrade.is_none() {
+            return None;
+        }
+        let size = self.size_since_upgrade.unwrap_or_default().max(store.sizes().charged());
+        self.size_since_upgrade = Some(size);
+
+        // The voters that were upgraded last may have small limits, and their gossip may be late.
+        let has_waited = now.since(*self.waiting_since.get_or_insert(now)) >= REPORT_WAIT;
+        let memory_limit = self.memory.of_quorum.filter(|_| self.memory.is_complete || has_waited)?;
+        let is_kept = size >= default_quota(memory_limit);
+        (can_keep || !is_kept).then_some(is_kept)
+    }
 }
 
-/// Decides whether a restore, or a command that is not [exempt](Tier::Exempt), may follow the entries that `ahead` has
-/// applied. `restore_limit` is the [limit](QuotaKeeper::restore_limit) during a restore. Returns the command's growth, or
-/// `None` for a restore.
-pub(super) fn admit(ahead: &Store, quota: Quota, restore_limit: u64, command: &Command) -> Result<Option<u64>, Error> {
-    let refuse = |cause| Err(Error::CannotCommit { cause, is_in_log: false });
-    if let Command::Restore { id, step } = command.as_unstamped() {
-        // A backup of a full store must be accepted. Chunk 0 discards the earlier chunks.
-        let is_checked = !matches!(step, Step::Abort | Step::Piece { number: 0, .. }) && !is_forced(*id);
-        let is_too_large = ahead.staged_bytes(*id) > quota.ceiling();
-        // A small snapshot is accepted beside any data, because it may be the repair of an overfull store.
-        let sizes = ahead.sizes();
-        let lacks_memory = sizes.restore > quota.bytes / 4 && sizes.charged() + sizes.restore > restore_limit;
-        return if is_checked && (is_too_large || lacks_memory) {
-            refuse(CommitFailure::RestoreOverQuota { quota: quota.bytes })
-        } else {
-            Ok(None)
-        };
-    }
-
+/// Decides whether a command that is not [exempt](Tier::Exempt) may follow the entries that `ahead` has applied. Returns
+/// the command's growth.
+pub(super) fn admit(ahead: &Store, quota: Quota, command: &Command) -> Result<u64, Error> {
     let growth = ahead.growth_of(command);
     let results = ahead.growth_of_check_results(command);
     if growth <= results.statuses {
-        return Ok(Some(growth));
+        return Ok(growth);
     }
 
     let other_growth = growth.saturating_sub(results.statuses + results.outputs);
@@ -189,7 +208,8 @@ pub(super) fn admit(ahead: &Store, quota: Quota, restore_limit: u64, command: &C
         Tier::Reserve => stored - sizes.results + growth <= quota.hard_limit(),
         Tier::Urgent | Tier::Exempt => stored - sizes.results + growth <= quota.ceiling(),
     };
-    if fits { Ok(Some(growth)) } else { refuse(CommitFailure::OverQuota { quota: quota.bytes, stored }) }
+    let cause = CommitFailure::OverQuota { quota: quota.bytes, stored };
+    if fits { Ok(growth) } else { Err(Error::CannotCommit { cause, is_in_log: false }) }
 }
 
 /// Returns whether a command puts an existing node or service into maintenance.

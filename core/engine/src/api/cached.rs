@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::caveat::Caveat;
 use super::{Read, Response, catalog, health, prepared};
 use crate::time::Duration;
 
@@ -88,16 +89,24 @@ pub struct Answer {
     /// reply to a cache has them, so that the cache can shuffle its answers without breaking the order by distance.
     #[serde(skip)]
     pub(crate) ties: Vec<u32>,
+    /// The caveat of `response`. An answer with a caveat has no other purpose, and never reaches a client.
+    #[serde(skip)]
+    pub(crate) caveat: Option<Box<Caveat>>,
 }
 
 impl Answer {
     pub(crate) const fn new(response: Arc<Response>, age: Option<Duration>) -> Self {
-        Self { response, age, ties: Vec::new() }
+        Self { response, age, ties: Vec::new(), caveat: None }
+    }
+
+    /// Wraps a response with its caveat.
+    pub(crate) fn with_caveat(response: Response, caveat: Caveat) -> Self {
+        Self { caveat: Some(Box::new(caveat)), ..Self::new(Arc::new(response), None) }
     }
 
     /// Creates the reply to [`refined::Request::with_ties`](super::refined::Request::with_ties).
     pub(crate) fn with_ties(read: Read<prepared::ExecutedQuery>, ties: Vec<u32>) -> Self {
-        Self { response: Arc::new(Response::Executed(read)), age: None, ties }
+        Self { response: Arc::new(Response::Executed(read)), age: None, ties, caveat: None }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The opaque value that travels beside a call and its reply.
 
+use super::Response;
 use super::audit::Attribution;
 
 /// Additional data beside a [`Call`](super::Call) or a [`Reply`](super::Reply), whose types cannot gain fields.
@@ -18,7 +19,16 @@ struct Fields {
     // Beside a reply.
     attribution: Option<Attribution>,
     has_discarded_history: bool,
+    has_ignored_filter: bool,
+    uncertain_result: Option<UncertainResult>,
 }
+
+/// The empty result of a prepared query.
+#[derive(Clone, Debug, PartialEq)]
+struct UncertainResult(Response);
+
+/// An empty result contains no floating-point numbers.
+impl Eq for UncertainResult {}
 
 impl Extensions {
     /// Returns whether the value carries nothing.
@@ -63,6 +73,29 @@ impl Extensions {
     #[inline]
     pub fn has_discarded_history(&self) -> bool {
         self.0.as_ref().is_some_and(|fields| fields.has_discarded_history)
+    }
+
+    pub(crate) fn with_ignored_filter(self) -> Self {
+        self.with(|fields| fields.has_ignored_filter = true)
+    }
+
+    /// Returns whether a list of services may be unfiltered, because its server runs release 0.4.0 or earlier.
+    #[must_use]
+    #[inline]
+    pub fn has_ignored_filter(&self) -> bool {
+        self.0.as_ref().is_some_and(|fields| fields.has_ignored_filter)
+    }
+
+    pub(crate) fn with_uncertain_result(self, response: Response) -> Self {
+        self.with(|fields| fields.uncertain_result = Some(UncertainResult(response)))
+    }
+
+    /// Returns the empty result of a prepared query that has failed only because a failover datacenter did not answer.
+    /// The HTTP API sends this result with a warning, instead of the error.
+    #[must_use]
+    #[inline]
+    pub fn uncertain_result(&self) -> Option<&Response> {
+        self.0.as_ref()?.uncertain_result.as_ref().map(|result| &result.0)
     }
 
     fn with(mut self, set: impl FnOnce(&mut Fields)) -> Self {

@@ -10,6 +10,7 @@ pub mod agent;
 pub mod audit;
 pub mod cached;
 pub mod catalog;
+pub(crate) mod caveat;
 pub mod changes;
 pub mod coordinate;
 pub mod event;

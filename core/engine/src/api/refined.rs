@@ -137,9 +137,14 @@ impl Refinement {
     }
 
     /// Returns whether the filter selects service names by their instances. Only a server can apply such a filter, and
-    /// only since protocol 12.
+    /// only since release 0.5.0.
     pub(crate) fn needs_instances(&self) -> bool {
         self.filter.as_deref().is_some_and(Filter::needs_instances)
+    }
+
+    /// Returns whether the filter reads only what the unfiltered list of services shows.
+    pub(crate) fn reads_only_names_and_tags(&self) -> bool {
+        self.filter.as_deref().is_some_and(Filter::reads_only_names_and_tags)
     }
 
     /// Returns the oldest protocol version in which [`add_filter_to`](Self::add_filter_to) may be used.

@@ -23,8 +23,8 @@ pub struct Settings {
     pub quota: Option<u64>,
 }
 
-/// Returns the default quota for the smallest memory limit among the voters. The quota leaves room for the second store
-/// that a server holds while it installs a snapshot.
+/// Returns the default quota for a memory limit. The quota leaves room for the second store that a server holds while it
+/// installs or restores a snapshot. A cluster uses the largest limit that a quorum of its voters has.
 #[must_use]
 pub fn default_quota(memory_limit: u64) -> u64 {
     (memory_limit.saturating_sub(BASE_MEMORY) / 8 * 3).clamp(memory_limit / 16, memory_limit / 3)
@@ -36,8 +36,8 @@ pub fn default_quota(memory_limit: u64) -> u64 {
 pub struct Quota {
     /// The size beyond which keys and other bulk data are refused.
     pub bytes: u64,
-    /// Whether writes are refused. The default quota is not enforced before protocol 12, or while the data has exceeded
-    /// it ever since that protocol became active.
+    /// Whether writes are refused. The default quota is not enforced before protocol 12, or if the data exceeded it
+    /// when that protocol became active.
     pub is_enforced: bool,
 }
 

@@ -53,6 +53,12 @@ pub(crate) fn memory_limit_of(member: &Member) -> Option<u64> {
     member.tags.get(MEMORY_TAG)?.parse().ok()
 }
 
+/// Returns the major and minor version of a member's binary, or `None` if the member does not advertise them.
+pub(crate) fn release_of(member: &Member) -> Option<(u32, u32)> {
+    let mut numbers = member.tags.get(crate::protocol::BUILD_TAG)?.split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
 pub(crate) fn protocol_in(tags: &Tags) -> Protocol {
     tags.get(PROTOCOL_TAG).and_then(|version| version.parse().ok()).map_or_else(Protocol::default, Protocol)
 }

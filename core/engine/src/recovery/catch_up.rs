@@ -30,14 +30,11 @@ pub(super) fn apply(snapshot: &mut Option<Snapshot>, entry: &Entry) -> bool {
         Payload::Command(bytes) => {
             let Ok(command) = Command::decode(bytes, Protocol::NEWEST) else { return false };
             let store = &mut advance(snapshot, entry).store;
-            let (epoch, annotated) = split_epoch(bytes);
-            if let Some(id) = epoch {
-                store.begin_epoch(id);
-            }
+            store.apply_marks(bytes);
 
             let reply = store.apply(entry.index, command).response;
             let has_discarded = store.take_discarded_history().is_some();
-            if let Some((annotation, _)) = Annotation::split(annotated) {
+            if let Some((annotation, _)) = Annotation::split(split_epoch(bytes).1) {
                 store.results.apply(entry.index, annotation, &reply, has_discarded);
             }
 
@@ -78,4 +75,24 @@ pub(super) fn drop_applied<E>(log: &mut wal::Recovered, applied: Position) -> Re
     log.base = applied;
     log.hard_state.commit = log.hard_state.commit.max(applied.index);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Index, Term};
+    use crate::state::store::{QuotaGrace, grace_entry, with_epoch};
+
+    #[test]
+    fn decision_on_the_quota_survives_a_restart() {
+        let upgrade = |to| Command::Upgrade { to }.encode().0.into();
+        for (is_kept, expected) in [(false, QuotaGrace::Ended), (true, QuotaGrace::Kept)] {
+            let log = [upgrade(Protocol::V11), upgrade(Protocol::V13), with_epoch(7, &grace_entry(is_kept))];
+            let mut snapshot = None;
+            for (index, bytes) in (1..).map(Index).zip(log) {
+                assert!(apply(&mut snapshot, &Entry { index, term: Term(1), payload: Payload::Command(bytes) }));
+            }
+            assert_eq!(snapshot.unwrap().store.quota_grace, expected);
+        }
+    }
 }

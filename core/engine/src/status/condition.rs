@@ -97,10 +97,12 @@ kinds! {
     CatalogSync = 's', "catalog-sync", "Registrations";
     /// The stored data is near its quota, or has reached it.
     Quota = 'q', "storage-quota", "Storage quota";
-    /// The stored data exceeds the default quota, which is not enforced yet.
+    /// The stored data exceeds the default quota, which is not enforced because the data predates it.
     QuotaSuspended = 'w', "storage-quota-suspended", "Suspended storage quota";
     /// Every user of the agent's machine may register script checks, although no setting allows that.
     OpenScripts = 'x', "open-scripts", "Script checks";
+    /// A server has less memory than a quorum of the servers, and too little for the stored data.
+    SmallServer = 'm', "small-server", "Small server";
 }
 
 /// A current problem of one agent. The most important conditions sort first.
@@ -111,7 +113,7 @@ pub struct Condition {
     pub level: Level,
     /// The type.
     pub kind: Kind,
-    /// A certificate's expiry in Unix seconds, a datacenter's name, a quota in bytes, or an empty string.
+    /// A certificate's expiry in Unix seconds, a datacenter's or server's name, a quota in bytes, or an empty string.
     pub(crate) detail: String,
 }
 

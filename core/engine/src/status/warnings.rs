@@ -38,6 +38,7 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::Datacenter => "A datacenter is unreachable.",
         Kind::CatalogSync => "Registrations are rejected.",
         Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
+        Kind::SmallServer => "A server has too little memory.",
         Kind::OpenScripts => "Every local user can run commands as an agent.",
     })
 }
@@ -150,7 +151,7 @@ impl Condition {
             .detail
             .parse()
             .ok()
-            .filter(|_| !matches!(self.kind, Kind::Datacenter | Kind::Quota | Kind::QuotaSuspended))?;
+            .filter(|_| matches!(self.kind, Kind::CertificateExpiry | Kind::HttpsExpiry | Kind::CaExpiry))?;
         Some(Duration::from_secs(expiry).saturating_sub(time_of_day))
     }
 
@@ -197,6 +198,14 @@ impl Condition {
             }
             Kind::CatalogSync => format!("The servers reject the registrations of {who}. {ASK}"),
             Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
+            Kind::SmallServer => {
+                let server =
+                    if self.detail.is_empty() { "A server".to_owned() } else { format!("Server {}", self.detail) };
+                format!(
+                    "{server} has less memory than the others, and the stored data uses more than {WARNING_PERCENT} % \
+                     of what it can safely hold. The quota does not protect it. Give it more memory, or remove it."
+                )
+            }
             Kind::OpenScripts => format!(
                 "Every local user can run commands as {who} by registering a script check. Set \
                  enable_local_script_checks to true to allow scripts only in files, or enable_script_checks to true to \
@@ -209,7 +218,9 @@ impl Condition {
         let quota = self.detail.parse().map_or_else(|_| "quota".to_owned(), |it| format!("quota of {}", ByteSize(it)));
         let problem = match (self.kind, self.level) {
             (Kind::QuotaSuspended, _) => {
-                format!("exceeds its {quota}, which is not enforced after the upgrade until the data fits")
+                format!(
+                    "exceeds its {quota}, which is not enforced after the upgrade until limits.storage_quota_bytes is set"
+                )
             }
             (_, Level::Failing) => format!("has reached its {quota}, so new keys are refused"),
             (_, Level::Warning) => format!("uses more than {WARNING_PERCENT} % of its {quota}"),

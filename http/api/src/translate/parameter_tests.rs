@@ -80,8 +80,8 @@ const CONSUL: &str = "
     PUT snapshot dc
     PUT acl/bootstrap
     GET acl/token/self reads
-    GET acl/token/ reads !expanded
-    GET acl/tokens reads policy role authmethod !servicename !authmethod-ns
+    GET acl/token/ reads expanded
+    GET acl/tokens reads policy role authmethod servicename !authmethod-ns
     * acl/token dc
     GET acl/roles stale consistent index wait policy ~dc
     GET acl/role stale consistent index wait ~dc

@@ -2,6 +2,7 @@
 
 mod activity;
 mod capacity;
+mod caveats;
 mod chunks;
 mod commits;
 mod forwarding;
@@ -13,6 +14,7 @@ mod optional_fields;
 mod peer_replies;
 mod probes;
 mod quota;
+mod quota_default;
 mod rate_classes;
 mod rates;
 mod rerouting;
@@ -25,6 +27,7 @@ mod write_checks;
 tests! {
     activity: events, catch_up;
     capacity: open_calls, read_memory, uncommitted_bytes, long_reads;
+    caveats: failed_failover * 2, services_filter * 2;
     chunks: threshold, window, losses * 2, slow_link, kept_replies;
     commits: failures;
     forwarding: resends, resends_without_reports, remote_resends, remote_resends_without_reports, no_leader, duplicates, closed_connections;
@@ -35,7 +38,8 @@ tests! {
     optional_fields: writes;
     peer_replies: sizes, remote, silent_server;
     probes: schedule * 2, idle_links * 2, repairs, silence;
-    quota: tiers, check_results, recorded_results, uncommitted, tombstones, default_value, upgrade, restores, anti_entropy;
+    quota: tiers, check_results, recorded_results, uncommitted, tombstones, anti_entropy;
+    quota_default: value, small_server, upgrade * 2, restores * 2, restored_suspension;
     rate_classes: floods;
     rates: buckets, internal_calls;
     rerouting: outcomes, confirmations;

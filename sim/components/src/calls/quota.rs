@@ -1,26 +1,20 @@
-//! Checks the quota for stored data: its value, the writes that it refuses, and the end of the refusals.
+//! Checks the quota for stored data: the writes that it refuses, and the end of the refusals.
 
-use bytes::Bytes;
 use lictor_core::api::agent::{self, CheckDefinition, ServiceDefinition};
-use lictor_core::api::snapshot::{self, Step};
-use lictor_core::api::storage::{Settings, default_quota};
+use lictor_core::api::storage::Settings;
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record, Verb};
-use lictor_core::api::{Call, Error, ReadOptions, Request, Response, catalog, kv, session};
-use lictor_core::id::Index;
+use lictor_core::api::{Call, ReadOptions, Request, Response, catalog, kv, session};
 use lictor_core::io::Incoming;
-use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::status::{Inspection, Kind, Level};
-use lictor_core::store::image::{Decoder, Encoder};
-use lictor_core::store::{Command, Store, kv as stored};
 
 use crate::harness::CheckOutcome;
 use crate::harness::cluster::{Cluster, Shape, millis};
 use crate::harness::requests::{bytes, get, op, put, registration, transaction};
 
-const QUOTA: u64 = 96 << 10;
+pub(super) const QUOTA: u64 = 96 << 10;
 
-fn configure(cluster: &mut Cluster, host: usize, memory_limit: Option<u64>, quota: Option<u64>) {
+pub(super) fn configure(cluster: &mut Cluster, host: usize, memory_limit: Option<u64>, quota: Option<u64>) {
     let mut settings = Settings::default();
     settings.memory_limit = memory_limit;
     settings.quota = quota;
@@ -37,7 +31,7 @@ fn charged(cluster: &Cluster) -> u64 {
     cluster.agents[cluster.leader()].store().sizes().charged()
 }
 
-fn is_refused(cluster: &mut Cluster, host: usize, request: impl Into<Request>) -> Result<bool, String> {
+pub(super) fn is_refused(cluster: &mut Cluster, host: usize, request: impl Into<Request>) -> Result<bool, String> {
     match cluster.ask(host, request)? {
         Ok(_) => Ok(false),
         Err(error) if error.is_over_quota() => Ok(true),
@@ -72,7 +66,7 @@ fn check_result(status: &str, output_bytes: usize) -> Request {
     catalog::Request::Register(registration).into()
 }
 
-fn conditions(cluster: &mut Cluster) -> Vec<(Level, Kind)> {
+pub(super) fn conditions(cluster: &mut Cluster) -> Vec<(Level, Kind)> {
     let leader = cluster.leader();
     cluster.feed(leader, Incoming::Inspection(Box::<Inspection>::default()));
     cluster.agents[leader].conditions().iter().map(|it| (it.level, it.kind)).collect()
@@ -218,99 +212,6 @@ pub(super) fn tombstones(rng: &mut Rng) -> CheckOutcome {
 
     cluster.must(0, put("new", 50_000))?;
     same!("quota/tombstones", cluster.agents[0].store().sizes().tombstones, 0, "the size of the tombstones");
-    Ok(())
-}
-
-/// Checks that the default follows the smallest voter, and that older client agents get the error's text.
-pub(super) fn default_value(rng: &mut Rng) -> CheckOutcome {
-    let old = if rng.below(2) == 0 { Protocol::V9 } else { Protocol::V11 };
-    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
-        if !config.server {
-            config.protocol = old;
-        }
-    })?;
-    let leader = cluster.leader();
-    let quota = |cluster: &Cluster| cluster.agents[leader].quota().map(|it| (it.bytes, it.is_enforced));
-    same!("quota/default", quota(&cluster), None, "the quota without a known limit");
-
-    configure(&mut cluster, leader, Some(1 << 30), None);
-    configure(&mut cluster, (leader + 1) % 3, Some(16 * QUOTA), None);
-    configure(&mut cluster, 3, Some(1), None);
-    cluster.run(millis(3_000));
-    same!("quota/default", quota(&cluster), Some((QUOTA, true)), "the quota of the smallest voter");
-    same!("quota/default", [256 << 20, 1 << 30].map(default_quota), [48 << 20, 336 << 20], "the usual defaults");
-
-    let reply = cluster.ask(3, put("large", 100 << 10))?;
-    let has_text = matches!(&reply, Err(Error::BadQuery(text)) if text.contains("limits.storage_quota_bytes"));
-    require!(has_text, "quota/older-agent", "an agent of protocol {old} got {reply:?}");
-    configure(&mut cluster, leader, Some(1 << 30), Some(0));
-    cluster.must(3, put("large", 100 << 10)).map(drop)
-}
-
-/// Checks that an upgrade suspends the default quota until the data fits, also across snapshots and leaders.
-pub(super) fn upgrade(rng: &mut Rng) -> CheckOutcome {
-    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
-        if config.name == "n3" {
-            config.protocol = Protocol::V11;
-        }
-    })?;
-    let limit_memory = |cluster: &mut Cluster| (0..3).for_each(|host| configure(cluster, host, Some(16 * QUOTA), None));
-    limit_memory(&mut cluster);
-    cluster.must(0, put("large/1", 100 << 10))?;
-
-    cluster.run(millis(2_000));
-    cluster.send(2, Call::new(agent::Request::Leave));
-    cluster.wait_until("protocol 12 is active", |it| {
-        (0..2).all(|host| it.agents[host].store().protocol() == Protocol::V12)
-    })?;
-    cluster.run(millis(2_000));
-    cluster.must(0, lictor_core::api::operator::Request::TransferLeader { to: None })?;
-    cluster.run(millis(12_000));
-    cluster.must(0, put("large/2", 1_000))?;
-
-    let leader = (0..2).find(|host| cluster.agents[*host].raft().is_leader()).ok_or("no leader")?;
-    cluster.feed(leader, Incoming::Inspection(Box::<Inspection>::default()));
-    let kinds: Vec<_> = cluster.agents[leader].conditions().iter().map(|it| it.kind).collect();
-    same!("quota/grace", kinds, vec![Kind::QuotaSuspended], "the conditions after the upgrade");
-    let store = cluster.agents[leader].store().clone();
-    let mut decoder = Decoder::new();
-    Encoder::new(Bytes::new(), store.clone(), 500).try_for_each(|it| decoder.feed(&it)).map_err(|it| it.to_string())?;
-    require!(decoder.finish().is_ok_and(|(_, it)| it == store), "quota/grace", "a snapshot has lost the suspension");
-
-    cluster.must(0, kv::Request::DeleteTree { prefix: bytes("large/") })?;
-    cluster.run(millis(2_000));
-    require!(is_refused(&mut cluster, 0, put("large/1", 100 << 10))?, "quota/grace", "the suspension has not ended");
-    Ok(())
-}
-
-/// Checks that a restore replaces nothing if it exceeds the quota or the memory, unless it is forced.
-pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
-    let little = Some(16 * QUOTA);
-    let cases = [(20, None, false), (30, None, false), (30, little, true), (10, little, false), (20, little, false)];
-    for (keys, memory_limit, is_forced) in cases {
-        let mut cluster = start(rng, Shape::LONE)?;
-        configure(&mut cluster, 0, memory_limit, Some(QUOTA));
-        cluster.must(0, put("own", 80 << 10))?;
-        let mut image = Store::default();
-        for number in 1..=keys {
-            let key = bytes(&number.to_string());
-            let write = stored::Command::Put { key, value: vec![7; 4_096].into(), flags: 0, mode: stored::Mode::Set };
-            image.apply(Index(number), Command::Kv(write));
-        }
-        let chunks: Vec<Bytes> = Encoder::new(Bytes::new(), image, 1 << 20).collect();
-        let chunks = if rng.below(2) == 0 { vec![chunks.concat().into()] } else { chunks };
-
-        let id = if is_forced { snapshot::forced_id(Index(0), 7) } else { snapshot::conditional_id(Index(0), 7) };
-        let finish = Step::Finish { pieces: chunks.len() as u32 };
-        let mut was_refused = false;
-        for step in (0..).zip(chunks).map(|(number, bytes)| Step::Piece { number, bytes }).chain([finish]) {
-            was_refused = was_refused || is_refused(&mut cluster, 0, snapshot::Request::Restore { id, step })?;
-        }
-        let most_keys = if memory_limit.is_some() { 10 } else { 20 };
-        let expected = if keys > most_keys && !is_forced { (true, 1) } else { (false, keys as usize) };
-        let found = (was_refused, cluster.agents[0].store().kv_len());
-        same!("quota/restore", found, expected, "the refusal and the keys after a restore of {keys} keys");
-    }
     Ok(())
 }
 

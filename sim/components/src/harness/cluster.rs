@@ -12,7 +12,7 @@ use std::ops::{Deref, DerefMut, Index, IndexMut};
 
 use lictor_core::agent::{Agent, Operation};
 use lictor_core::api::rate_limit::RateLimits;
-use lictor_core::api::{Call, Reply, Request, Response, agent};
+use lictor_core::api::{Call, Extensions, Reply, Request, Response, agent};
 use lictor_core::config::{Config, Gossip, Wan};
 use lictor_core::gossip::message::Message;
 use lictor_core::gossip::{Key, Received, Transmit};
@@ -198,6 +198,8 @@ pub(crate) struct Cluster {
     inputs: VecDeque<(usize, Incoming)>,
     held: Vec<(usize, Input)>,
     pub(crate) replies: BTreeMap<CallId, (Instant, Reply)>,
+    /// The extensions of the replies that have some.
+    pub(crate) extensions: BTreeMap<CallId, Extensions>,
     last_call: CallId,
 }
 
@@ -455,6 +457,7 @@ impl Cluster {
                 Outgoing::Output(output) => self.perform(host, output),
                 Outgoing::Packet(to, packet) => self.send_message(host, host_at(to), *packet),
                 Outgoing::RemotePacket(to, _, packet) => self.send_remote_message(host, to, *packet),
+                Outgoing::Extensions(id, extensions) => drop(self.extensions.insert(id, extensions)),
                 _ => {}
             }
         }

@@ -123,8 +123,8 @@ pub(super) fn pair(rng: &mut Rng, world: &World, is_foreign: bool) -> [refined::
     let node_meta = if is_foreign { Meta::new() } else { node_meta(rng, 25, 8) };
     let filter = Filter { near: None, node_meta: node_meta.clone() };
     let read = ReadOptions::default();
-    // Older servers refuse to filter the list of services.
-    let filters_names = world.hosts.iter().all(|host| host.config.protocol >= Protocol::V12);
+    // Older protocols cannot forward the filter, which only a server can apply to the list of services.
+    let filters_names = world.hosts.iter().all(|host| host.config.protocol >= Protocol::V10);
     let (request, fields): (Request, _) = match rng.below(13) {
         0..5 => (health::Request::Service { name, tag, passing: rng.one_in(2), filter, read }.into(), HEALTH),
         5..8 => (catalog::Request::Service { name, tag, filter, read }.into(), INSTANCE),

@@ -10,6 +10,7 @@ use super::selection::Selection;
 use crate::agent::action::{Action, InternalCall};
 use crate::agent::context::Context;
 use crate::api::cached::{Answer, Freshness, Refresh};
+use crate::api::caveat::Caveat;
 use crate::api::{Call, Consistency, ReadOptions, Request, Response, prepared, refined};
 use crate::config::Acl;
 use crate::id::{Index, Ticket};
@@ -115,6 +116,7 @@ pub(super) struct CachedResponse {
     pub(super) response: Arc<Response>,
     /// The [ties](Answer::ties) of a prepared query.
     pub(super) ties: Vec<u32>,
+    pub(super) caveat: Option<Caveat>,
     pub(super) index: Index,
     pub(super) bytes: usize,
     /// When the response was last known to be current. This is `None` while a blocking query keeps the response up to
@@ -160,7 +162,11 @@ impl CachedResponse {
     /// Returns the reply to a read. `age` is `None` if the response was fetched for that read.
     pub(super) fn answer(&self, selection: &Selection, age: Option<Duration>, rng: &mut Rng) -> Outcome {
         let response = selection.apply(&self.response, &self.ties, rng);
-        Outcome::Reply(Ok(Response::Cached(Answer::new(response, age))))
+        let answer = Response::Cached(Answer::new(response, age));
+        Outcome::Reply(Ok(match self.caveat.clone() {
+            Some(caveat) => caveat.attach(answer),
+            None => answer,
+        }))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::api::caveat::Caveat;
 use crate::api::prepared::{ExecutedQuery, Query, Request};
 use crate::api::{Error, Read, ReadOptions, Reply, Request as AnyRequest, Response};
 use crate::state::prepared;
@@ -81,9 +82,13 @@ impl Failover {
         (!read.value.instances.is_empty()).then_some(Response::Executed(read))
     }
 
-    /// Returns the reply to use if no datacenter has found any instances. It is an error if one of them may have some.
-    pub(crate) fn nothing(mut self) -> Reply {
+    /// Returns the response to use if no datacenter has found any instances. It has a caveat if one of them may have some.
+    pub(crate) fn nothing(mut self) -> Response {
         self.nothing.value.failovers = self.asked;
-        self.failure.map_or(Ok(Response::Executed(self.nothing)), Err)
+        let response = Response::Executed(self.nothing);
+        match self.failure {
+            Some(error) => Caveat::FailoverFailed(error).attach(response),
+            None => response,
+        }
     }
 }

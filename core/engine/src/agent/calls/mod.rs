@@ -63,6 +63,7 @@ use tokens::KnownTokens;
 
 use super::action::Served;
 use crate::api::audit::Attribution;
+use crate::api::caveat::Caveat;
 use crate::api::{Error, ReadOptions, Reply};
 use crate::error::Busy;
 use crate::id::{Index, Round, Term, Ticket};
@@ -537,6 +538,7 @@ impl Calls {
             write.note_withheld(reply);
             return self.enter(ticket, Stage::Unsettled, Some(Instant::ZERO));
         }
+        let caveat = Caveat::detach(&mut reply);
         if open.refinement.is_some() && self.refetch_if_too_stale(ticket, &mut reply) {
             return;
         }
@@ -550,6 +552,9 @@ impl Calls {
             }
             if let Some(refinement) = &open.refinement {
                 reply = refinement.finish(reply);
+            }
+            if let Some(caveat) = caveat {
+                reply = reply.map(|response| caveat.attach(response));
             }
             if open.caller.is_agent() && open.call.request.changes_keyring() {
                 self.seen.store_key_reply(open.caller, reply.clone());

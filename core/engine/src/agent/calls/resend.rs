@@ -3,7 +3,9 @@
 
 use std::net::SocketAddr;
 
+use crate::api::caveat::Caveat;
 use crate::api::history::Answer;
+use crate::api::storage::default_quota;
 use crate::api::{Error, Reply, Response};
 use crate::error::{Busy, CommitFailure};
 use crate::id::{PeerId, Term};
@@ -57,6 +59,15 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> (Reply, usize) {
 
 /// Substitutes an older kind of reply if the caller cannot decode this one.
 fn downgrade(mut reply: Reply, reads: Protocol) -> Reply {
+    if reads < Protocol::V13 {
+        // An older agent cannot pass the extensions on.
+        let _ = Caveat::resolve(&mut reply);
+        if let Err(Error::CannotCommit { cause, .. }) = &mut reply
+            && let CommitFailure::RestoreOverMemory { memory_limit } = *cause
+        {
+            *cause = CommitFailure::RestoreOverQuota { quota: default_quota(memory_limit) };
+        }
+    }
     if reads < Protocol::V12
         && let Ok(Response::Activity(activity)) = &mut reply
     {

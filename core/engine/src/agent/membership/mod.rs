@@ -69,7 +69,7 @@ use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::api::{self, Error, Reply, Response, agent};
 use crate::config::Config;
 use crate::disk::file::{FileName, JobOutcome};
-use crate::gossip::{self, Event as GossipEvent, Gossip, JoinError, Received, Status, Transmit};
+use crate::gossip::{self, Event as GossipEvent, Gossip, JoinError, Member, Received, Status, Transmit};
 use crate::id::{LamportTime, PeerId, Ticket};
 use crate::identity::LogId;
 use crate::io::{Notice, Output, PoolEvent};
@@ -480,6 +480,18 @@ impl Membership {
     /// Returns the datacenter and address of a remote server.
     pub(super) fn find_remote_server(&self, id: PeerId) -> Option<(&str, SocketAddr)> {
         self.wan.as_ref()?.find(id)
+    }
+
+    /// Returns the member of the LAN pool that a server of this datacenter is.
+    pub(super) fn server_member(&self, id: PeerId) -> Option<&Member> {
+        self.gossip.member(self.view().names.get(&id)?)
+    }
+
+    /// Returns the member of the LAN or WAN pool that a server of any datacenter is. Scans both pools.
+    pub(super) fn find_server_member(&self, id: PeerId) -> Option<&Member> {
+        let remote = self.wan.iter().flat_map(|wan| wan.gossip.members());
+        let id = id.0.to_string();
+        self.gossip.members().chain(remote).find(|member| member.tags.get(gossip::ID_TAG) == Some(&id))
     }
 
     /// Returns the servers that can receive this agent's calls for a remote datacenter.

@@ -12,6 +12,7 @@ use crate::id::{CallId, PeerId, Term, Ticket};
 use crate::peers::link::Verdict;
 use crate::peers::packet::{Audit, Notes};
 use crate::peers::rpc::{Body, Forward, ForwardOutcome};
+use crate::peers::server_info::release_of;
 use crate::peers::{layout, wire};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
@@ -97,12 +98,11 @@ impl Agent {
         }
 
         // Finding the needed version encodes the whole call.
-        let mut needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
-        if open.refinement.as_ref().is_some_and(|refinement| refinement.needs_instances()) {
-            // An older server would ignore this filter, and its reply lacks the fields that this agent would need.
-            needed = needed.max(Protocol::V12);
-        }
-        if needed > supported && self.cx.protocol_of(to).is_none() {
+        let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
+        // Only a server can filter the list of services, so it must get the filter if it can read one.
+        let needs_instances = open.refinement.as_ref().is_some_and(|refinement| refinement.needs_instances());
+        let wanted = if needs_instances { needed.max(Protocol::V10) } else { needed };
+        if wanted > supported && self.cx.protocol_of(to).is_none() {
             // The server may well support the call. Its next message or gossip will tell.
             self.send(to, Body::LeaderQuery);
             return self.hold(ticket);
@@ -160,6 +160,15 @@ impl Agent {
             // `handle_disconnected`).
             attempt.address = address.filter(|_| !is_resend);
         }
+    }
+
+    /// Returns whether a server ignores the filter of a list of services. This agent cannot apply that filter instead,
+    /// because the reply lacks the instances.
+    pub(super) fn ignores_services_filter(&self, server: PeerId) -> bool {
+        // `max_protocol` does not stop a newer binary from applying the filter.
+        let is_new_enough = || self.membership.find_server_member(server).and_then(release_of) >= Some((0, 5));
+        let reads = self.cx.reads(server);
+        reads < Protocol::V10 || self.cx.protocol_of(server) < Some(Protocol::V12) && !is_new_enough()
     }
 
     /// Returns the datacenter that a call is for, or `None` if the call is for this datacenter.

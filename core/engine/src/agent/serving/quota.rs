@@ -1,13 +1,13 @@
 //! Connects the [quota](crate::agent::quota) to raft, gossip and the store.
 
 use crate::agent::Agent;
-use crate::agent::quota::{self, Task, VoterMemory};
+use crate::agent::quota::{self, Task, Voter, VoterMemory};
 use crate::api::Error;
 use crate::api::storage::{Quota, Settings};
 use crate::id::PeerId;
 use crate::peers::server_info::memory_limit_of;
 use crate::raft::Entry;
-use crate::state::store::{Command, Tier, grace_ending_entry};
+use crate::state::store::{Command, Tier, grace_entry};
 
 impl Agent {
     /// Returns the quota that applies while this server leads. Returns `None` on a client agent, if the quota is
@@ -31,15 +31,29 @@ impl Agent {
         if !self.quota.is_outdated(self.cx.now) {
             return;
         }
-        let limit_of = |id: PeerId| {
-            if id == self.cx.config.id {
-                return self.quota.settings.memory_limit;
-            }
-            memory_limit_of(self.membership.gossip.member(self.membership.view().names.get(&id)?)?)
-        };
-        let limits = || self.raft.members().voters().map(limit_of);
-        let memory = VoterMemory { smallest: limits().flatten().min(), is_complete: limits().all(|it| it.is_some()) };
-        self.quota.refresh(self.cx.now, memory);
+        let voters: Vec<Voter> = self.raft.members().voters().map(|id| self.memory_of(id)).collect();
+        self.quota.refresh(self.cx.now, VoterMemory::new(&voters));
+    }
+
+    /// Returns a server's last reported memory limit, and whether the server is alive.
+    fn memory_of(&self, id: PeerId) -> Voter {
+        if id == self.cx.config.id {
+            return Voter { memory_limit: self.quota.settings.memory_limit, is_alive: true };
+        }
+        let member = self.membership.server_member(id);
+        let is_alive = member.is_some_and(|member| member.status().is_live());
+        Voter { memory_limit: member.and_then(memory_limit_of), is_alive }
+    }
+
+    /// Returns the names of the servers that are too small for the stored data. A leader judges all servers, because a
+    /// small server may be unable to run. A follower judges only itself.
+    pub(in crate::agent) fn small_servers(&self) -> Vec<String> {
+        let is_too_small = |limit: Option<u64>| limit.is_some_and(|limit| self.quota.is_too_small(&self.store, limit));
+        let others = self.raft.members().others(self.cx.config.id).filter(|_| self.raft.is_leader());
+        let others = others.filter_map(|id| self.membership.server_member(id));
+        let small = others.filter(|member| is_too_small(memory_limit_of(member)));
+        let own = is_too_small(self.quota.settings.memory_limit).then(|| self.cx.config.name.to_string());
+        small.map(|member| member.name.to_string()).chain(own).collect()
     }
 
     /// Checks that a client's command fits into the quota, and returns an upper bound for its growth. `encoded_bytes` is
@@ -47,6 +61,11 @@ impl Agent {
     pub(super) fn check_quota(&mut self, command: &Command, encoded_bytes: usize) -> Result<u64, Error> {
         self.refresh_quota();
         let bound = command.growth_bound(encoded_bytes);
+        if let Command::Restore { id, step } = command.as_unstamped() {
+            let log = self.raft.log();
+            let ahead = self.lookahead.store(self.raft.status().term, &self.store, |index| log.from(index));
+            return self.quota.admit_restore(ahead, *id, step).map(|()| bound);
+        }
         let Some(quota) = self.quota().filter(|quota| quota.is_enforced) else { return Ok(bound) };
 
         // The bounds cover neither the entries of earlier terms nor the image of a restore.
@@ -55,8 +74,7 @@ impl Agent {
             return Ok(bound);
         }
 
-        let is_restore = matches!(command.as_unstamped(), Command::Restore { .. });
-        if !is_restore && self.store.tier_of(command) == Tier::Exempt {
+        if self.store.tier_of(command) == Tier::Exempt {
             return Ok(bound);
         }
 
@@ -64,7 +82,7 @@ impl Agent {
         let _ = self.store.sizes();
         let log = self.raft.log();
         let ahead = self.lookahead.store(self.raft.status().term, &self.store, |index| log.from(index));
-        Ok(quota::admit(ahead, quota, self.quota.restore_limit(quota), command)?.unwrap_or(bound))
+        quota::admit(ahead, quota, command)
     }
 
     /// Returns a refused command with shorter outputs of its checks, or `None` if none of them would grow.
@@ -77,6 +95,7 @@ impl Agent {
     /// Proposes the leader's entries for the quota. The leader's other timers wake it often enough.
     pub(in crate::agent) fn poll_quota(&mut self) {
         self.refresh_quota();
+        self.quota.forget_decided_grace(&self.store);
         if !self.leadership.is_ready() {
             return;
         }
@@ -84,8 +103,8 @@ impl Agent {
             Some(Task::Reap(up_to)) => {
                 self.propose_command(&Command::ReapTombstones { up_to });
             }
-            Some(Task::EndGrace) => {
-                let entry = grace_ending_entry();
+            Some(Task::DecideGrace { is_kept }) => {
+                let entry = grace_entry(is_kept);
                 if self.claim_space(Entry::size_of(&entry)).is_ok() {
                     self.propose_entry(entry);
                 }

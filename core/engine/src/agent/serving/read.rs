@@ -248,7 +248,7 @@ impl Agent {
         } else if failover.is_open() {
             self.calls.enter(ticket, Stage::FailingOver(failover), None);
         } else {
-            self.calls.reply(ticket, failover.nothing());
+            self.calls.reply(ticket, Ok(failover.nothing()));
         }
     }
 

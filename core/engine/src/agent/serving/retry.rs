@@ -12,6 +12,7 @@ use crate::agent::Agent;
 use crate::agent::calls::resend::{Attempt, CONGESTION};
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
+use crate::api::caveat::Caveat;
 use crate::api::{Error, Response};
 use crate::id::{CallId, PeerId, Ticket};
 use crate::peers::link::{Staleness, Verdict};
@@ -58,6 +59,12 @@ impl Agent {
                 if open.call.request.is_harmless() && reply.as_ref().is_err_and(Error::is_outcome_unknown) {
                     // Older servers report a lost read like a lost write.
                     reply = Err(self.lost_contact(&open.call));
+                }
+                if open.needs_instances()
+                    && matches!(reply, Ok(Response::ServiceNames(_)))
+                    && self.ignores_services_filter(from)
+                {
+                    reply = reply.map(|names| Caveat::Unfiltered.attach(names));
                 }
                 if attempt.term.is_none()
                     && verdict.is_none()

@@ -86,6 +86,10 @@ pub(super) const INSTANCE: &[Field] = &[
     ("ServiceConnect", Record(CONNECT)),
 ];
 
+/// The fields of an [`INSTANCE`] that the list of services shows, or that are the same for all instances.
+pub(super) const SHOWN_WITH_NAMES: [&str; 6] =
+    ["ServiceName", "ServiceTags", "Datacenter", "ServiceKind", "ServiceProxy", "ServiceConnect"];
+
 pub(super) const CHECK: &[Field] = &[
     ("Node", Text),
     ("CheckID", Text),

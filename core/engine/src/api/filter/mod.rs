@@ -19,9 +19,9 @@ pub use lictor_base::api::parse_boolean;
 use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Read, Request, Response, agent, catalog, health};
+use super::{Error, Read, Request, Response, acl, agent, catalog, health};
 use crate::rules::pattern;
-use fields::{CHECK, Field, HEALTH, INSTANCE, MEMBER, NODE, SERVICE};
+use fields::{CHECK, Field, HEALTH, INSTANCE, MEMBER, NODE, SERVICE, SHOWN_WITH_NAMES};
 use parser::{Condition, Operator};
 pub(crate) use selector::Selector;
 use value::Value;
@@ -44,6 +44,9 @@ pub struct Criteria {
     pub node: Option<String>,
     /// Whether the result is always empty. This is set if the client asked for a feature that Lictor does not support.
     pub selects_nothing: bool,
+    /// Restricts a list of tokens to those that have a service identity with this name.
+    #[serde(default)]
+    pub service_identity: Option<String>,
 }
 
 /// The type of the records in a response.
@@ -161,6 +164,21 @@ impl Filter {
         self.records == Some(Records::NamedInstances) && !self.criteria.expression.is_empty()
     }
 
+    /// Returns whether the filter [needs instances](Self::needs_instances), but reads only fields that reveal no more
+    /// than the unfiltered list of services. Does not compile the expression.
+    pub(crate) fn reads_only_names_and_tags(&self) -> bool {
+        if !self.needs_instances() {
+            return false;
+        }
+        let parsed =
+            parser::parse(&self.criteria.expression, &mut |Condition { selector, operator, negated, .. }| {
+                let is_shown = selector.first().is_some_and(|name| SHOWN_WITH_NAMES.contains(&name.as_str()));
+                let test = Test { path: Vec::new(), key_at: None, operator, negated, operand: Operand::None };
+                is_shown.then_some(test).ok_or_else(String::new)
+            });
+        parsed.is_ok()
+    }
+
     /// Validates the expression by compiling it. The result is cached.
     ///
     /// # Errors
@@ -239,6 +257,12 @@ impl Filter {
                 tags.entry("segment".to_owned()).or_default();
                 selects(Value::Member { member, address: &member.address.to_string(), tags: &tags })
             }),
+            Response::AclRecords(Read { value: acl::Records::Tokens(tokens), .. }) => {
+                if let Some(name) = &self.criteria.service_identity {
+                    let is_named = |identity: &acl::ServiceIdentity| identity.name == *name;
+                    tokens.retain(|token| token.details.iter().any(|it| it.grants.services.iter().any(is_named)));
+                }
+            }
             Response::LocalServices(services) => services.retain(|service| selects(Value::Service(service))),
             Response::LocalChecks(checks) => checks.retain(|check| selects(Value::Check(check, None))),
             _ => {}

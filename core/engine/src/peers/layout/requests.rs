@@ -23,7 +23,7 @@ structs! {
     kv::ExpiringPut { key, value, flags, mode, ttl }
     kv::PageRequest { prefix, separator, after, limit; V12: lists_sizes }
     Filter { near, node_meta }
-    Criteria { expression, tags, node, selects_nothing }
+    Criteria { expression, tags, node, selects_nothing; V13: service_identity }
     Registration { node, service, checks }
     Deregistration { node, service_id, check_id }
     NewToken { id, name, kind, rules }

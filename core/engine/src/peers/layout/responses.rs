@@ -5,6 +5,7 @@ use crate::api::acl::Replication;
 use crate::api::activity::{self, Activity, FailingSince};
 use crate::api::agent::{AgentInfo, Member, MemberStatus, Settings};
 use crate::api::catalog::{self, NodeServices};
+use crate::api::caveat::Caveat;
 use crate::api::coordinate::Datacenter;
 use crate::api::event::EventList;
 use crate::api::exec::{self, Inbox};
@@ -19,17 +20,41 @@ use crate::api::txn::{OpError, OpResult, Outcome};
 use crate::api::{Read, ReadMeta, Response, cached, storage};
 use crate::error::{Busy, CommitFailure, Error, EventFilter};
 use crate::id::UuidError;
+use crate::protocol::Protocol;
 
-/// Encodes a prepared query's result with its ties. Other cached answers never leave an agent.
+/// Encodes a prepared query's result with its ties, or a response with its caveat. Other cached answers never leave an
+/// agent. From protocol 13 on, a number says which of them follows.
 impl Layout for cached::Answer {
     fn write(&self, out: &mut Writer) {
-        let Response::Executed(read) = &*self.response else { return out.local_variant() };
-        read.write(out);
-        self.ties.write(out);
+        match (&*self.response, self.caveat.as_deref()) {
+            (Response::Executed(read), None) => {
+                out.later(Protocol::V13, &0_u32);
+                read.write(out);
+                self.ties.write(out);
+            }
+            (Response::Executed(read), Some(Caveat::FailoverFailed(error))) => {
+                out.variant(Protocol::V13, 1);
+                read.write(out);
+                error.write(out);
+            }
+            (Response::ServiceNames(read), Some(Caveat::Unfiltered)) => {
+                out.variant(Protocol::V13, 2);
+                read.write(out);
+            }
+            _ => out.local_variant(),
+        }
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {
-        Ok(Self::with_ties(Layout::read(input)?, Layout::read(input)?))
+        Ok(match input.later::<u32>(Protocol::V13)? {
+            0 => Self::with_ties(Layout::read(input)?, Layout::read(input)?),
+            1 => {
+                let response = Response::Executed(Layout::read(input)?);
+                Self::with_caveat(response, Caveat::FailoverFailed(Layout::read(input)?))
+            }
+            2 => Self::with_caveat(Response::ServiceNames(Layout::read(input)?), Caveat::Unfiltered),
+            _ => return Err(Invalid),
+        })
     }
 }
 
@@ -151,7 +176,11 @@ enums! {
     kv::PageItems { 0 Entries(entries), 1 Keys(keys); V12: 2 Sizes(report) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
-    CommitFailure { 0 NoSpace(servers), 1 Stalled(servers); V12: 2 OverQuota { quota, stored }, 3 RestoreOverQuota { quota } }
+    CommitFailure {
+        0 NoSpace(servers), 1 Stalled(servers);
+        V12: 2 OverQuota { quota, stored }, 3 RestoreOverQuota { quota };
+        V13: 4 RestoreOverMemory { memory_limit }
+    }
     Problem { 0 Silent, 1 DiskFull, 2 DiskSlow, 3 NotReplicating, 4 Lagging, 5 CannotCommit }
     activity::Kind {
         0 LeaderElected, 1 MemberJoined, 2 MemberFailed, 3 MemberRecovered, 4 NodeRemoved, 5 CheckPassing, 6 CheckWarning,

@@ -192,7 +192,7 @@ fn filtered_read_has_a_fixed_layout_and_cannot_be_nested() {
     use crate::api::{ReadOptions, coordinate, refined};
 
     let criteria =
-        Criteria { expression: "e".into(), tags: vec!["t".into()], node: Some("n".into()), selects_nothing: false };
+        Criteria { expression: "e".into(), tags: vec!["t".into()], node: Some("n".into()), ..Criteria::default() };
     let wrap = |request: Request| Request::from(refined::Request::new(request).with_filter(criteria.clone()));
     let inner = Request::from(coordinate::Request::Nodes { read: ReadOptions::default() });
     let (inner_bytes, _) = in_version(&inner, Protocol::V10).unwrap();

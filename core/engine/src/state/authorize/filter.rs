@@ -27,6 +27,7 @@ pub(crate) fn filter(
     authority: &Authority,
     store: &Store,
     request: &Request,
+    refinement: Option<&Refinement>,
     answer: &mut QueryResult,
 ) -> Result<(), Error> {
     if authority.may_manage() {
@@ -55,6 +56,10 @@ pub(crate) fn filter(
                 *names = services_on_readable_nodes(authority, store, node_meta);
             }
             names.retain(|name, _| authority.may_read_service(name));
+        }
+        // The refinement reduces these instances to names and tags, which need no access to the nodes.
+        Response::Instances(Read { value: instances, .. }) if reveals_only_names(request, refinement) => {
+            instances.retain(|instance| authority.may_read_service(&instance.service.name));
         }
         Response::Instances(Read { value: instances, .. }) => {
             instances.retain(|instance| may_read_instance(authority, &instance.node, &instance.service));
@@ -91,6 +96,12 @@ pub(crate) fn filter(
         answer.index = answer.index.max(empty_result_index(store, request));
     }
     Ok(())
+}
+
+/// Returns whether a filtered list of services reveals nothing that the unfiltered list hides.
+fn reveals_only_names(request: &Request, refinement: Option<&Refinement>) -> bool {
+    matches!(request, Request::Catalog(catalog::Request::Services { node_meta, .. }) if node_meta.is_empty())
+        && refinement.is_some_and(Refinement::reads_only_names_and_tags)
 }
 
 /// Returns whether a name in a key listing is a folder. A folder is a name that was truncated at the separator, and it
@@ -208,7 +219,7 @@ pub(crate) fn fingerprint(
     answer: &QueryResult,
 ) -> u64 {
     let mut visible = answer.clone();
-    let reply = filter(authority, store, request, &mut visible).and(visible.reply);
+    let reply = filter(authority, store, request, refinement, &mut visible).and(visible.reply);
     hash_reply(reply, refinement, store.restored_at())
 }
 

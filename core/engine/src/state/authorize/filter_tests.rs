@@ -35,9 +35,9 @@ fn list() -> Request {
 fn seen_in(store: &Store, request: &Request, response: Response) -> Result<(Response, Index), Error> {
     let mut answer = QueryResult { index: Index(5), changed: Index(5), reply: Ok(response) };
     let mut untouched = answer.clone();
-    filter(&Authority::everything(), store, request, &mut untouched)?;
+    filter(&Authority::everything(), store, request, None, &mut untouched)?;
     assert_eq!(untouched, answer, "nothing is filtered for a management token");
-    filter(&limited_caller(), store, request, &mut answer)?;
+    filter(&limited_caller(), store, request, None, &mut answer)?;
     Ok((answer.reply?, answer.index))
 }
 
@@ -94,7 +94,7 @@ fn folder_is_listed_if_any_key_in_it_is_readable() {
     {
         let request = kv::Request::Keys { prefix: prefix.into(), separator: separator.into(), read: read() }.into();
         let mut answer = store.read(StoreQuery::of(&request).unwrap()).unwrap();
-        filter(&authority, &store, &request, &mut answer).unwrap();
+        filter(&authority, &store, &request, None, &mut answer).unwrap();
         assert_eq!(answer.reply, Ok(Response::KvKeys(Read::new(vec![expected.into()]))), "{prefix} {separator}");
     }
 }
@@ -111,7 +111,7 @@ fn unreadable_key_has_index_of_missing_key() {
     let (hidden, absent) = (get("secret"), get("nosuch"));
     let mut answer = store.read(StoreQuery::of(&hidden).unwrap()).unwrap();
     assert_eq!(answer.index, Index(2));
-    filter(&limited_caller(), &store, &hidden, &mut answer).unwrap();
+    filter(&limited_caller(), &store, &hidden, None, &mut answer).unwrap();
     let nothing = store.read(StoreQuery::of(&absent).unwrap()).unwrap();
     assert_eq!((answer.index, answer.reply), (nothing.index, nothing.reply));
 }
@@ -131,7 +131,7 @@ fn unreadable_service_has_index_of_missing_service() {
     };
     let mut answer = store.read(StoreQuery::of(&of("db")).unwrap()).unwrap();
     assert_eq!(answer.index, Index(2));
-    filter(&limited_caller(), &store, &of("db"), &mut answer).unwrap();
+    filter(&limited_caller(), &store, &of("db"), None, &mut answer).unwrap();
     let nothing = store.read(StoreQuery::of(&of("nosuch")).unwrap()).unwrap();
     assert_eq!((answer.index, answer.reply), (nothing.index, nothing.reply));
 }

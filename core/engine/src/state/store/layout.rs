@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::results::Annotation;
-use super::{Command, acl, expiry, kv, prepared, txn, v1};
+use super::{Command, QuotaGrace, Store, acl, expiry, kv, prepared, txn, v1};
 use crate::api::acl::KeyUrl;
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::peers::link::WriteId;
@@ -26,14 +26,28 @@ const BEGINS_EPOCH: [u8; 3] = [LATER, 12, 201];
 /// The start of an entry that ends the suspension of the default quota. An encoded command follows.
 const ENDS_GRACE: [u8; 3] = [LATER, 12, 202];
 
-/// Returns a log entry that ends the suspension of the default quota, and has no other effect.
-pub(crate) fn grace_ending_entry() -> Bytes {
-    [&ENDS_GRACE[..], &encode(&Command::NOTHING).0].concat().into()
+/// The start of an entry that makes the suspension of the default quota last. An encoded command follows.
+const KEEPS_GRACE: [u8; 3] = [LATER, 13, 203];
+
+/// Returns a log entry that ends the suspension of the default quota or makes it last, and has no other effect.
+pub(crate) fn grace_entry(is_kept: bool) -> Bytes {
+    let mark = if is_kept { KEEPS_GRACE } else { ENDS_GRACE };
+    [&mark[..], &encode(&Command::NOTHING).0].concat().into()
 }
 
-/// Returns whether a log entry ends the suspension of the default quota.
-pub(crate) fn ends_grace(entry: &[u8]) -> bool {
-    split_epoch(entry).1.starts_with(&ENDS_GRACE)
+impl Store {
+    /// Applies the marks that precede the command of a log entry: the start of an epoch, and a [`grace_entry`]'s decision.
+    pub(crate) fn apply_marks(&mut self, entry: &[u8]) {
+        let (epoch, rest) = split_epoch(entry);
+        if let Some(id) = epoch {
+            self.begin_epoch(id);
+        }
+        match rest.first_chunk() {
+            Some(&ENDS_GRACE) => self.quota_grace = QuotaGrace::Ended,
+            Some(&KEEPS_GRACE) => self.quota_grace = QuotaGrace::Kept,
+            _ => {}
+        }
+    }
 }
 
 /// Returns a log entry that has the effect of `entry`, and also begins the epoch `id`.
@@ -104,6 +118,7 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
 pub(crate) fn decode(bytes: &[u8], knows: Protocol) -> Result<Command, Invalid> {
     let bytes = if knows >= Protocol::V12 { split_epoch(bytes).1 } else { bytes };
     let bytes = bytes.strip_prefix(&ENDS_GRACE).filter(|_| knows >= Protocol::V12).unwrap_or(bytes);
+    let bytes = bytes.strip_prefix(&KEEPS_GRACE).filter(|_| knows >= Protocol::V13).unwrap_or(bytes);
     let bytes = Annotation::split(bytes).filter(|_| knows >= Protocol::V11).map_or(bytes, |(_, command)| command);
     match *bytes {
         [LATER, version, ref rest @ ..] => {

@@ -59,6 +59,7 @@ mod lock;
 mod paging;
 pub mod prepared;
 mod query;
+mod quota_grace;
 mod reads;
 mod restore;
 pub(crate) mod results;
@@ -88,9 +89,10 @@ pub use answer::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
 pub(crate) use growth::Tier;
-pub(crate) use layout::{ends_grace, grace_ending_entry, split_epoch, with_epoch};
+pub(crate) use layout::{grace_entry, split_epoch, with_epoch};
 pub use lock::Delay;
 pub use query::{StoreQuery, Topic};
+pub(crate) use quota_grace::QuotaGrace;
 pub use restore::Candidate;
 pub use session::SessionTopic;
 
@@ -130,9 +132,8 @@ pub struct Store {
     pub(crate) results: results::WriteResults,
     /// The recent epochs of the log. The agent updates them too.
     pub(crate) epochs: epochs::Epochs,
-    /// Whether the default quota is suspended, because the data predates protocol 12 and has not been seen below the
-    /// quota since. The agent clears the flag when it applies a [`grace_ending_entry`].
-    pub(crate) has_quota_grace: bool,
+    /// The suspension of the default quota. The leader's [`grace_entry`] decides it.
+    pub(crate) quota_grace: QuotaGrace,
 }
 
 /// The result of applying a command.
@@ -253,10 +254,7 @@ impl Store {
                 if self.protocol < Protocol::V9 && to >= Protocol::V10 {
                     self.tokens.assume_bootstrapped(self.restored_at);
                 }
-                if self.protocol < Protocol::V12 && to >= Protocol::V12 {
-                    // A new cluster leaves the base protocol before it stores a key.
-                    self.has_quota_grace = self.protocol > Protocol::V7 || self.kv.changed() > Index(0);
-                }
+                self.suspend_quota_at_upgrade(to);
                 self.protocol = self.protocol.max(to);
                 Applied { response: Ok(api::Response::Done(true)), touched: Vec::new() }
             }

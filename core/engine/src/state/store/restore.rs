@@ -6,19 +6,20 @@
 //! servers.
 //!
 //! Each server decodes the chunks as they arrive. This rejects a bad chunk immediately, and keeps the last step cheap.
+//! The decoder can repeat the uploaded bytes from the decoded rows, so a server does not hold both.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use imbl::OrdMap;
 use uuid::Uuid;
 
 use super::image::{Damaged, Decoder};
-use super::size::Count;
 use super::table::after;
 use super::{Applied, Store, StoreChange};
 use crate::api::snapshot::{Step, generation_of};
+use crate::api::storage::Sizes;
 use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
@@ -70,22 +71,33 @@ impl Candidate {
     }
 }
 
-/// A restore in progress. Invariant: `candidate` has decoded all of `pieces`, in order and without an error.
+/// A restore in progress. Invariant: `candidate` has decoded all chunks, in order and without an error.
 #[derive(Clone)]
 pub(super) struct Staging {
     id: Uuid,
-    chunks: OrdMap<u32, Bytes>,
+    /// The range of the image that each uploaded chunk holds.
+    chunks: OrdMap<u32, Range<u64>>,
     /// The log index of the last step.
     last_step: Index,
     candidate: Arc<Candidate>,
-    /// The total length of the chunks.
-    chunk_bytes: u64,
+}
+
+/// The sizes of an unfinished restore in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StagedSizes {
+    /// The length of the uploaded chunks.
+    pub(crate) uploaded: u64,
+    /// The estimated memory of the decoded tables.
+    pub(crate) decoded: Sizes,
+    /// The estimated memory of the decoded tables, and of the uploaded bytes that are kept beside them.
+    pub(crate) held: u64,
 }
 
 impl Staging {
     /// Creates a restore that has no chunks yet.
     pub(super) fn new(id: Uuid, last_step: Index) -> Self {
-        Self { id, chunks: OrdMap::new(), last_step, candidate: Arc::default(), chunk_bytes: 0 }
+        let candidate = Arc::new(Candidate(Decoder::without_staging().with_transcript()));
+        Self { id, chunks: OrdMap::new(), last_step, candidate }
     }
 
     /// Adds the next chunk of the snapshot being restored. The snapshot may not require a protocol version newer than
@@ -93,19 +105,22 @@ impl Staging {
     ///
     /// # Errors
     /// Fails if the chunk is not a valid continuation of the snapshot.
-    pub(super) fn push(&mut self, bytes: Bytes, active: Protocol) -> Result<(), Damaged> {
+    pub(super) fn push(&mut self, bytes: &[u8], active: Protocol) -> Result<(), Damaged> {
         let candidate = Arc::make_mut(&mut self.candidate);
         candidate.limit(active);
-        candidate.feed(&bytes)?;
-        self.chunk_bytes += bytes.len() as u64;
-        self.chunks.insert(self.pieces(), bytes);
+        candidate.feed(bytes)?;
+        let start = self.uploaded_bytes();
+        self.chunks.insert(self.pieces(), start..start + bytes.len() as u64);
         Ok(())
     }
 
-    /// Returns the estimated memory of the chunks and of the tables that were decoded from them.
-    pub(super) fn size(&self, count: Count) -> u64 {
-        let chunks = count.choose(self.chunk_bytes, || self.chunks.values().map(|chunk| chunk.len() as u64));
-        chunks + self.candidate.0.store().stored_bytes()
+    fn uploaded_bytes(&self) -> u64 {
+        self.chunks.get_max().map_or(0, |(_, range)| range.end)
+    }
+
+    /// Returns the estimated memory of the decoded tables, and of the uploaded bytes that are kept beside them.
+    pub(super) fn size(&self) -> u64 {
+        self.candidate.0.held_bytes() + self.candidate.0.store().stored_bytes()
     }
 
     /// Returns the ID of the restore.
@@ -124,19 +139,20 @@ impl Staging {
     }
 
     /// Returns the chunks after `number`, or all chunks if `number` is `None`.
-    pub(super) fn after(&self, number: Option<u32>) -> impl Iterator<Item = (&u32, &Bytes)> {
-        after(&self.chunks, number.as_ref())
+    pub(super) fn chunks_after(&self, number: Option<u32>) -> impl Iterator<Item = (u32, Vec<u8>)> {
+        after(&self.chunks, number.as_ref()).map(|(number, range)| (*number, self.candidate.0.input(range.clone())))
     }
 
-    fn is_last(&self, number: u32, bytes: &Bytes) -> bool {
-        number.checked_add(1) == Some(self.pieces()) && self.chunks.get(&number) == Some(bytes)
+    fn is_last(&self, number: u32, bytes: &[u8]) -> bool {
+        let last = self.chunks.get_max().filter(|(last, _)| *last == number);
+        last.is_some_and(|(_, range)| self.candidate.0.input(range.clone()) == bytes)
     }
 }
 
 /// Compares only the chunks, because the state of `candidate` is derived from them.
 impl PartialEq for Staging {
     fn eq(&self, other: &Self) -> bool {
-        (self.id, self.last_step, &self.chunks) == (other.id, other.last_step, &other.chunks)
+        (self.id, self.last_step) == (other.id, other.last_step) && self.chunks_after(None).eq(other.chunks_after(None))
     }
 }
 
@@ -186,10 +202,16 @@ impl Store {
         self.staging.as_ref().map(|staging| (staging.id, staging.pieces(), staging.last_step))
     }
 
-    /// Returns the size of the tables that the restore `id` has decoded so far, as it is charged to the quota.
-    pub(crate) fn staged_bytes(&self, id: Uuid) -> u64 {
-        let staging = self.staging.as_ref().filter(|staging| staging.id == id);
-        staging.map_or(0, |staging| staging.candidate.0.store().sizes().charged())
+    /// Returns the sizes of the restore `id`, if it is in progress.
+    pub(crate) fn staged_sizes(&self, id: Uuid) -> Option<StagedSizes> {
+        let staging = self.staging.as_ref().filter(|staging| staging.id == id)?;
+        let decoded = staging.candidate.0.store().size_bounds();
+        Some(StagedSizes { uploaded: staging.uploaded_bytes(), decoded, held: staging.size() })
+    }
+
+    /// Returns what the restore `id` has decoded so far, if it is in progress.
+    pub(crate) fn staged(&self, id: Uuid) -> Option<&Self> {
+        self.staging.as_ref().filter(|staging| staging.id == id).map(|staging| staging.candidate.0.store())
     }
 
     /// Returns whether the image that is being restored contains key history.
@@ -206,7 +228,7 @@ impl Store {
             _ if self.protocol >= Protocol::V10 && generation_of(id).is_some_and(|seen| seen < self.restored_at) => {
                 Err(Error::Invalid(OVERTAKEN.to_owned()))
             }
-            Step::Piece { number, bytes } => self.stage(id, number, bytes),
+            Step::Piece { number, bytes } => self.stage(id, number, &bytes),
             Step::Finish { pieces } => self.finish_restore(id, pieces, &mut changes),
             Step::Abort => {
                 self.staging.take_if(|staging| staging.id == id);
@@ -216,10 +238,10 @@ impl Store {
         Applied { response: done.map(|()| Response::Done(true)), touched: changes }
     }
 
-    fn stage(&mut self, id: Uuid, number: u32, bytes: Bytes) -> Result<(), Error> {
+    fn stage(&mut self, id: Uuid, number: u32, bytes: &[u8]) -> Result<(), Error> {
         let index = self.applied;
         if let Some(staging) = self.staging.as_mut().filter(|staging| staging.id == id) {
-            if staging.is_last(number, &bytes) {
+            if staging.is_last(number, bytes) {
                 // The client retried because the first response was lost.
                 staging.last_step = index;
                 return Ok(());
@@ -244,6 +266,11 @@ impl Store {
             // If this restore has already completed, the step is a retry.
             return if self.restored == Some(id) { Ok(()) } else { Err(Error::RestoreInterrupted) };
         };
+        // Repeating the chunks checks that no later row has changed the rows of an earlier chunk.
+        debug_assert_eq!(
+            staging.chunks_after(None).map(|(_, it)| it.len() as u64).sum::<u64>(),
+            staging.uploaded_bytes()
+        );
         let image = Arc::unwrap_or_clone(staging.candidate).finish().map_err(Error::MalformedImage)?;
         self.replace_with_image(id, image);
         changes.push(StoreChange::Everything);
@@ -261,6 +288,7 @@ impl Store {
     /// Replaces the store's contents with `image`, a store decoded from a snapshot. The position in the raft log does
     /// not change. [`crate::store`] explains how a restore affects the indexes that clients see.
     fn replace_with_image(&mut self, id: Uuid, image: Self) {
+        self.suspend_quota_at_restore(&image);
         let image_index = image.visible_index();
         let Self {
             applied: _,
@@ -281,8 +309,7 @@ impl Store {
             results: _,
             // Keep the epochs, which describe this log.
             epochs: _,
-            // Keep the state of this cluster's upgrade.
-            has_quota_grace: _,
+            quota_grace: _,
         } = image;
         self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();

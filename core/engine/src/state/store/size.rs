@@ -8,6 +8,7 @@
 //! change to key history in full until the change is recorded. The memory is in use until then.
 
 use super::Store;
+use super::restore::Staging;
 use crate::api::catalog::{Check, Meta, Node, Service};
 use crate::api::footprint;
 use crate::api::prepared::Query;
@@ -157,7 +158,7 @@ impl Store {
             acl: self.tokens.size(count),
             results: self.results.size(count),
             tombstones: tombstones + self.catalog.tombstones_size(count),
-            restore: self.staging.as_ref().map_or(0, |staging| staging.size(count)),
+            restore: self.staging.as_ref().map_or(0, Staging::size),
         }
     }
 }

@@ -155,7 +155,7 @@ pub(crate) fn evaluate(
         _ => {}
     }
 
-    let filtered = authorize::filter(authority, store, request, &mut result);
+    let filtered = authorize::filter(authority, store, request, refinement, &mut result);
     Evaluation::Answer(filtered.and_then(|()| result.into_reply(meta)))
 }
 

@@ -48,7 +48,7 @@ pub(crate) fn list(records: &Records) -> Vec<Value> {
     }
 }
 
-fn token(token: &Token, is_detailed: bool) -> Value {
+pub(super) fn token(token: &Token, is_detailed: bool) -> Value {
     let details = token.details.clone().unwrap_or_default();
     let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
     add_grants(&mut json, &details.grants);
@@ -76,7 +76,7 @@ fn token(token: &Token, is_detailed: bool) -> Value {
     json
 }
 
-fn policy(policy: &Policy, is_detailed: bool) -> Value {
+pub(super) fn policy(policy: &Policy, is_detailed: bool) -> Value {
     let mut json = json!({ "ID": policy.id, "Name": policy.name, "Description": policy.description });
     add_list(&mut json, "Datacenters", &policy.rules.datacenters, |name| json!(name));
     add_hash_and_indexes(&mut json, &policy.rules.text, policy.create_index, policy.modify_index);
@@ -88,7 +88,7 @@ fn policy(policy: &Policy, is_detailed: bool) -> Value {
     json
 }
 
-fn role(role: &Role) -> Value {
+pub(super) fn role(role: &Role) -> Value {
     let mut json = json!({ "ID": role.id, "Name": role.name, "Description": role.description });
     add_grants(&mut json, &role.grants);
     add_hash_and_indexes(&mut json, "", role.create_index, role.modify_index);

@@ -9,7 +9,6 @@ use uuid::Uuid;
 use super::body::{self, bad, decoded};
 use super::{call, datacenter, json};
 use crate::form::{Form, Parsed, Parsing, ServerTask, Shape, Unparsed, text};
-use crate::go_json::go_boolean;
 use crate::response::{self, HttpResponse, Refusal, Target};
 
 pub(super) const ONE: Shape = Shape::Own(json::one);
@@ -42,14 +41,8 @@ pub(crate) fn delete_token(form: Form<'_>) -> Parsing {
 }
 
 pub(crate) fn read_token(form: Form<'_>) -> Parsing {
-    query(form, ONE, || {
-        // A token without its expansion would look as if it had no policies.
-        if form.params.first("expanded").is_some_and(|value| go_boolean(&text(value)) != Some(false)) {
-            return Err(bad("?expanded is not supported: read the token's policies and roles by ID, or run \
-                 \"lictor acl token read -expanded\""));
-        }
-        Ok(Query::Token(named_id(form.name, "token")?))
-    })
+    let shape = if form.params.is_enabled("expanded") { Shape::ExpandedToken } else { ONE };
+    query(form, shape, || Ok(Query::Token(named_id(form.name, "token")?)))
 }
 
 pub(crate) fn own_token(form: Form<'_>) -> Parsing {
@@ -58,9 +51,6 @@ pub(crate) fn own_token(form: Form<'_>) -> Parsing {
 
 pub(crate) fn tokens(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || {
-        if form.params.text("servicename").is_some() {
-            return Err(bad("the token list can be filtered by policy, role or authmethod, but not by servicename"));
-        }
         let (policy, role) = (filter(form, "policy")?, filter(form, "role")?);
         Ok(match form.params.text("authmethod") {
             Some(method) => Query::MethodTokens { method: method.into_owned(), policy, role },

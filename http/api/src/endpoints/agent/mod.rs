@@ -56,7 +56,7 @@ fn wan(form: Form<'_>) -> bool {
 pub(crate) fn force_leave(form: Form<'_>) -> Parsing {
     let node = text(form.name);
     // A bare node name would also select a member of the LAN pool.
-    if form.params.has("wan") && !node.contains('.') {
+    if form.params.is_enabled("wan") && !node.contains('.') {
         let why = format!("{node:?} is not the name of a WAN member: add its datacenter, as in \"server1.dc2\"");
         return Err(Refusal::new(StatusCode::BAD_REQUEST, why).into());
     }

@@ -43,9 +43,16 @@ fn of_catalog(rng: &mut Rng, rights: &Rights) -> Probe {
             (catalog::Request::Nodes { filter, read }.into(), rows(NODES.iter().filter(|it| rights.reads("node", it))))
         }
         1 => {
-            let found = SERVICES.iter().filter(|it| rights.reads("service", it.2));
+            // A filter on tags needs no more than the unfiltered list. Each instance has its node's name as a tag.
+            let tag = rng.one_in(2).then_some(node);
+            let found = SERVICES.iter().filter(|it| rights.reads("service", it.2) && tag.is_none_or(|tag| tag == it.0));
             let expected = rows(found.map(|(node, _, name)| format!("{node} {name}")));
-            (catalog::Request::Services { node_meta: Meta::new(), read }.into(), expected)
+            let request = catalog::Request::Services { node_meta: Meta::new(), read };
+            let Some(tag) = tag else { return (request.into(), expected) };
+
+            let mut criteria = Criteria::default();
+            criteria.expression = format!("{tag:?} in ServiceTags");
+            (refined::Request::new(request).with_filter(criteria).into(), expected)
         }
         // Selecting by metadata would reveal the metadata of unreadable nodes.
         2 | 3 => {

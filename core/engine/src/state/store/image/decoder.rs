@@ -1,14 +1,17 @@
 //! Decodes a store from the chunks of its image.
 
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::Damaged;
 use super::codec::BadRow;
+use super::encoder::Next;
 use super::frame::{HEADER_BYTES, Header};
 use super::history;
 use super::row::{Kind, Row};
+use super::transcript::{Transcript, position_after};
 use crate::api::kv::{Key, Lifetime};
 use crate::api::operator::Autopilot;
 use crate::api::session::Session;
@@ -21,7 +24,7 @@ use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::history::Tracked;
 use crate::state::store::prepared::Queries;
 use crate::state::store::restore::Staging;
-use crate::state::store::{Delay, Store, kv};
+use crate::state::store::{Delay, QuotaGrace, Store, kv};
 
 /// An incremental decoder that builds a store from an image. The decoder buffers at most one chunk. Cloning the decoder
 /// copies that buffer.
@@ -38,6 +41,8 @@ pub struct Decoder {
     /// Whether to load the partial data of an unfinished restore. A snapshot contains such data if it was taken while a
     /// restore was in progress.
     keep_staging: bool,
+    /// The chunks read so far, if the decoder must be able to repeat them.
+    transcript: Option<Transcript>,
     /// The newest protocol version that this decoder accepts in a snapshot.
     newest: Protocol,
     /// The kind of the last row.
@@ -79,6 +84,7 @@ impl Decoder {
             store: Store::default(),
             shared: kv::Table::default(),
             keep_staging: true,
+            transcript: None,
             newest: Protocol::NEWEST,
             kind: Kind::Meta,
             key: None,
@@ -94,6 +100,21 @@ impl Decoder {
     /// log.
     pub(in crate::state::store) fn without_staging() -> Self {
         Self { keep_staging: false, ..Self::new() }
+    }
+
+    /// Makes a new decoder remember its input, for [`input`](Self::input).
+    pub(in crate::state::store) fn with_transcript(self) -> Self {
+        Self { transcript: Some(Transcript::default()), ..self }
+    }
+
+    /// Returns a range of the bytes that the decoder has accepted. Needs a [transcript](Self::with_transcript).
+    pub(in crate::state::store) fn input(&self, range: Range<u64>) -> Vec<u8> {
+        self.transcript.as_ref().expect("the decoder has a transcript").read(&self.store, &self.buffer, range)
+    }
+
+    /// Returns the number of input bytes that the decoder holds beside the decoded store.
+    pub(in crate::state::store) fn held_bytes(&self) -> u64 {
+        self.transcript.as_ref().map_or(0, Transcript::kept_bytes) + self.buffer.len() as u64
     }
 
     /// Makes the decoder reject images from protocol versions newer than `newest`.
@@ -185,34 +206,43 @@ impl Decoder {
             return Err(Damaged::Header { piece: number });
         }
         self.store.protocol = header.protocol;
-        self.rows(payload).map_err(|rejected| match rejected {
+        let end = self.rows(payload).map_err(|rejected| match rejected {
             Rejected::Unknown(kind) => Damaged::UnknownRow { piece: number, kind },
             Rejected::Because(reason) => Damaged::Row { piece: number, reason },
         })?;
+        if let Some(transcript) = &mut self.transcript {
+            transcript.push(&self.store, number, piece, end);
+        }
         self.checksums = crc32c::crc32c_append(self.checksums, &checksum.to_le_bytes());
         self.pieces = number.checked_add(1).ok_or(Damaged::TooMany)?;
         Ok(())
     }
 
-    fn rows(&mut self, payload: &[u8]) -> Result<(), Rejected> {
+    /// Adds the rows of a chunk to the store. Returns the [position](position_after) after the last row.
+    fn rows(&mut self, payload: &[u8]) -> Result<Option<Next>, Rejected> {
         if payload.is_empty() {
             return Err("the chunk is empty".into());
         }
         let mut rest = payload;
         let before = self.rows;
+        let mut position = None;
         while !rest.is_empty() {
             let row = Row::decode(self.store.protocol, &mut rest).map_err(|bad| match bad {
                 BadRow::Unknown(kind) => Rejected::Unknown(kind),
                 BadRow::Malformed => "a row is malformed".into(),
             })?;
             if let Row::End { .. } = row {
-                return Ok(self.end(&row, self.rows == before && rest.is_empty())?);
+                self.end(&row, self.rows == before && rest.is_empty())?;
+                break;
+            }
+            if rest.is_empty() {
+                position = position_after(&row);
             }
             self.order(row.kind())?;
             self.row(row)?;
             self.rows += 1;
         }
-        Ok(())
+        Ok(position)
     }
 
     /// Checks that a row of the kind `next` may follow the previous row.
@@ -250,6 +280,7 @@ impl Decoder {
             Kind::Writer => (Kind::Results..=next).contains(&last),
             Kind::Epoch => self.store.protocol >= Protocol::V12 && (Kind::Kv..=next).contains(&last),
             Kind::Quota => self.store.protocol >= Protocol::V12 && (Kind::Kv..next).contains(&last),
+            Kind::KeptQuotaGrace => self.store.protocol >= Protocol::V13 && (Kind::Kv..Kind::Quota).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -377,7 +408,9 @@ impl Decoder {
             Row::Results { has_dropped_writers } => self.store.results.has_dropped_writers = has_dropped_writers,
             Row::Writer { id, writer } => self.store.results.load(id, writer.into_owned())?,
             Row::Epoch { start, id } => self.store.epochs.load(Epoch { start, id }, visible)?,
-            Row::Quota { has_grace } => self.store.has_quota_grace = has_grace,
+            Row::Quota { has_grace: true } => self.store.quota_grace = QuotaGrace::Undecided,
+            Row::KeptQuotaGrace { is_kept: true } => self.store.quota_grace = QuotaGrace::Kept,
+            Row::Quota { .. } | Row::KeptQuotaGrace { .. } => {}
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())
@@ -411,9 +444,7 @@ impl Decoder {
         if number != staging.pieces() {
             return Err("the data of an unfinished restore operation has missing, duplicated or reordered chunks");
         }
-        staging
-            .push(Bytes::copy_from_slice(bytes), self.store.protocol)
-            .map_err(|_| "a chunk of an unfinished restore is damaged")
+        staging.push(bytes, self.store.protocol).map_err(|_| "a chunk of an unfinished restore is damaged")
     }
 
     fn lock_delay(&mut self, delay: Delay, key: &[u8]) -> Result<(), &'static str> {

@@ -16,7 +16,7 @@ use crate::state::store::acl::RECORD_TOMBSTONE;
 use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::kv::Sweeping;
-use crate::state::store::{Store, table};
+use crate::state::store::{QuotaGrace, Store, table};
 
 /// The number of rows to sweep before encoding each chunk. The store applies large changes, such as tree deletions,
 /// lazily. Sweeping applies these pending changes to the rows.
@@ -37,7 +37,7 @@ pub struct Encoder {
 
 /// The position of the next row to encode. This is either the start of a table, or the row after a given key.
 #[derive(Clone, Debug)]
-enum Next {
+pub(super) enum Next {
     Head,
     Sessions(Option<SessionId>),
     Entries(Option<Key>),
@@ -165,25 +165,7 @@ impl Encoder {
         self.store.sweep(Sweeping { rows: SWEPT_ROWS, ..Sweeping::default() });
         let mut chunk = Chunk::new(self.store.protocol, self.chunk_bytes);
         while !chunk.full && !matches!(self.next, Next::End) {
-            self.next = match self.next {
-                Next::Sessions(_) | Next::Entries(_) | Next::Tombstones(_) | Next::Staged(_) => {
-                    kv_rows(&self.store, &self.next, &mut chunk)
-                }
-                Next::CatalogTotals
-                | Next::Nodes(_)
-                | Next::Services(_)
-                | Next::Checks(_)
-                | Next::Coordinates(_)
-                | Next::ModifyIndexes(_) => catalog_rows(&self.store, &self.next, &mut chunk),
-                Next::HistoryPrefixes(_) | Next::HistoryBases(_) | Next::HistoryChanges(_) | Next::HistoryMarks(_) => {
-                    history_rows(&self.store, &self.next, &mut chunk)
-                }
-                Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut chunk),
-                Next::Results | Next::Writers(_) => result_rows(&self.store, &self.next, &mut chunk),
-                Next::Epochs(after) => epoch_rows(&self.store, after, &mut chunk),
-                Next::Quota => chunk.fill_one(Row::Quota { has_grace: true }, Next::Quota, Next::End),
-                _ => other_rows(&self.store, &self.next, &mut chunk),
-            };
+            self.next = table_rows(&self.store, &self.next, &mut chunk);
         }
         chunk
     }
@@ -201,6 +183,36 @@ impl fmt::Debug for Encoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Encoder").field("store", &self.store).field("pieces", &self.chunks).finish_non_exhaustive()
     }
+}
+
+/// Adds the rows of one table to `chunk` until the chunk is full, starting at `next`. Returns the next position.
+fn table_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
+    match next {
+        Next::Sessions(_) | Next::Entries(_) | Next::Tombstones(_) | Next::Staged(_) => kv_rows(store, next, chunk),
+        Next::CatalogTotals
+        | Next::Nodes(_)
+        | Next::Services(_)
+        | Next::Checks(_)
+        | Next::Coordinates(_)
+        | Next::ModifyIndexes(_) => catalog_rows(store, next, chunk),
+        Next::HistoryPrefixes(_) | Next::HistoryBases(_) | Next::HistoryChanges(_) | Next::HistoryMarks(_) => {
+            history_rows(store, next, chunk)
+        }
+        Next::ExpiryClock | Next::Expiries(_) => expiry_rows(store, next, chunk),
+        Next::Results | Next::Writers(_) => result_rows(store, next, chunk),
+        Next::Epochs(after) => epoch_rows(store, *after, chunk),
+        Next::Quota => quota_row(store, chunk),
+        _ => other_rows(store, next, chunk),
+    }
+}
+
+/// Encodes the chunk `number` of an image, with up to `payload_bytes` of the rows of one table from `next` on. Returns
+/// the chunk and its checksum.
+pub(super) fn chunk_of_table(store: &Store, next: &Next, number: u32, payload_bytes: usize) -> (Vec<u8>, u32) {
+    let mut chunk = Chunk::new(store.protocol, payload_bytes);
+    table_rows(store, next, &mut chunk);
+    let checksum = Header::seal(store.protocol, number, &mut chunk.bytes);
+    (chunk.bytes, checksum)
 }
 
 /// Fills the snapshot chunk `chunk` with sessions, keys and the data of an unfinished restore, starting at `next`.
@@ -222,10 +234,15 @@ fn kv_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
             chunk.fill_keys(rows, after, Next::Tombstones, Next::Staged(None))
         }
         Next::Staged(after) => {
-            let rows = store.staging.iter().flat_map(|staging| staging.after(*after));
-            let rows = rows.map(|(number, bytes)| (number, Row::Staged { number: *number, bytes }));
-            let then = if store.catalog.is_unchanged() { Next::QueryTotals } else { Next::CatalogTotals };
-            chunk.fill(rows, after, Next::Staged, then)
+            let mut last = *after;
+            for (number, bytes) in store.staging.iter().flat_map(|staging| staging.chunks_after(*after)) {
+                let next = chunk.fill_one(Row::Staged { number, bytes: &bytes }, Next::Staged(last), Next::End);
+                if chunk.full {
+                    return next;
+                }
+                last = Some(number);
+            }
+            if store.catalog.is_unchanged() { Next::QueryTotals } else { Next::CatalogTotals }
         }
         other => unreachable!("{other:?} is not a session, KV or staging row"),
     }
@@ -450,7 +467,17 @@ fn result_rows(store: &Store, next: &Next, chunk: &mut Chunk) -> Next {
 fn epoch_rows(store: &Store, after: Option<usize>, chunk: &mut Chunk) -> Next {
     let epochs = store.epochs.0.iter().enumerate().skip(after.map_or(0, |number| number + 1));
     let rows = epochs.map(|(number, epoch)| (number, Row::Epoch { start: epoch.start, id: epoch.id }));
-    chunk.fill(rows, &after, Next::Epochs, if store.has_quota_grace { Next::Quota } else { Next::End })
+    chunk.fill(rows, &after, Next::Epochs, Next::Quota)
+}
+
+/// Adds the suspension of the default quota to `chunk`, if there is one. Returns the next position.
+fn quota_row(store: &Store, chunk: &mut Chunk) -> Next {
+    let row = match store.quota_grace {
+        QuotaGrace::Ended => return Next::End,
+        QuotaGrace::Undecided => Row::Quota { has_grace: true },
+        QuotaGrace::Kept => Row::KeptQuotaGrace { is_kept: true },
+    };
+    chunk.fill_one(row, Next::Quota, Next::End)
 }
 
 /// A chunk that is being filled.

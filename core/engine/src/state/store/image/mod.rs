@@ -75,6 +75,7 @@
 //! | 41 | `Writer` | ID, log index of its last entry, lowest decidable write, numbers and outcomes of its writes |
 //! | 42 | `Epoch` | from protocol 12 on: first index and ID of a recent epoch of the log |
 //! | 43 | `Quota` | from protocol 12 on, while the default quota is suspended after the upgrade: a flag |
+//! | 44 | `KeptQuotaGrace` | from protocol 13 on, instead of `Quota` once that suspension is permanent: a flag |
 //! | 255 | `End` | number of preceding chunks and rows, checksum of those chunks' checksums |
 //!
 //! New kinds get the next free numbers. Each new field or kind belongs to a [protocol](crate::protocol) version, and
@@ -92,6 +93,7 @@ mod encoder;
 mod frame;
 mod history;
 mod row;
+mod transcript;
 
 pub use decoder::Decoder;
 pub use encoder::Encoder;
@@ -262,6 +264,43 @@ mod tests {
         let judged_before = kv::Mode::Lock { session: B, judged_at: before };
         let put = kv::Command::Put { key: "delayed".into(), value: Bytes::new(), flags: 0, mode: judged_before };
         assert_eq!(apply(&mut store, put), Ok(Response::Done(false)), "who judged knew nothing of the image's delays");
+    }
+
+    #[test]
+    fn restore_repeats_its_upload_without_holding_it() {
+        let mut source = locked();
+        for number in 0..200 {
+            let (key, value) = (format!("key/{number}").into(), vec![number; usize::from(number) * 9].into());
+            apply(&mut source, kv::Command::Put { key, value, flags: 0, mode: kv::Mode::Set }).unwrap();
+            let meta = [("a".to_owned(), "b".repeat(500))].into();
+            let node = Node { name: format!("Node{number}"), address: "x".to_owned(), meta, ..Node::default() };
+            apply(&mut source, Command::Register(Box::new(Registration { node, ..Registration::default() }))).unwrap();
+        }
+        let image = Encoder::new(Bytes::new(), source.clone(), 4_000).collect::<Vec<_>>().concat();
+
+        for upload_bytes in [3_001, 50_000] {
+            let (mut store, id) = (Store::default(), Uuid::from_u128(1));
+            let chunks: Vec<Bytes> = image.chunks(upload_bytes).map(Bytes::copy_from_slice).collect();
+            for (number, bytes) in (0..).zip(&chunks) {
+                // The second attempt is a retry, which the store recognizes by its bytes.
+                for _ in 0..2 {
+                    let step = Step::Piece { number, bytes: bytes.clone() };
+                    assert_eq!(apply(&mut store, Command::Restore { id, step }), Ok(Response::Done(true)));
+                }
+            }
+            let staged = store.staged_sizes(id).unwrap();
+            assert!(staged.held - staged.decoded.total() < staged.uploaded / 10, "{staged:?}");
+            assert!(store.staging.as_ref().unwrap().chunks_after(None).map(|(_, bytes)| bytes).eq(chunks.clone()));
+
+            // A server that installs a snapshot in the middle of the restore can finish it.
+            let mut decoder = Decoder::new();
+            Encoder::new(Bytes::new(), store.clone(), 10_000).try_for_each(|piece| decoder.feed(&piece)).unwrap();
+            let (_, mut installed) = decoder.finish().unwrap();
+            assert!(installed == store);
+            let step = Step::Finish { pieces: chunks.len() as u32 };
+            assert_eq!(apply(&mut installed, Command::Restore { id, step }), Ok(Response::Done(true)));
+            assert_eq!(installed.kv_len(), source.kv_len());
+        }
     }
 
     #[test]

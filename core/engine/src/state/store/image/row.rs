@@ -107,6 +107,7 @@ rows! {
     41 Writer { id: u64, writer: Cow<'a, Writer> }
     42 Epoch { start: Index, id: u64 }
     43 Quota { has_grace: bool }
+    44 KeptQuotaGrace { is_kept: bool }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

@@ -1,0 +1,104 @@
+//! Checks the replies that have a caveat: a failed failover, and a filter that an old server ignores.
+
+use lictor_core::api::filter::Criteria;
+use lictor_core::api::{
+    Call, Error, Extensions, ReadOptions, Reply, Request, Response, cached, catalog, prepared, refined,
+};
+use lictor_core::protocol::Protocol;
+use lictor_core::rng::Rng;
+
+use crate::harness::cluster::{Cluster, Shape, millis};
+use crate::harness::requests::registration;
+use crate::harness::{CheckOutcome, RngExt as _};
+
+fn ask(cluster: &mut Cluster, host: usize, call: Call) -> Result<(Reply, Extensions), String> {
+    let id = cluster.send(host, call);
+    let reply = cluster.wait(id)?.1;
+    Ok((reply, cluster.extensions.remove(&id).unwrap_or_default()))
+}
+
+fn maybe_cached(request: impl Into<Request>, is_cached: bool) -> Request {
+    if is_cached { cached::Request::new(request).into() } else { request.into() }
+}
+
+/// Returns the response inside the reply to a cached read. Returns `None` if the response has the wrong type for its call.
+fn unwrapped(response: &Response, is_cached: bool) -> Option<&Response> {
+    match response {
+        Response::Cached(answer) => is_cached.then_some(&*answer.response),
+        response => (!is_cached).then_some(response),
+    }
+}
+
+/// Checks that an empty query fails while a failover datacenter is silent, with the empty result beside the error.
+pub(super) fn failed_failover(rng: &mut Rng) -> CheckOutcome {
+    let of_server = *rng.pick(&[Protocol::V11, Protocol::NEWEST]);
+    let of_client = *rng.pick(&[Protocol::V12, Protocol::NEWEST, Protocol::NEWEST]);
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
+        config.protocol = if config.server { of_server } else { of_client };
+    })?;
+    let failover = prepared::Failover { nearest_n: 1, datacenters: None };
+    let service = prepared::Service { service: "web".to_owned(), failover, ..prepared::Service::default() };
+    let query = prepared::Query { name: "q".to_owned(), service, ..prepared::Query::default() };
+    cluster.must(0, prepared::Request::Create(Box::new(query)))?;
+    let execute = |is_cached| {
+        let (name, agent, read) = ("q".to_owned(), String::new(), ReadOptions::default());
+        let execute = prepared::Request::Execute { name, limit: 0, near: None, agent, client: None, read };
+        Call::new(maybe_cached(execute, is_cached))
+    };
+
+    let (reply, extensions) = ask(&mut cluster, 1, execute(false))?;
+    let is_certain = matches!(reply, Ok(Response::Executed(_))) && extensions.is_empty();
+    require!(is_certain, "caveat/only-if-uncertain", "with all datacenters, the query gave {reply:?}, {extensions:?}");
+
+    cluster.cut_off = Some(2);
+    for (host, is_cached) in [(0, false), (0, true), (1, false), (1, true)] {
+        let (reply, extensions) = ask(&mut cluster, host, execute(is_cached))?;
+        same!("caveat/failover", reply, Err(Error::DatacenterUnreachable("dc2".to_owned())), "the reply at {host}");
+        let result = match extensions.uncertain_result().and_then(|response| unwrapped(response, is_cached)) {
+            Some(Response::Executed(read)) => {
+                Some((&*read.value.service, read.value.instances.len(), read.value.failovers))
+            }
+            _ => None,
+        };
+        let expected = (host == 0 || of_client >= Protocol::V13).then_some(("web", 0, 1));
+        same!("caveat/failover", result, expected, "the result at {host}, cached: {is_cached}");
+    }
+    Ok(())
+}
+
+/// Checks that a filtered list of services never fails during an upgrade, and has a caveat only if its server is old.
+pub(super) fn services_filter(rng: &mut Rng) -> CheckOutcome {
+    let servers =
+        [(9, "0.6.0", true), (11, "0.4.0", true), (11, "0.5.0", false), (11, "0.10.1", false), (12, "", false)];
+    let (protocol, version, has_caveat) = *rng.pick(&servers);
+    // The client agent and the server that relays to the other datacenter are new, or else the only local server is old.
+    let old = *rng.pick(&[0, 2]);
+    let mut cluster = Cluster::start(rng, Shape::of(1, 1).with_remote(), |config| {
+        if config.name == format!("n{}", old + 1) {
+            config.protocol = Protocol(protocol);
+            version.clone_into(&mut config.settings.version);
+        }
+    })?;
+    cluster.must(old, catalog::Request::Register(registration("external", "192.0.2.1", "web")))?;
+    cluster.run(millis(100));
+
+    let mut criteria = Criteria::default();
+    "ServiceName == web".clone_into(&mut criteria.expression);
+    let request = catalog::Request::Services { node_meta: [].into(), read: ReadOptions::default() };
+    for is_cached in [false, true, true] {
+        let request = maybe_cached(refined::Request::new(request.clone()).with_filter(criteria.clone()), is_cached);
+        let call = Call { datacenter: (old == 2).then(|| "dc2".to_owned()), token: None, request };
+        let (reply, extensions) = ask(&mut cluster, 1, call)?;
+        let Some(Response::ServiceNames(names)) = reply.as_ref().ok().and_then(|it| unwrapped(it, is_cached)) else {
+            return Err(format!("the list of services gave {reply:?}"));
+        };
+
+        // This build applies every filter that it receives, whichever version it claims.
+        let expected = if protocol < 10 { &["consul", "web"][..] } else { &["web"] };
+        same!("caveat/filter", names.value.keys().collect::<Vec<_>>(), expected, "the services in protocol {protocol}");
+        same!("caveat/filter", extensions.has_ignored_filter(), has_caveat, "the caveat of version {version:?}");
+    }
+    let plain = ask(&mut cluster, 1, Call::new(request))?.1;
+    require!(plain.is_empty(), "caveat/only-if-uncertain", "an unfiltered list has {plain:?}");
+    Ok(())
+}

@@ -1,0 +1,192 @@
+//! Checks what follows from the servers' memory: the default quota, its suspension at an upgrade, and restores.
+
+use bytes::Bytes;
+use lictor_core::api::snapshot::{self, Step};
+use lictor_core::api::storage::default_quota;
+use lictor_core::api::{Call, Error, agent, kv, operator};
+use lictor_core::id::Index;
+use lictor_core::io::Incoming;
+use lictor_core::protocol::Protocol;
+use lictor_core::rng::Rng;
+use lictor_core::status::{Inspection, Kind, Level};
+use lictor_core::store::image::{Decoder, Encoder};
+use lictor_core::store::{Command, Store, kv as stored};
+use lictor_core::time::Duration;
+
+use super::quota::{QUOTA, conditions, configure, is_refused};
+use crate::harness::cluster::{Cluster, Shape, millis};
+use crate::harness::requests::{bytes, put};
+use crate::harness::{CheckOutcome, RngExt as _};
+
+/// The memory limit whose default quota is [`QUOTA`].
+const SMALL: Option<u64> = Some(16 * QUOTA);
+
+const LARGE: Option<u64> = Some(1 << 30);
+
+fn quota(cluster: &Cluster) -> Option<(u64, bool)> {
+    cluster.agents[cluster.leader()].quota().map(|it| (it.bytes, it.is_enforced))
+}
+
+/// Checks that the default follows a quorum of the voters, and that older client agents get the error's text.
+pub(super) fn value(rng: &mut Rng) -> CheckOutcome {
+    let old = if rng.below(2) == 0 { Protocol::V9 } else { Protocol::V11 };
+    let mut cluster = Cluster::start(rng, Shape::of(3, 1), |config| {
+        if !config.server {
+            config.protocol = old;
+        }
+    })?;
+    same!("quota/default", [256 << 20, 1 << 30].map(default_quota), [48 << 20, 336 << 20], "the usual defaults");
+    same!("quota/default", quota(&cluster), None, "the quota without a known limit");
+
+    let first = rng.below(3) as usize;
+    configure(&mut cluster, 3, Some(1), None);
+    for (step, (limit, expected)) in [(LARGE, 336 << 20), (SMALL, 336 << 20), (SMALL, QUOTA)].into_iter().enumerate() {
+        configure(&mut cluster, (first + step) % 3, limit, None);
+        cluster.run(millis(3_000));
+        same!("quota/default", quota(&cluster), Some((expected, true)), "the quota after report {step}");
+    }
+
+    let reply = cluster.ask(3, put("large", 100 << 10))?;
+    let has_text = matches!(&reply, Err(Error::BadQuery(text)) if text.contains("limits.storage_quota_bytes"));
+    require!(has_text, "quota/older-agent", "an agent of protocol {old} got {reply:?}");
+    let leader = cluster.leader();
+    configure(&mut cluster, leader, LARGE, Some(0));
+    cluster.must(3, put("large", 100 << 10)).map(drop)
+}
+
+/// Checks that one small server refuses no write, and is named at 80 % of its own default quota.
+pub(super) fn small_server(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |_| {})?;
+    let small = rng.below(3) as usize;
+    (0..3).for_each(|host| configure(&mut cluster, host, if host == small { SMALL } else { LARGE }, None));
+    cluster.run(millis(3_000));
+    let warnings = |cluster: &mut Cluster, host: usize| -> Vec<String> {
+        cluster.feed(host, Incoming::Inspection(Box::<Inspection>::default()));
+        cluster.agents[host].conditions().iter().map(|it| it.describe("", Duration::ZERO)).collect()
+    };
+    let leader = cluster.leader();
+
+    cluster.must(0, put("a", 40 << 10))?;
+    same!("quota/small-server", warnings(&mut cluster, leader), [""; 0], "the warnings below 80 %");
+    cluster.must(0, put("b", 40 << 10))?;
+    cluster.run(millis(500));
+    for host in 0..3 {
+        let texts = warnings(&mut cluster, host);
+        let is_named = matches!(&texts[..], [text] if text.starts_with(&format!("Server n{} ", small + 1)));
+        same!("quota/small-server", is_named, host == small || host == leader, "the warning of {host} in {texts:?}");
+    }
+
+    // The loss of a large voter must not make the small one decisive.
+    let lost = (0..3).find(|host| *host != small && *host != leader).ok_or("no follower")?;
+    cluster.agents.remove(&lost);
+    cluster.run(millis(20_000));
+    cluster.must(leader, put("c", 100 << 10)).map(drop)
+}
+
+/// Checks that an upgrade decides once whether the default quota is enforced, whatever is deleted later.
+pub(super) fn upgrade(rng: &mut Rng) -> CheckOutcome {
+    let to = *rng.pick(&[Protocol::V12, Protocol::NEWEST]);
+    let is_above = !rng.one_in(3);
+    let mut cluster = Cluster::start(rng, Shape::of(3, 0), |config| {
+        config.protocol = if config.name == "n3" { Protocol::V11 } else { to };
+    })?;
+    let limit_memory = |cluster: &mut Cluster, quota| (0..2).for_each(|host| configure(cluster, host, SMALL, quota));
+    cluster.must(0, put("large/1", if is_above { 100 << 10 } else { 10 << 10 }))?;
+    // Late reports delay the decision until after the deletion.
+    let reports_late = rng.one_in(2);
+    if !reports_late {
+        limit_memory(&mut cluster, None);
+    }
+
+    cluster.run(millis(2_000));
+    cluster.send(2, Call::new(agent::Request::Leave));
+    cluster.wait_until("the upgrade is active", |it| (0..2).all(|host| it.agents[host].store().protocol() == to))?;
+    cluster.must(0, kv::Request::DeleteTree { prefix: bytes("large/") })?;
+    limit_memory(&mut cluster, None);
+    cluster.run(millis(2_000));
+    cluster.must(0, operator::Request::TransferLeader { to: None })?;
+    cluster.run(millis(12_000));
+    cluster.agents.remove(&2);
+
+    let is_enforced = is_refused(&mut cluster, 0, put("large/1", 100 << 10))?;
+    same!("quota/grace", is_enforced, !is_above, "the refusal after an upgrade to {to}");
+    let store = cluster.agents[cluster.leader()].store().clone();
+    let mut decoder = Decoder::new();
+    Encoder::new(Bytes::new(), store.clone(), 500).try_for_each(|it| decoder.feed(&it)).map_err(|it| it.to_string())?;
+    require!(decoder.finish().is_ok_and(|(_, it)| it == store), "quota/grace", "a snapshot has lost the decision");
+
+    if is_above {
+        same!("quota/grace", conditions(&mut cluster), [(Level::Warning, Kind::QuotaSuspended)], "the conditions");
+        limit_memory(&mut cluster, Some(QUOTA));
+        require!(is_refused(&mut cluster, 0, put("large/2", 1_000))?, "quota/grace", "a setting is not enforced");
+    }
+    Ok(())
+}
+
+/// Restores a snapshot of `protocol` with values of 4 KiB, and returns whether that was refused.
+fn restore(cluster: &mut Cluster, protocol: Protocol, keys: u64, is_forced: bool) -> Result<bool, String> {
+    let mut image = Store::default();
+    image.apply(Index(1), Command::Upgrade { to: protocol });
+    for number in 2..keys + 2 {
+        let key = bytes(&number.to_string());
+        let write = stored::Command::Put { key, value: vec![7; 4_096].into(), flags: 0, mode: stored::Mode::Set };
+        image.apply(Index(number), Command::Kv(write));
+    }
+    let image = Encoder::new(Bytes::new(), image, 20_000).collect::<Vec<_>>().concat();
+    let chunks = image.chunks(30_000).map(Bytes::copy_from_slice);
+
+    let generation = cluster.agents[0].store().restored_at();
+    let id = if is_forced { snapshot::forced_id(generation, 7) } else { snapshot::conditional_id(generation, 7) };
+    let finish = Step::Finish { pieces: chunks.len() as u32 };
+    for step in (0..).zip(chunks).map(|(number, bytes)| Step::Piece { number, bytes }).chain([finish]) {
+        if is_refused(cluster, 0, snapshot::Request::Restore { id, step })? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Checks that a restore replaces nothing if it exceeds an enforced quota or the memory, unless it is forced.
+pub(super) fn restores(rng: &mut Rng) -> CheckOutcome {
+    let (new, old) = (Protocol::NEWEST, Protocol::V11);
+    // The memory has room for a restore of about 150 keys, and 5/4 of the quota for 28.
+    let cases = [
+        // The cluster's protocol, its memory and its setting; the snapshot's protocol and keys; whether it is refused.
+        (new, SMALL, None, new, 26, false),
+        (new, SMALL, None, new, 30, true),
+        (new, SMALL, None, old, 120, false),
+        (new, SMALL, None, old, 200, true),
+        (new, SMALL, Some(0), new, 120, false),
+        (new, SMALL, Some(0), new, 200, true),
+        (old, SMALL, None, old, 120, false),
+        (old, SMALL, None, old, 200, true),
+        (new, None, Some(QUOTA), old, 26, false),
+        (new, None, Some(QUOTA), old, 30, true),
+        (new, None, None, new, 200, false),
+    ];
+    for case @ (active, memory_limit, setting, protocol, keys, is_too_large) in cases {
+        let mut cluster = Cluster::start(rng, Shape::LONE, |config| config.protocol = active)?;
+        configure(&mut cluster, 0, memory_limit, setting);
+        cluster.must(0, put("own", 80 << 10))?;
+
+        let is_forced = rng.one_in(4);
+        let found = (restore(&mut cluster, protocol, keys, is_forced)?, cluster.agents[0].store().kv_len());
+        let expected = if is_too_large && !is_forced { (true, 1) } else { (false, keys as usize) };
+        same!("quota/restore", found, expected, "the refusal and the keys after the restore {case:?}");
+    }
+    Ok(())
+}
+
+/// Checks that a snapshot from before the quota suspends the default like an upgrade, and only if it exceeds it.
+pub(super) fn restored_suspension(rng: &mut Rng) -> CheckOutcome {
+    let mut cluster = Cluster::start(rng, Shape::LONE, |_| {})?;
+    configure(&mut cluster, 0, SMALL, None);
+    for (protocol, keys, is_enforced) in
+        [(Protocol::V11, 10, true), (Protocol::NEWEST, 26, true), (Protocol::V11, 60, false)]
+    {
+        restore(&mut cluster, protocol, keys, false)?;
+        cluster.run(millis(2_000));
+        same!("quota/grace", quota(&cluster), Some((QUOTA, is_enforced)), "the quota after restoring {keys} keys");
+    }
+    Ok(())
+}
