@@ -1,5 +1,8 @@
 //! Writes and reads a complete plan in the spelling of hand-written plans. `"complete": true` marks such a file, because
 //! its keys alone do not say that no defaults apply.
+//!
+//! The writer never uses a key's serde name, such as `trouble_ms`. If a file has both names, a script for release 0.4.0
+//! has set the serde name, so that name takes precedence.
 
 use serde_json::{Map, Value, json};
 
@@ -81,10 +84,10 @@ fn spell_durations(fields: &mut Map<String, Value>, keys: [(&str, &str); 2]) {
 fn read_durations(fields: &mut Map<String, Value>, keys: [(&str, &str); 2], node: &Node<'_>) -> Result<(), String> {
     for (key, serde_key) in keys {
         let Some(length) = node.get(key) else { continue };
-        length.nanos()?;
         fields.remove(key);
-        if fields.insert(serde_key.to_owned(), scalar(&json!(0), serde_key, &length)?).is_some() {
-            return Err(length.error(format!("`{serde_key}` sets the same value: remove one of the two")));
+        if !fields.contains_key(serde_key) {
+            length.nanos()?;
+            fields.insert(serde_key.to_owned(), scalar(&json!(0), serde_key, &length)?);
         }
     }
     Ok(())
@@ -120,7 +123,7 @@ pub(super) fn read(root: &Node<'_>) -> Result<Plan, String> {
     check(&plan)?;
 
     for (number, node) in [root].into_iter().chain(&others).enumerate() {
-        let Some(list) = node.get("faults") else { continue };
+        let Some(list) = node.get("faults").filter(|_| node.get("troubles").is_none()) else { continue };
         for entry in list.items("a list of faults")? {
             match faults::read(&entry, &plan, Origin::Saved { datacenter: number })? {
                 Entry::Fault { datacenter, fault } => datacenter_mut(&mut plan, datacenter).faults.push(fault),

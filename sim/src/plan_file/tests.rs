@@ -94,6 +94,55 @@ fn saved_plan_can_be_edited_but_gets_no_defaults() {
 }
 
 #[test]
+fn old_key_overrides_its_counterpart_in_a_saved_plan() {
+    let original = plan(&json!({
+        "faults": [{ "at": "2s", "crash": "n1", "for": "1s" }, { "at": "3s", "weather": { "held": "5%" } }],
+        "guests": { "faults": [{ "at": "3s", "for": "4s" }] },
+    }));
+    let mut json: Value = serde_json::from_str(&original.to_json()).unwrap();
+    json["trouble_ms"] = 60_000.into();
+    json["calm_ms"] = 500.into();
+    assert_eq!(plan(&json), Plan { fault_ms: 60_000, liveness_ms: 500, ..original });
+
+    json["faults"][0]["at_ms"] = 100.into();
+    json["faults"][0]["down_ms"] = 200.into();
+    json["faults"][1]["held_ms"] = 300.into();
+    json["guests"]["faults"][0]["ms"] = 400.into();
+    let edited = plan(&json);
+    let crash = json!({ "at_ms": 100, "fault": { "crash": { "target": { "host": 0 }, "down_ms": 200 } } });
+    assert_eq!(json!(edited.faults[0]), crash);
+    let weather = &edited.faults[1].fault.to_json()["weather"];
+    assert_eq!([&weather["held_ms"], &weather["held_ppm"]], [300, 50_000]);
+    assert_eq!(GuestFault::of(&edited).unwrap()[0].ms, 400);
+
+    json["troubles"] = json!([crash]);
+    assert_eq!(plan(&json).faults, edited.faults[..1]);
+    json["troubles"] = json!([]);
+    assert_eq!(plan(&json).faults, []);
+
+    json["trouble_ms"] = "soon".into();
+    assert_errors(&[(&json.to_string(), "trouble_ms: expected a duration")]);
+}
+
+#[test]
+fn old_key_overrides_only_in_its_own_datacenter() {
+    let original = plan(&json!({ "datacenters": 2, "faults": [{ "crash": "n1" }, { "crash": "n1.dc2" }] }));
+    let mut json: Value = serde_json::from_str(&original.to_json()).unwrap();
+    json["wan"]["others"][0]["troubles"] = json!([]);
+    json["wan"]["others"][0]["calm_ms"] = 500.into();
+
+    let mut expected = original;
+    datacenter_mut(&mut expected, 1).faults.clear();
+    datacenter_mut(&mut expected, 1).liveness_ms = 500;
+    assert_eq!(plan(&json), expected);
+}
+
+#[test]
+fn hand_written_plan_has_the_faults_of_both_lists() {
+    assert_eq!(plan(&json!({ "faults": [{ "crash": "n1" }], "troubles": [{ "pause": "n2" }] })).faults.len(), 2);
+}
+
+#[test]
 fn guest_fault_accepts_its_released_name() {
     let with = |action: &str| GuestFault::of(&plan(&json!({ "guests": { "faults": [{ "action": action }] } })));
     assert_eq!(with("cut_off").unwrap(), with("isolate").unwrap());
