@@ -9,6 +9,7 @@ mod mutants;
 mod plan_commands;
 mod programs;
 mod rust_source;
+mod spelling;
 mod summary;
 mod swarm_command;
 mod workspace;
@@ -28,6 +29,7 @@ use lictor_sim::{Plan, Simulation};
 #[cfg(test)]
 use lictor_tests as _;
 
+use spelling::Spelling;
 use workspace::processor_seconds;
 
 #[global_allocator]
@@ -126,14 +128,15 @@ fn main() -> ExitCode {
 }
 
 fn execute(command: Command) -> Result<ExitCode, String> {
+    let spelling = Spelling::from_env()?;
     match command {
-        Command::Test(args) => return programs::test(&args),
-        Command::Serve(args) => programs::serve(&args)?,
-        Command::Run(args) => return plan_commands::run(&args),
-        Command::Swarm(args) => return swarm_command::run(&args),
-        Command::Shrink(args) => return plan_commands::shrink(&args),
-        Command::Explain(args) => return plan_commands::explain(&args),
-        Command::Plan(args) => plan_commands::print_plan(&args)?,
+        Command::Test(args) => return programs::test(*args, spelling),
+        Command::Serve(args) => programs::serve(&args, spelling)?,
+        Command::Run(args) => return plan_commands::run(&args, spelling),
+        Command::Swarm(args) => return swarm_command::run(&args, spelling),
+        Command::Shrink(args) => return plan_commands::shrink(&args, spelling),
+        Command::Explain(args) => return plan_commands::explain(&args, spelling),
+        Command::Plan(args) => plan_commands::print_plan(&args, spelling)?,
         Command::Scenarios => {
             for scenario in scenario::all() {
                 say!("{:<12} {}", scenario.name, scenario.about);

@@ -16,6 +16,7 @@ use lictor_sim::shrink::{self, Shrunk};
 use lictor_sim::swarm::{self, Template};
 use lictor_sim::{Plan, Simulation};
 
+use crate::spelling::Spelling;
 use crate::summary;
 use crate::workspace::processors;
 
@@ -137,12 +138,14 @@ pub(crate) struct Case {
     options: String,
     /// File name stem for the files generated from this plan.
     stem: String,
+    /// The spelling in which the plan and its failures are printed.
+    spelling: Spelling,
 }
 
 impl PlanArgs {
     /// Returns the selected plan, and prints the note about an implied scenario on standard error.
-    fn case(&self) -> Result<Case, String> {
-        let case = self.select()?;
+    fn case(&self, spelling: Spelling) -> Result<Case, String> {
+        let case = self.select(spelling)?;
         if let Some(note) = self.note() {
             complain!("{note}");
         }
@@ -154,7 +157,7 @@ impl PlanArgs {
         (self.plan.is_none() && self.scenario.is_none()).then(|| implied_scenario("--seed"))
     }
 
-    fn select(&self) -> Result<Case, String> {
+    fn select(&self, spelling: Spelling) -> Result<Case, String> {
         match (&self.plan, self.seed) {
             (Some(_), _) if self.access.acl => {
                 Err("--acl cannot be used with --plan, because a plan file contains its own ACL settings".to_owned())
@@ -164,15 +167,15 @@ impl PlanArgs {
                 if self.scenario.is_some() || self.size.agents.is_some() || self.size.services > 0 {
                     complain!("warning: --scenario, --agents and --services have no effect with --plan");
                 }
-                let template = read_plan(path)?;
+                let (template, spelling) = read_plan(path, spelling)?;
                 match seed {
-                    Some(seed) => Case::reseeded(&template, seed),
-                    None => Ok(Case::saved(template.plan().clone(), path)),
+                    Some(seed) => Case::reseeded(&template, seed, spelling),
+                    None => Ok(Case::saved(template.plan().clone(), path, spelling)),
                 }
             }
             (None, Some(seed)) => {
                 let scenario = self.scenario.map_or_else(|| scenario::DEFAULT.parse(), Ok)?;
-                Ok(Case::drawn(seed, self.access.apply(scenario)?, self.size.get()))
+                Ok(Case::drawn(seed, self.access.apply(scenario)?, self.size.get(), spelling))
             }
             (None, None) => Err("either --seed or --plan is required".to_owned()),
         }
@@ -205,25 +208,27 @@ pub(crate) fn plan_option(path: &Path) -> String {
 }
 
 impl Case {
-    pub(crate) fn drawn(seed: u64, scenario: ScenarioName, size: Size) -> Self {
+    pub(crate) fn drawn(seed: u64, scenario: ScenarioName, size: Size, spelling: Spelling) -> Self {
         Self {
             plan: Plan::draw_sized(seed, scenario.for_seed(seed), size),
             options: format!("--seed {seed} {}", scenario_options(scenario, size)),
             stem: format!("{scenario}-{seed}"),
+            spelling,
         }
     }
 
-    fn saved(plan: Plan, path: &Path) -> Self {
+    fn saved(plan: Plan, path: &Path, spelling: Spelling) -> Self {
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Self { plan, options: plan_option(path), stem }
+        Self { plan, options: plan_option(path), stem, spelling }
     }
 
-    pub(crate) fn reseeded(template: &Template, seed: u64) -> Result<Self, String> {
-        let Self { plan, options, stem } = Self::saved(template.with_seed(seed)?, template.path());
+    pub(crate) fn reseeded(template: &Template, seed: u64, spelling: Spelling) -> Result<Self, String> {
+        let Self { plan, options, stem, .. } = Self::saved(template.with_seed(seed)?, template.path(), spelling);
         Ok(Self {
             plan,
             options: format!("{options} --seed {seed}"),
             stem: format!("{}-{seed}", stem.trim_end_matches(".min")),
+            spelling,
         })
     }
 
@@ -239,20 +244,37 @@ impl Case {
         format!("lictor-sim run {}", self.options)
     }
 
+    /// Returns the name of the broken rule, in the spelling of the output.
+    pub(crate) fn rule(&self, failure: &Failure) -> String {
+        self.spelling.rule(&failure.violation().rule, &self.plan)
+    }
+
+    /// Spells the line of `text` that names the broken rule.
+    fn spell_rule(&self, text: &str, failure: &Failure) -> String {
+        text.replace(&format!("rule: {}", failure.violation().rule), &format!("rule: {}", self.rule(failure)))
+    }
+
+    fn story(&self, explanation: &Explanation) -> String {
+        match &explanation.report().failure {
+            Some(failure) => self.spell_rule(&explanation.story(), failure),
+            None => explanation.story(),
+        }
+    }
+
     /// Prints a summary of the failure, the last events, and the commands to investigate it. Repeats the run to record
     /// the events.
     pub(crate) fn report(&self, failure: &Failure, picture: Option<&Path>) -> Result<(), String> {
         let explanation = self.explain();
         complain!("\n{}", self.plan.summary());
         if explanation.report().failure.as_ref() == Some(failure) {
-            complain!("{}\nlast events:", explanation.story());
+            complain!("{}\nlast events:", self.story(&explanation));
             let events = explanation.report().recording.events.iter();
             let last: Vec<_> =
                 events.rev().filter(|event| event.kind.level() <= Level::Messages).take(LAST_EVENTS).collect();
             last.iter().rev().for_each(|event| complain!("  {event:.WIDTH$}"));
         } else {
             // The repeated run had a different result, so its events would not explain this failure.
-            complain!("FAILED {failure}");
+            complain!("FAILED {}", self.spell_rule(&failure.to_string(), failure));
         }
         complain!("replay:  {} -v\nexplore: lictor-sim explain {}", self.replay(), self.options);
         picture.map_or(Ok(()), |path| save("picture", path, &explanation.picture()))
@@ -281,12 +303,12 @@ impl Case {
         say!("before shrinking: {} (failure found by {})", self.plan.size(), failure.found_by);
         say!("after shrinking:  {} (same failure; {runs} runs in {:.0} s)", plan.size(), begin.elapsed().as_secs_f64());
         for fault in &plan.faults {
-            say!("    {fault}");
+            say!("{}", self.spelling.fault(fault));
         }
         let usual = PathBuf::from(format!("{}.min.json", self.stem.trim_end_matches(".min")));
         let path = output.unwrap_or(&usual);
-        save("saved", path, &(plan.to_json() + "\n"))?;
-        let smallest = Self::saved(plan, path);
+        save("saved", path, &(self.spelling.plan(&plan) + "\n"))?;
+        let smallest = Self::saved(plan, path, self.spelling);
         if !is_complete {
             say!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
         }
@@ -294,13 +316,14 @@ impl Case {
     }
 }
 
-pub(crate) fn print_plan(args: &PlanArgs) -> Result<(), String> {
-    say!("{}", args.case()?.plan.to_json());
+pub(crate) fn print_plan(args: &PlanArgs, spelling: Spelling) -> Result<(), String> {
+    let case = args.case(spelling)?;
+    say!("{}", case.spelling.plan(&case.plan));
     Ok(())
 }
 
-pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
-    let case = args.source.select()?;
+pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String> {
+    let case = args.source.select(spelling)?;
     let filter = args.filter(&case.plan)?;
     say!("{}", case.plan.summary());
     // The note is part of the report, so a passing run leaves standard error empty.
@@ -370,8 +393,8 @@ impl RunArgs {
     }
 }
 
-pub(crate) fn shrink(args: &ShrinkArgs) -> Result<ExitCode, String> {
-    let case = args.source.case()?;
+pub(crate) fn shrink(args: &ShrinkArgs, spelling: Spelling) -> Result<ExitCode, String> {
+    let case = args.source.case(spelling)?;
     let Some((smallest, _)) =
         case.shrink(args.jobs.unwrap_or_else(processors), args.timeout, args.output.as_deref())?
     else {
@@ -382,10 +405,10 @@ pub(crate) fn shrink(args: &ShrinkArgs) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) fn explain(args: &ExplainArgs) -> Result<ExitCode, String> {
-    let case = args.source.case()?;
+pub(crate) fn explain(args: &ExplainArgs, spelling: Spelling) -> Result<ExitCode, String> {
+    let case = args.source.case(spelling)?;
     let explanation = case.explain();
-    say!("{}", explanation.story());
+    say!("{}", case.story(&explanation));
     if let Some(faults) = summary::skipped(&explanation.report().stats) {
         say!("skipped: {faults}; `{} -v` gives the reasons", case.replay());
     }
@@ -404,13 +427,14 @@ fn parse_time(text: &str) -> Result<time::Instant, String> {
         .ok_or_else(|| format!("`{text}` is not a valid time: expected a number of seconds, such as 7.25"))
 }
 
-/// Reads a plan file, and prints its warnings.
-pub(crate) fn read_plan(path: &Path) -> Result<Template, String> {
+/// Reads a plan file, and prints its warnings. Also returns the spelling of the output: `selected`, or else the file's.
+pub(crate) fn read_plan(path: &Path, selected: Spelling) -> Result<(Template, Spelling), String> {
     let template = Template::load(path)?;
+    let spelling = selected.or(Spelling::from_plan_file(template.document()));
     for warning in template.plan().warnings() {
-        complain!("warning: {}: {warning}", path.display());
+        complain!("warning: {}: {}", path.display(), spelling.warning(warning));
     }
-    Ok(template)
+    Ok((template, spelling))
 }
 
 /// Writes `text` to `path`, and prints the path with the label `what`.

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use lictor_sim::coverage::{missing, unreached};
-use lictor_sim::fault;
 use lictor_sim::run::Failure;
 use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::stats::Stats;
 use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
+use crate::spelling::Spelling;
 use crate::summary;
 use crate::workspace::processors;
 
@@ -133,10 +133,10 @@ impl Source {
         }
     }
 
-    fn case(&self, seed: u64) -> Result<Case, String> {
+    fn case(&self, seed: u64, spelling: Spelling) -> Result<Case, String> {
         match self {
-            Self::Scenario(scenario, size) => Ok(Case::drawn(seed, *scenario, *size)),
-            Self::File(template) => Case::reseeded(template, seed),
+            Self::Scenario(scenario, size) => Ok(Case::drawn(seed, *scenario, *size, spelling)),
+            Self::File(template) => Case::reseeded(template, seed, spelling),
         }
     }
 
@@ -224,13 +224,15 @@ impl SwarmArgs {
         first..OPEN_END
     }
 
-    /// Returns the sources to run in turn. Prints a note if `--seeds` implies the default scenario.
-    fn sources(&self) -> Result<Vec<Source>, String> {
+    /// Returns the sources to run in turn, and the spelling of the output. Prints a note if `--seeds` implies the default
+    /// scenario.
+    fn sources(&self, selected: Spelling) -> Result<(Vec<Source>, Spelling), String> {
         if let Some(path) = &self.plan {
             if self.output.as_deref().is_some_and(|output| is_same_file(output, path)) {
                 return Err(format!("--output would overwrite the plan {}: choose another file", path.display()));
             }
-            return Ok(vec![Source::File(Box::new(plan_commands::read_plan(path)?))]);
+            let (template, spelling) = plan_commands::read_plan(path, selected)?;
+            return Ok((vec![Source::File(Box::new(template))], spelling));
         }
         let Scenarios(scenarios) = match &self.scenario {
             Some(scenarios) => scenarios.clone(),
@@ -243,7 +245,8 @@ impl SwarmArgs {
         let is_all = scenarios.len() > 1;
         let sources = scenarios.iter().map(|name| Ok(Source::Scenario(self.access.apply(*name)?, self.size.get())));
         // `--scenario all --acl` skips the scenarios that cannot have access control.
-        sources.filter(|source: &Result<_, String>| source.is_ok() || !is_all).collect()
+        let sources = sources.filter(|source: &Result<_, String>| source.is_ok() || !is_all);
+        Ok((sources.collect::<Result<_, _>>()?, selected))
     }
 }
 
@@ -251,10 +254,10 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
-pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
+pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, String> {
     let mut has_passed = true;
     let mut reported_rules = BTreeSet::new();
-    let sources = args.sources()?;
+    let (sources, spelling) = args.sources(spelling)?;
     let is_all = sources.len() > 1;
     let seeds = args.shard.range(&args.seeds())?;
     let mut time_left = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
@@ -266,7 +269,7 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         let time_limit = time_left.map(|left| left / (sources.len() - done) as u32);
         let (summary, elapsed) = run_seeds(args, source, &seeds, jobs, time_limit);
         time_left = time_left.map(|left| left.saturating_sub(elapsed));
-        let mut problems = problems(args, source.scenario(), &summary);
+        let mut problems = problems(args, source.scenario(), &summary, spelling);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
         has_passed &= problems.is_empty();
         say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
@@ -290,8 +293,8 @@ pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
         }
         for report in &summary.failures {
             let Some(failure) = &report.failure else { continue };
-            let case = source.case(report.seed)?;
-            let rule = failure.violation().rule;
+            let case = source.case(report.seed, spelling)?;
+            let rule = case.rule(failure);
             if reported_rules.is_empty() {
                 report_first(args, &case, failure)?;
             } else if reported_rules.contains(&rule) {
@@ -355,7 +358,7 @@ fn run_seeds(
         time_limit.is_some_and(|limit| begin.elapsed() >= limit)
             || args.until_exercised && missing(scenario, stats).is_empty()
     };
-    let plan = |seed| source.case(seed).map(Case::into_plan);
+    let plan = |seed| source.case(seed, Spelling::Unset).map(Case::into_plan);
     let summary = swarm_plans(&options, args.shard.count, plan, is_done, |report| {
         bar.inc(1);
         if let Some(failure) = &report.failure {
@@ -369,21 +372,15 @@ fn run_seeds(
 }
 
 /// Returns the reasons why the scenario failed, or an empty list if it passed.
-fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<String> {
+fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary, spelling: Spelling) -> Vec<String> {
     if !summary.failures.is_empty() {
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
         return vec![format!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "))];
     }
     let missing =
         if args.all_exercised || args.until_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
-    let missing: Vec<String> = missing.into_iter().map(with_plan_key).collect();
+    let missing: Vec<String> = missing.into_iter().map(|counter| spelling.counter(counter)).collect();
     if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
-}
-
-/// Replaces the name of a fault's counter with the fault's name in plan files. Returns other counters unchanged.
-fn with_plan_key(counter: String) -> String {
-    let kind = fault::kinds().find(|kind| counter.strip_prefix("faults: ") == Some(kind.name));
-    kind.map_or(counter, |kind| format!("faults: {}", kind.key))
 }
 
 /// Returns a message that lists the coverage marks missed by all seeds in this process. Returns `None` if no mark was

@@ -13,11 +13,12 @@ use clap::builder::{
 use regex::Regex;
 
 use super::data::{MAX_INSTANCES, MAX_KEYS, MAX_SERVICES};
-use super::faults::{Action, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Size, name_of, named};
+use super::faults::{Action, MAX_COPIES, MAX_DURATION, MAX_SERVERS, Plan, Size, name_of, named, spelling_of};
 use super::judge::{RuleName, Settings};
 use super::placeholders::Placeholders;
 use super::program::{Program, Role, Template};
 use super::text::shell_word;
+use crate::spelling::Spelling;
 use crate::workspace::processors;
 
 /// The default number of concurrent runs per CPU.
@@ -130,7 +131,7 @@ pub(crate) struct TestArgs {
     skip: Vec<RuleName>,
     /// Turn a violation of this rule after this fault into a note. May be repeated
     #[arg(long, value_name = "RULE:FAULT", value_delimiter = ',', value_parser = parse_allowed, help_heading = "Rules")]
-    allow: Vec<(RuleName, String)>,
+    allow: Vec<Allowed>,
     /// Time limit for a copy to call its agent, to act after acquiring a lock, and to show a change that it has read. The
     /// limit for becoming ready, polling, retrying or taking over is a little over twice this value [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Rules")]
@@ -162,6 +163,18 @@ pub(crate) struct TestArgs {
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     command: Vec<OsString>,
+    /// The spelling of the faults' names in all reports.
+    #[arg(skip)]
+    pub(super) spelling: Spelling,
+}
+
+/// A value of `--allow`.
+#[derive(Clone, Copy, Debug)]
+struct Allowed {
+    rule: RuleName,
+    fault: Action,
+    /// The spelling in which the fault was named.
+    spelling: Spelling,
 }
 
 /// Parses the name of a fault or a set of faults, with an optional minus sign.
@@ -193,9 +206,9 @@ impl TypedValueParser for FaultNames {
     }
 }
 
-fn parse_allowed(text: &str) -> Result<(RuleName, String), String> {
+fn parse_allowed(text: &str) -> Result<Allowed, String> {
     let (rule, fault) = text.split_once(':').ok_or("expected a rule and a fault, such as two-leaders:stall")?;
-    Ok((named(rule, "rule")?, name_of(&named::<Action>(fault, "fault")?)))
+    Ok(Allowed { rule: named(rule, "rule")?, fault: named(fault, "fault")?, spelling: spelling_of(fault) })
 }
 
 fn parse_service(text: &str) -> Result<(String, usize), String> {
@@ -265,6 +278,18 @@ impl TestArgs {
         self.jobs.unwrap_or_else(|| (JOBS_PER_PROCESSOR * processors()).min(MAX_JOBS))
     }
 
+    /// Returns the spelling in which the options and the given plans name faults.
+    pub(super) fn input_spelling(&self, plans: &[Plan]) -> Spelling {
+        let of_faults = self.faults.iter().map(|name| spelling_of(name.trim_start_matches('-')));
+        let of_allowed = self.allow.iter().map(|allowed| allowed.spelling);
+        of_faults.chain(of_allowed).chain(plans.iter().map(|plan| plan.spelling)).max().unwrap_or_default()
+    }
+
+    /// Returns the rule and the name of the fault for each value of `--allow`.
+    fn allowed(&self) -> impl Iterator<Item = (RuleName, String)> {
+        self.allow.iter().map(|allowed| (allowed.rule, allowed.fault.name(self.spelling)))
+    }
+
     /// Returns the kinds of fault that generated plans may contain.
     pub(super) fn actions(&self) -> Vec<Action> {
         let is_selected = |action: &Action| {
@@ -329,7 +354,7 @@ impl TestArgs {
             is_view_healthy: self.view_healthy,
             has_ready: self.ready.is_some(),
             is_job: self.job,
-            allowed: self.allow.clone(),
+            allowed: self.allowed().collect(),
             lock: self.lock.clone().unwrap_or_default(),
             fenced: self.fenced.clone(),
             never_decreases: self.never_decreases.clone(),
@@ -368,7 +393,7 @@ impl TestArgs {
             ("view-line", self.view_line.iter().map(Regex::to_string).collect()),
             ("template", self.template.iter().map(|path| path.display().to_string()).collect()),
             ("skip", self.skip.iter().map(name_of).collect()),
-            ("allow", self.allow.iter().map(|(rule, fault)| format!("{}:{fault}", rule.name())).collect()),
+            ("allow", self.allowed().map(|(rule, fault)| format!("{}:{fault}", rule.name())).collect()),
             ("copies", self.copies.iter().filter(|_| self.plan.is_some()).map(usize::to_string).collect()),
             ("servers", self.servers.iter().filter(|_| self.plan.is_some()).map(u32::to_string).collect()),
             ("patience", patience.into_iter().collect()),
@@ -401,7 +426,20 @@ mod tests {
     fn released_name_of_a_fault_is_accepted() {
         let args = parse("--faults cut-off --allow two-leaders:cut-off").unwrap();
         assert_eq!(args.actions(), [Action::CutOff]);
-        assert_eq!(args.allow[0].1, "isolate-agent");
+        assert_eq!(args.allow[0].fault, Action::CutOff);
+    }
+
+    #[test]
+    fn options_are_old_only_if_they_have_the_old_name_and_not_the_new_one() {
+        for (options, expected) in [
+            ("--faults all --allow gave-up:isolate", Spelling::Unset),
+            ("--faults cut-off", Spelling::Old),
+            ("--faults default,-cut-off", Spelling::Old),
+            ("--allow gave-up:cut_off", Spelling::Old),
+            ("--faults isolate-agent --allow gave-up:cut-off", Spelling::New),
+        ] {
+            assert_eq!(parse(options).unwrap().input_spelling(&[]), expected, "{options}");
+        }
     }
 
     #[test]

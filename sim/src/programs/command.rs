@@ -21,6 +21,7 @@ use super::report::{self, Failure, RunSummary, Summary};
 use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
+use crate::spelling::Spelling;
 
 /// The maximum number of failures that are shrunk. Each search takes minutes.
 const MAX_SHRUNK: usize = 4;
@@ -89,9 +90,10 @@ impl Results {
 }
 
 /// Runs the `test` command and returns its exit code.
-pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
-    let program = args.program()?;
+pub(crate) fn test(mut args: TestArgs, spelling: Spelling) -> Result<ExitCode, String> {
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
+    args.spelling = spelling.or(args.input_spelling(given.as_deref().unwrap_or_default()));
+    let program = args.program()?;
     for folder in
         args.junit.iter().filter_map(|path| path.parent()).chain([args.output.as_path()]).chain(program.logs.as_deref())
     {
@@ -107,9 +109,9 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let began = Instant::now();
-    let mut results = run_seeds(args, &program, given.as_deref());
+    let mut results = run_seeds(&args, &program, given.as_deref());
     let is_interrupted = is_interrupted();
-    let failures = explain_all(args, &program, std::mem::take(&mut results.failures))?;
+    let failures = explain_all(&args, &program, std::mem::take(&mut results.failures))?;
     if failures.is_empty() {
         results.add_notes(&program);
     } else {
@@ -121,7 +123,7 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let summary = Summary {
         program: args.command_line(),
         inconclusive_reason: results
-            .inconclusive_reason(args, &program)
+            .inconclusive_reason(&args, &program)
             .filter(|_| failures.is_empty() && !is_interrupted),
         is_interrupted,
         planned: given.map_or(args.seeds().end - args.seeds().start, |plans| plans.len() as u64),
@@ -140,9 +142,12 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
 fn run_seeds(args: &TestArgs, program: &Program, given: Option<&[Plan]>) -> Results {
     let (actions, is_over) = (args.actions(), AtomicBool::new(false));
     let seeds = given.map_or_else(|| args.seeds(), |plans| 0..plans.len() as u64);
-    let plan = |seed: u64| match given {
-        Some(plans) => plans[seed as usize].clone(),
-        None => Plan::draw(seed, args.size(), &actions, args.duration),
+    let plan = |seed: u64| {
+        let plan = match given {
+            Some(plans) => plans[seed as usize].clone(),
+            None => Plan::draw(seed, args.size(), &actions, args.duration),
+        };
+        Plan { spelling: args.spelling, ..plan }
     };
     let (total, first) = (seeds.end - seeds.start, plan(seeds.start));
     let what = count(total as usize, if given.is_some() { "plan" } else { "seed" });

@@ -7,6 +7,7 @@ mod page;
 mod plans;
 mod seeds;
 mod shrink;
+mod spelling;
 
 use std::path::{Path, PathBuf};
 

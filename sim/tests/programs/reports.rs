@@ -5,7 +5,7 @@ use std::process::Command;
 use lictor_tests::require_program;
 use serde_json::Value;
 
-use crate::{start, start_plan};
+use crate::{start, start_as, start_plan};
 
 const MARKUP: &str = "</pre></svg><script>alert(1)</script>]]> & \"quoted\"";
 
@@ -45,6 +45,38 @@ fn program_output_is_escaped_in_every_report() {
     let parsed =
         Command::new("python3").args(["-X", "utf8", "-c", parse]).current_dir(&failed.folder).output().unwrap();
     assert!(String::from_utf8_lossy(&parsed.stdout).contains(&shown), "{parsed:?}");
+}
+
+#[test]
+fn renamed_fault_is_reported_as_the_variable_or_else_the_input_says() {
+    if !require_program("curl") {
+        return;
+    }
+    let (old, new) = ("cut-off", "isolate-agent");
+    let test = |release, fault: &str, option: &str| {
+        let plan = format!(r#"{{ "faults": [{{ "{fault}": "all" }}] }}"#);
+        let script = "while curl -sf -m 5 {addr}/v1/catalog/services; do sleep 0.5; done; exit 1";
+        start_as(
+            release,
+            &plan,
+            &["test", "--plan=plan.json", "--copies=1", "--json", option, "--", "sh", "-c", script],
+        )
+    };
+    let allowed = test(None, old, "--allow=gave-up:cut-off");
+    let runs = [
+        (test(None, old, "--allow=check:stall"), old, new),
+        (test(None, new, "--allow=check:cut-off"), new, old),
+        (test(Some("0.4"), new, "--allow=check:isolate-agent"), old, new),
+        (test(Some("0.5"), old, "--allow=check:cut-off"), new, old),
+    ];
+    for (running, expected, other) in runs {
+        let done = running.finish();
+        let json: Value = serde_json::from_str(&done.expect(1, "gave-up").out).unwrap();
+        assert_eq!([&json["runs"][0]["faults"][0], &json["failure"]["fault"]], [expected; 2]);
+        assert_eq!(json["failure"]["plan"]["faults"][0][expected], "all");
+        assert!(!done.all.contains(other), "{}", done.all);
+    }
+    allowed.finish().expect(0, "after `cut-off`, which --allow accepts");
 }
 
 #[test]

@@ -6,13 +6,34 @@ use std::net::SocketAddr;
 use lictor_tests::{Answer, Http, until};
 use rustix::process::Signal;
 
-use crate::start;
+use crate::{start, start_as};
 
 /// Sends a request with additional header lines. Returns `None` if the connection is closed without a response.
 fn ask(address: SocketAddr, line: &str, headers: &str) -> Option<Answer> {
     let mut http = Http::connect(address).unwrap();
     http.write(format!("{line} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n").as_bytes()).unwrap();
     http.read().ok()
+}
+
+#[test]
+fn state_is_spelled_as_the_variable_or_else_the_request_says() {
+    for (release, action, state, line_count) in [
+        (None, "isolate", "isolated", 4),
+        (None, "cut", "cut off", 4),
+        (Some("0.4"), "isolate", "cut off", 3),
+        (Some("0.5"), "cut", "isolated", 4),
+    ] {
+        let mut serve = start_as(release, "", &["serve", "--port=0", "--agents=0"]);
+        let mut lines = BufReader::new(serve.child().stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+        let address = |line: String| line.strip_prefix("Control page: http://")?.trim_end_matches('/').parse().ok();
+        let control = lines.find_map(address).unwrap();
+        let text = |line: &str| ask(control, line, "").unwrap().text().to_owned();
+
+        assert_eq!(text(&format!("POST /{action}/n2")), format!("n2 is {state}\n"));
+        assert_eq!(text(&format!("POST /{action}/n2")), format!("n2 is already {state}\n"));
+        let status = text("GET /status");
+        assert!(status.lines().nth(1).unwrap().ends_with(state) && status.lines().count() == line_count, "{status}");
+    }
 }
 
 #[test]

@@ -10,10 +10,11 @@ use std::time::Duration;
 use http::StatusCode;
 use lictor_core::id::SessionId;
 
-use super::plan::{Action, Fault, name_of};
+use super::plan::{Action, Fault};
 use crate::programs::exchange::{Kind, Request};
 use crate::programs::judge::{Ending, Facts};
 use crate::programs::text::copy_name;
+use crate::spelling::{ISOLATED, Spelling};
 
 /// The default duration of faults that make requests fail.
 const ERROR_TIME: Duration = Duration::from_secs(2);
@@ -173,6 +174,7 @@ impl Active {
         (copies, hosts): (Vec<usize>, Vec<u64>),
         trigger: &str,
         wait: Duration,
+        spelling: Spelling,
         facts: &Facts,
         commands: &mut Vec<Command>,
     ) -> Self {
@@ -201,8 +203,8 @@ impl Active {
             is_exact: fault.length.is_some(),
             wait: if is_unlikely { SHORT_WAIT } else { wait },
             label: match hosts.first().filter(|_| fault.action.is_for_host()) {
-                Some(host) => format!("{} n{host}", name_of(&fault.action)),
-                None => name_of(&fault.action),
+                Some(host) => format!("{} n{host}", fault.action.name(spelling)),
+                None => fault.action.name(spelling),
             },
             copies,
             hosts,
@@ -214,7 +216,7 @@ impl Active {
             writers: BTreeSet::new(),
             healed_at: None,
         };
-        let text = format!("{}{trigger}", active.describe(facts));
+        let text = format!("{}{trigger}", active.describe(facts, spelling));
         commands.push(Command::Began { copies: active.copies.clone(), label: active.label.clone(), text });
         for &copy in &active.copies {
             match active.action {
@@ -249,17 +251,18 @@ impl Active {
         }
     }
 
-    fn describe(&self, facts: &Facts) -> String {
+    fn describe(&self, facts: &Facts, spelling: Spelling) -> String {
         let who = self.subject(facts);
+        let isolated = ISOLATED.name(spelling);
         match self.action {
             Action::Pause => format!("{who} is paused"),
-            Action::CutOff => format!("the agent of {who} is isolated from the cluster"),
+            Action::CutOff => format!("the agent of {who} is {isolated} from the cluster"),
             Action::Stall => format!("the requests of {who} get no response"),
             Action::Invalidate => format!("the session of {who} is invalidated"),
             Action::DropReply => format!("{who} loses its connection"),
             Action::Kill | Action::Crash => format!("{who} is killed"),
             Action::Reset => format!("the connections of {who} are closed"),
-            Action::Isolate => format!("{who} is isolated from the cluster"),
+            Action::Isolate => format!("{who} is {isolated} from the cluster"),
             Action::IndexBackwards => format!("the index jumps ahead and then goes back for {who}"),
             Action::IndexZero => format!("the watches of {who} get the index 0"),
             Action::SpuriousWake => format!("the watches of {who} wake without a change"),

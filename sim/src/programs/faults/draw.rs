@@ -7,6 +7,7 @@ use lictor_core::rng::Rng;
 use super::parse::Size;
 use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::Kind;
+use crate::spelling::Spelling;
 
 /// The number of rows of [`FAULTS`] from which the seed selects the first fault. They include every kind of fault.
 const FIRST_ROWS: usize = 20;
@@ -74,6 +75,7 @@ impl Plan {
             faults,
             fault_limit: Some(duration),
             file: None,
+            spelling: Spelling::Unset,
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use lictor_core::rng::Rng;
 
 use super::active::{Active, Alteration, ClusterState, Command, EARLY_WAKE, Treatment};
-use super::plan::{Action, Fault, Plan, Target, name_of};
+use super::plan::{Action, Fault, Plan, Target};
 use crate::programs::exchange::{INDEX_JUMP, Kind, Request, Route};
 use crate::programs::judge::{Ending, Facts, longest_sleep};
 
@@ -102,7 +102,8 @@ impl Injector {
     pub(in crate::programs) fn causes(&self) -> Vec<String> {
         let effective = || self.fired.iter().filter(|fired| fired.is_effective);
         let episode = effective().next_back().map(|last| last.episode);
-        effective().filter(|fired| Some(fired.episode) == episode).map(|fired| name_of(&fired.fault.action)).collect()
+        let causes = effective().filter(|fired| Some(fired.episode) == episode);
+        causes.map(|fired| fired.fault.action.name(self.plan.spelling)).collect()
     }
 
     /// Drops the faults that have not begun.
@@ -226,7 +227,8 @@ impl Injector {
 
     fn begin(&mut self, fault: &Fault, targets: (Vec<usize>, Vec<u64>), trigger: &str, facts: &Facts) {
         self.has_raised_index |= fault.action == Action::IndexBackwards;
-        let active = Active::begin(fault, targets, trigger, self.request_wait, facts, &mut self.commands);
+        let active =
+            Active::begin(fault, targets, trigger, self.request_wait, self.plan.spelling, facts, &mut self.commands);
         let episode = self.fired.last().map_or(0, |last| last.episode) + usize::from(self.has_recovered);
         self.fired.push(Fired { fault: fault.clone(), is_effective: active.is_effective, episode });
         self.active.push((self.fired.len() - 1, active));

@@ -8,6 +8,7 @@ use clap::ValueEnum;
 
 use crate::programs::exchange::{Kind, Route};
 use crate::programs::text::{copy_name, printable};
+use crate::spelling::{AGENT_FAULT, Spelling};
 
 pub(in crate::programs) const MAX_SERVERS: u32 = 7;
 pub(in crate::programs) const MAX_COPIES: usize = 16;
@@ -60,6 +61,11 @@ pub(in crate::programs) enum Action {
 }
 
 impl Action {
+    /// Returns the fault's name in plans and reports.
+    pub(in crate::programs) fn name(self, spelling: Spelling) -> String {
+        if self == Self::CutOff { AGENT_FAULT.name(spelling).to_owned() } else { name_of(&self) }
+    }
+
     /// Returns whether a current Consul can produce this fault by itself.
     pub(in crate::programs) const fn is_default(self) -> bool {
         !matches!(self, Self::IndexZero | Self::Hang)
@@ -86,6 +92,11 @@ impl Action {
     pub(super) const fn is_for_host(self) -> bool {
         matches!(self, Self::Crash | Self::Isolate)
     }
+}
+
+/// Returns the spelling that the name of a fault belongs to. Like the parser, treats `_` as `-`.
+pub(in crate::programs) fn spelling_of(fault: &str) -> Spelling {
+    AGENT_FAULT.spelling_of(&fault.replace('_', "-"))
 }
 
 /// Returns the name of an enum value as it is written in options and plans.
@@ -143,21 +154,19 @@ impl Fault {
     pub(in crate::programs) const fn new(action: Action, target: Target) -> Self {
         Self { action, target, on: None, at: None, after: Duration::ZERO, length: None }
     }
-}
 
-/// Formats the fault as a JSON object on one line.
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Formats the fault as a JSON object on one line.
+    pub(in crate::programs) fn to_json(&self, spelling: Spelling) -> String {
         let fields = [
             self.at.map(|at| ("at".to_owned(), duration_text(at))),
-            Some((name_of(&self.action), self.target.to_string())),
+            Some((self.action.name(spelling), self.target.to_string())),
             self.on.map(|kind| ("on".to_owned(), name_of(&kind))),
             (!self.after.is_zero()).then(|| ("after".to_owned(), duration_text(self.after))),
             self.length.map(|length| ("for".to_owned(), duration_text(length))),
         ];
         let fields: Vec<String> =
             fields.into_iter().flatten().map(|(key, value)| format!("\"{key}\": \"{value}\"")).collect();
-        write!(f, "{{ {} }}", fields.join(", "))
+        format!("{{ {} }}", fields.join(", "))
     }
 }
 
@@ -182,6 +191,8 @@ pub(in crate::programs) struct Plan {
     pub(in crate::programs) fault_limit: Option<Duration>,
     /// The file that the plan was read from.
     pub(in crate::programs) file: Option<PathBuf>,
+    /// The spelling of the faults' names, in the plan's JSON and in the reports of its run.
+    pub(in crate::programs) spelling: Spelling,
 }
 
 impl Plan {
@@ -203,7 +214,8 @@ impl Plan {
         let duration = Some(self.duration).filter(|duration| !duration.is_zero());
         let duration =
             duration.map(|duration| format!("  \"duration\": \"{}\",\n", duration_text(duration))).unwrap_or_default();
-        let faults: Vec<String> = self.faults.iter().map(|fault| format!("\n    {fault}")).collect();
+        let faults: Vec<String> =
+            self.faults.iter().map(|fault| format!("\n    {}", fault.to_json(self.spelling))).collect();
         format!(
             "{{\n  \"seed\": {seed},\n  \"servers\": {servers},\n  \"{copies_key}\": {copies},\n{duration}  \"faults\": [{}\n  ]\n}}\n",
             faults.join(",")

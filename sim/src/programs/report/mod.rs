@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use clap::ValueEnum as _;
 
-use super::faults::name_of;
 use super::judge::{RuleName, Verdict};
 use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk};
@@ -55,7 +54,7 @@ pub(super) struct RunSummary {
 
 impl RunSummary {
     pub(super) fn of(outcome: &Outcome) -> Self {
-        let faults = outcome.effective.iter().map(name_of).collect();
+        let faults = outcome.effective.iter().map(|action| action.name(outcome.plan.spelling)).collect();
         Self {
             seed: outcome.plan.seed,
             file: outcome.plan.file.clone(),
@@ -129,7 +128,12 @@ impl Failure {
         let Some((Verdict::Violated(violation), files)) = outcome.verdict.as_ref().zip(self.files.as_ref()) else {
             return format!("{headline}\n{}{story}", if story.is_empty() { "" } else { "\n" });
         };
-        let faults: String = plan.faults.iter().map(|fault| format!("  {fault}\n")).collect::<Vec<_>>().concat();
+        let faults: String = plan
+            .faults
+            .iter()
+            .map(|fault| format!("  {}\n", fault.to_json(plan.spelling)))
+            .collect::<Vec<_>>()
+            .concat();
         let allow = outcome
             .cause
             .as_ref()

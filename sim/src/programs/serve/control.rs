@@ -12,6 +12,7 @@ use crate::programs::faults::{Action, Fault, Plan, Target};
 use crate::programs::host::port::plain;
 use crate::programs::live::Live;
 use crate::programs::text::{printable, seconds};
+use crate::spelling::{ISOLATED, SERVE_ACTION, Spelling};
 
 /// The maximum number of faults that are recorded.
 const MAX_FAULTS: usize = 1_000;
@@ -27,12 +28,19 @@ pub(super) struct Control {
     /// The user's actions so far. A fault that is still active has no `length`.
     plan: Plan,
     file: PathBuf,
+    /// The spelling of the latest request to isolate an agent.
+    input_spelling: Spelling,
 }
 
 impl Control {
     /// Creates the controller for a cluster. `plan` must not have any faults yet.
     pub(super) const fn new(addresses: Addresses, plan: Plan, file: PathBuf) -> Self {
-        Self { addresses, plan, file }
+        Self { addresses, plan, file, input_spelling: Spelling::Unset }
+    }
+
+    /// Returns the spelling of the agents' states.
+    fn spelling(&self) -> Spelling {
+        self.plan.spelling.or(self.input_spelling)
     }
 
     /// Returns a JSON plan that replays the user's actions. If a fault is still active, the plan ends that fault at the
@@ -65,7 +73,10 @@ impl Control {
                 return with_type(page::page(&self.addresses, live, &self.plan_json(live)), "text/html; charset=utf-8");
             }
             (&Method::GET, "/plan") => return with_type(self.plan_json(live), "application/json"),
-            (&Method::GET, "/status") => return plain(StatusCode::OK, page::status(&self.addresses, live)),
+            (&Method::GET, "/status") => {
+                let agents = page::agents(&self.addresses, live, self.spelling());
+                return plain(StatusCode::OK, agents + &page::cluster(live, self.plan.spelling));
+            }
             (&Method::POST | &Method::PUT, _) => self.act(live, path),
             _ => Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
         };
@@ -93,6 +104,8 @@ impl Control {
                 "all agents are running and connected".to_owned()
             }
             [verb @ ("crash" | "restart" | "isolate" | "cut" | "heal"), name] => {
+                self.input_spelling = SERVE_ACTION.spelling_of(verb).or(self.input_spelling);
+                let isolated = ISOLATED.name(self.spelling());
                 let verb = if verb == "cut" { "isolate" } else { verb };
                 let host = find_host(live, name)?;
                 match verb {
@@ -100,17 +113,17 @@ impl Control {
                         return conflict(format!("the plan already has {MAX_FAULTS} faults: restart the simulator"));
                     }
                     "crash" if !live.cluster.is_running(host) => return conflict(format!("n{host} is already down")),
-                    "isolate" if live.is_isolated(host) => return conflict(format!("n{host} is already isolated")),
+                    "isolate" if live.is_isolated(host) => return conflict(format!("n{host} is already {isolated}")),
                     "restart" if live.cluster.is_running(host) => {
                         return conflict(format!("n{host} is running: crash it first"));
                     }
-                    "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not isolated")),
+                    "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not {isolated}")),
                     "crash" => self.inject(live, Action::Crash, host),
                     "isolate" => self.inject(live, Action::Isolate, host),
                     "restart" => self.recover(live, Action::Crash, host),
                     _ => self.recover(live, Action::Isolate, host),
                 }
-                format!("n{host} is {}", page::state(live, host))
+                format!("n{host} is {}", page::state(live, host, self.spelling()))
             }
             _ => return Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
         };

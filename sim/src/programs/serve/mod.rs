@@ -18,6 +18,7 @@ use super::faults::{MAX_COPIES, MAX_SERVERS, Plan};
 use super::host::interrupt::{self, is_interrupted};
 use super::host::port::{self, Arrival, Responder, plain};
 use super::live::Live;
+use crate::spelling::Spelling;
 use control::Control;
 use page::Addresses;
 
@@ -51,13 +52,13 @@ pub(crate) struct Args {
 }
 
 /// Runs the `serve` command until it is interrupted.
-pub(crate) fn serve(args: &Args) -> Result<(), String> {
+pub(crate) fn serve(args: &Args, spelling: Spelling) -> Result<(), String> {
     interrupt::listen().map_err(|why| format!("cannot handle signals: {why}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|why| format!("cannot start the event loop: {why}"))?.block_on(run(args))
+    runtime.map_err(|why| format!("cannot start the event loop: {why}"))?.block_on(run(args, spelling))
 }
 
-async fn run(args: &Args) -> Result<(), String> {
+async fn run(args: &Args, spelling: Spelling) -> Result<(), String> {
     let (sender, mut arrivals) = mpsc::channel::<Arrival>(QUEUE_LENGTH);
     let mut live =
         Live::new(args.seed, args.servers, args.agents).map_err(|why| format!("cannot start the cluster: {why}"))?;
@@ -72,10 +73,18 @@ async fn run(args: &Args) -> Result<(), String> {
     let mut addresses: Vec<SocketAddr> = listeners.iter().map(|listener| listener.address).collect();
     let addresses =
         Addresses { control: addresses.pop().expect("the control port is the last one"), agents: addresses };
-    show!("{}", page::banner(&addresses, &live, &args.output));
+    show!("{}", page::banner(&addresses, &live, &args.output, spelling));
     let (seed, servers, copies) = (args.seed, args.servers, args.agents);
-    let plan =
-        Plan { seed, servers, copies, duration: Duration::ZERO, faults: Vec::new(), fault_limit: None, file: None };
+    let plan = Plan {
+        seed,
+        servers,
+        copies,
+        duration: Duration::ZERO,
+        faults: Vec::new(),
+        fault_limit: None,
+        file: None,
+        spelling,
+    };
     let mut control = Control::new(addresses, plan, args.output.clone());
     let mut open: Vec<(CallId, Question, Responder)> = Vec::new();
     while !is_interrupted() {

@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use crate::programs::live::Live;
 use crate::programs::report::document;
 use crate::programs::text::count;
+use crate::spelling::{ISOLATED, Spelling};
 
 /// The addresses that `serve` listens on.
 #[derive(Debug)]
@@ -24,12 +25,13 @@ fn role(live: &Live, host: u64) -> &'static str {
     }
 }
 
-pub(super) fn state(live: &Live, host: u64) -> &'static str {
+pub(super) fn state(live: &Live, host: u64, spelling: Spelling) -> String {
+    let isolated = ISOLATED.name(spelling);
     match (live.cluster.is_running(host), live.is_isolated(host)) {
-        (true, false) => "running",
-        (true, true) => "isolated",
-        (false, false) => "down",
-        (false, true) => "down and isolated",
+        (true, false) => "running".to_owned(),
+        (true, true) => isolated.to_owned(),
+        (false, false) => "down".to_owned(),
+        (false, true) => format!("down and {isolated}"),
     }
 }
 
@@ -61,11 +63,16 @@ fn catalog_state(live: &Live, host: u64) -> &'static str {
     }
 }
 
-/// Formats one status line for each agent, and one for the cluster.
-pub(super) fn status(addresses: &Addresses, live: &Live) -> String {
-    let line = |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host));
-    let agents = (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat();
-    format!("{agents}{}\n", writes(live).0)
+/// Formats one status line for each agent.
+pub(super) fn agents(addresses: &Addresses, live: &Live, spelling: Spelling) -> String {
+    let line =
+        |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host, spelling));
+    (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat()
+}
+
+/// Formats the status line of the cluster. Scripts for 0.4.0 take every line for an agent, so they get no such line.
+pub(super) fn cluster(live: &Live, spelling: Spelling) -> String {
+    if spelling == Spelling::Old { String::new() } else { format!("{}\n", writes(live).0) }
 }
 
 fn commands(control: SocketAddr) -> String {
@@ -83,10 +90,10 @@ fn commands(control: SocketAddr) -> String {
         .concat()
 }
 
-pub(super) fn banner(addresses: &Addresses, live: &Live, file: &Path) -> String {
+pub(super) fn banner(addresses: &Addresses, live: &Live, file: &Path, spelling: Spelling) -> String {
     format!(
         "{}\nexport CONSUL_HTTP_ADDR={}\n{}\nControl page: http://{}/\nActions are saved in {}. Press Ctrl-C to stop.\n",
-        status(addresses, live),
+        agents(addresses, live, spelling) + &cluster(live, spelling),
         addresses.agents[addresses.agents.len() - 1],
         commands(addresses.control),
         addresses.control,
@@ -111,7 +118,7 @@ pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
                     td { "n" (host) }
                     td { code { (address) } }
                     td { (role(live, host)) }
-                    td.wrong[!is_running || is_isolated] { (state(live, host)) }
+                    td.wrong[!is_running || is_isolated] { (state(live, host, Spelling::New)) }
                     td { (catalog_state(live, host)) }
                     td {
                         @if is_running { (button(&format!("crash/n{host}"), "Crash")) }
