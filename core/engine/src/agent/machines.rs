@@ -126,7 +126,7 @@ impl Agent {
         if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, self.membership.view()) {
             let event = leadership::event_of(change, &raft, self.membership.view());
             // A rejected change stays due and is retried later.
-            if let (Ok(_), Some(event)) = (self.change_members(change), event) {
+            if let (Ok(_), Some(event)) = (self.correct_members(change), event) {
                 self.cx.notify(Notice::Servers(event));
             }
         }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::id::{Index, PeerId, Term, WriteSeq};
-use crate::raft::{Configuration, Progress, Raft, Role};
+use crate::config::Config;
+use crate::id::{Index, PeerId, Round, Term, WriteSeq};
+use crate::raft::{Change, Configuration, Progress, Raft, Role, quorum};
 use crate::time::{Duration, Instant};
 
 /// The state of raft at one moment.
@@ -60,5 +61,25 @@ impl<'a> RaftView<'a> {
     /// `None`.
     pub(super) fn responsive_follower(&self, id: PeerId, timeout: Duration) -> Option<&'a Progress> {
         self.followers?.get(&id).filter(|progress| self.now.since(progress.heard) < timeout)
+    }
+
+    /// Returns whether a follower has really answered this leader in its term, and within `timeout`. A new leader counts
+    /// every follower as [responsive](Self::responsive_follower) for a while.
+    pub(super) fn has_replied(&self, id: PeerId, timeout: Duration) -> bool {
+        self.responsive_follower(id, timeout).is_some_and(|progress| progress.round > Round(0))
+    }
+
+    /// Returns whether this leader may make a change that no operator has requested. A removal takes effect before it
+    /// commits, so it would end the quorum for good unless a majority of the remaining voters answers.
+    pub(super) fn keeps_quorum(&self, change: Change, config: &Config) -> bool {
+        let Change::Remove(removed) = change else { return true };
+        if !self.members.is_voter(removed) {
+            return true;
+        }
+        let is_trusted = |id| self.followers.and_then(|all| all.get(&id)).is_some_and(|it| !it.is_on_probation());
+        let counts =
+            |id: &PeerId| *id == config.id || self.has_replied(*id, config.raft.election_timeout) && is_trusted(*id);
+        let remaining = || self.members.voters().filter(|id| *id != removed);
+        remaining().filter(counts).count() >= quorum::majority(remaining().count())
     }
 }

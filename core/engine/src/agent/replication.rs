@@ -69,9 +69,12 @@ impl Agent {
         self.raft.change_members(change)
     }
 
-    /// Proposes a membership change that follows from where a server actually runs. An outdated entry with the same address
-    /// does not prevent such a change.
+    /// Proposes a membership change that the leader has decided on by itself. An outdated entry with the same address does
+    /// not prevent such a change. A removal that would end the quorum fails with `TooSoon`.
     pub(super) fn correct_members(&mut self, change: Change) -> Result<Position, ChangeError> {
+        if !RaftView::new(&self.raft).keeps_quorum(change, &self.cx.config) {
+            return Err(ChangeError::TooSoon);
+        }
         match (self.change_members(change), change) {
             (Err(ChangeError::AddressTaken), Change::Add { id, address } | Change::Move { id, address }) => {
                 self.raft.place(id, address)

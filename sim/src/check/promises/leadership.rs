@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `promise/lease` | A lease begins with a heartbeat that a quorum has answered, and ends with a leadership transfer. |
 //! | `promise/leader-commit` | A leader commits only entries that a quorum has acknowledged to it in its term. |
+//! | `promise/removal-keeps-quorum` | A leader removes a voter by itself only if a majority of the remaining voters has replied to it in its term, within the last election timeout. |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use lictor_core::api::operator::Peer;
 use lictor_core::id::{Index, PeerId, Round, Term};
 use lictor_core::raft::{Configuration, MessageKind, Raft};
 use lictor_core::time::Instant;
@@ -43,6 +45,8 @@ pub(super) struct Leadership {
     rounds: BTreeMap<Round, Time>,
     /// The last round that each follower has answered.
     answered: BTreeMap<PeerId, Round>,
+    /// The time of each follower's last reply, on the leader's clock.
+    replied: BTreeMap<PeerId, Instant>,
     /// The last entry that each follower has acknowledged.
     matched: BTreeMap<PeerId, Index>,
     /// The last time at which a quorum provably followed this leader.
@@ -68,6 +72,7 @@ impl Leadership {
             commit: raft.log().commit(),
             rounds: BTreeMap::new(),
             answered: BTreeMap::new(),
+            replied: BTreeMap::new(),
             matched: BTreeMap::new(),
             confirmed: None,
             ended: None,
@@ -80,6 +85,13 @@ impl Leadership {
             MessageKind::Heartbeat { round, .. } => drop(self.rounds.entry(*round).or_insert(Time::now(world, host))),
             MessageKind::TimeoutNow => self.end(world.now()),
             _ => {}
+        }
+    }
+
+    pub(super) fn receive_reply(&mut self, world: &World, host: usize, from: PeerId, message: &MessageKind) {
+        use MessageKind::{Appended, HeartbeatReply, PieceReply, Rejected};
+        if matches!(message, Appended { .. } | Rejected { .. } | HeartbeatReply { .. } | PieceReply { .. }) {
+            self.replied.insert(from, Time::now(world, host).local);
         }
     }
 
@@ -132,6 +144,33 @@ impl Leadership {
         let is_confirmed = self.confirmed.is_some_and(|confirmed| confirmed.world >= arrived);
         let has_lease = trusts_clocks && Time::now(world, host).local < self.lease_until(world, host);
         self.knows_earlier_terms && (is_confirmed || has_lease || self.is_sole_voter(world, host))
+    }
+
+    /// Checks the voters that the leader has removed in a step. Call this before [`check`](Self::check).
+    pub(super) fn check_removals(&self, world: &World, host: usize, raft: &Raft, requested: &[Peer]) -> CheckOutcome {
+        let remaining = raft.members();
+        if Arc::ptr_eq(&self.members, remaining) {
+            return Ok(());
+        }
+        let (config, now) = (&world.hosts[host].config, Time::now(world, host).local);
+        let replied = |id: PeerId| if id == config.id { Some(now) } else { self.replied.get(&id).copied() };
+        let has_quorum =
+            reached_by_majority(remaining, replied).is_some_and(|at| now.since(at) <= config.raft.election_timeout);
+
+        for removed in self.members.voters().filter(|id| !remaining.is_member(*id)) {
+            let is_requested = requested.iter().any(|peer| match peer {
+                Peer::Id(text) => *text == removed.0.to_string(),
+                Peer::Address(text) => text.parse().ok() == self.members.address(removed),
+            });
+            require!(
+                has_quorum || is_requested,
+                "promise/removal-keeps-quorum",
+                [Host(host), Term(self.term)],
+                "{} removed the voter {removed}, although no majority of the remaining voters has recently replied",
+                name(host)
+            );
+        }
+        Ok(())
     }
 
     /// Checks the leader's lease and commit index after a step.

@@ -3,7 +3,7 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `leadership.rs` | leases and commits of a leader |
+//! | `leadership.rs` | leases, commits and removals of a leader |
 //! | `commits.rs` | commits of a follower |
 //! | `votes.rs` | votes, and the promise not to vote |
 //! | `reads.rs` | reads that are not stale, on servers and from a client agent's copies |
@@ -17,6 +17,7 @@ mod votes;
 
 use std::collections::BTreeMap;
 
+use lictor_core::api::{Call, Request, operator};
 use lictor_core::id::{CallId, PeerId, Round, Term};
 use lictor_core::io::{Incoming, Input};
 use lictor_core::protocol::Protocol;
@@ -38,6 +39,16 @@ struct Evidence {
     commits: Commits,
     votes: Votes,
     reads: Reads,
+    /// The servers whose removal an operator has requested from the running agent.
+    requested_removals: Vec<operator::Peer>,
+}
+
+impl Evidence {
+    fn note_call(&mut self, call: &Call) {
+        if let Request::Operator(operator::Request::RemovePeer(peer)) = &call.request {
+            self.requested_removals.push(peer.clone());
+        }
+    }
 }
 
 /// The heartbeats that a server has answered.
@@ -72,7 +83,16 @@ impl Promises {
         }
     }
 
+    fn open(&mut self, world: &World, host: usize, id: CallId, call: &Call) {
+        let evidence = self.evidence(host);
+        evidence.note_call(call);
+        evidence.reads.open(world, host, id, call);
+    }
+
     fn receive(&mut self, world: &World, host: usize, envelope: &Envelope) {
+        if let Body::Forward(forward) = &envelope.body {
+            self.evidence(host).note_call(&forward.call);
+        }
         let Body::Raft(message) = &envelope.body else {
             return self.evidence(host).reads.receive(world, host, envelope);
         };
@@ -86,6 +106,7 @@ impl Promises {
         evidence.votes.receive(world, host, from, message);
 
         let Some(leadership) = evidence.leadership.as_mut().filter(|it| it.term == message.term) else { return };
+        leadership.receive_reply(world, host, from, &message.kind);
         if let Some(round) = round {
             leadership.receive_round(from, round);
         } else if let MessageKind::Appended { matched } = message.kind {
@@ -111,6 +132,7 @@ impl Checker for Promises {
         let evidence = self.evidence(host);
         evidence.leadership = None;
         evidence.reads = Reads::default();
+        evidence.requested_removals.clear();
         evidence.commits = Commits::new(world, host);
         evidence.votes.check_restart(world, host)
     }
@@ -118,8 +140,8 @@ impl Checker for Promises {
     fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
         for input in inputs {
             match input {
-                Incoming::Input(Input::Call { id, call }) => self.evidence(host).reads.open(world, host, *id, call),
-                Incoming::ExtendedCall(id, call, _) => self.evidence(host).reads.open(world, host, *id, call),
+                Incoming::Input(Input::Call { id, call }) => self.open(world, host, *id, call),
+                Incoming::ExtendedCall(id, call, _) => self.open(world, host, *id, call),
                 Incoming::Input(Input::Message(envelope)) => self.receive(world, host, envelope),
                 Incoming::Packet(packet) => self.receive(world, host, packet.envelope()),
                 _ => {}
@@ -146,6 +168,7 @@ impl Checker for Promises {
 
         evidence.leadership.take_if(|leadership| leadership.term != raft.status().term);
         let leadership = evidence.leadership.get_or_insert_with(|| Leadership::new(raft));
+        leadership.check_removals(world, host, raft, &evidence.requested_removals)?;
         leadership.check(world, host, raft)?;
         evidence.reads.back_by(world, host, leadership);
         Ok(())

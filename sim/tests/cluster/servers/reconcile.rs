@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::agent::{self, ServiceDefinition};
 use lictor_core::api::catalog::{self, Node, Registration};
-use lictor_core::config::Config;
+use lictor_core::config::{AllowedNetworks, Config};
 use lictor_core::gossip::{Member, Status};
 use lictor_core::io::ServerEvent;
 use lictor_core::rng::Rng;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server, peer_id};
+use lictor_sim::cluster::{client, expecting_server, gossip_address, peer_id};
 use lictor_tests::sweep;
 
 use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
@@ -111,6 +111,46 @@ fn wiped_server_that_moves_at_once_is_found_at_its_new_address() {
     cluster.wait_for("the leader uses the new address", SECOND * 20, |cluster| {
         cluster.leading_agent().raft().members().address(peer_id(wiped)).is_some_and(|known| known.ip() == moved.ip())
     });
+}
+
+/// Starts three servers, of which one is dead. Another answers the leader, but gossip reports that it has left. Returns
+/// the leader, the dead server and the needed one.
+fn with_needed_voter_that_has_left(seed: u64) -> (Cluster, [u64; 3]) {
+    let mut cluster = three_servers(seed);
+    let leader = cluster.run_until_leader();
+    let [dead, needed] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let mut networks = AllowedNetworks::default();
+    networks.lan = vec![format!("{}/32", gossip_address(needed).ip()).parse().unwrap()];
+    cluster.restart_within(needed, networks);
+    cluster.run(SECOND * 5);
+    cluster.power_off(dead);
+
+    let name = format!("n{needed}");
+    cluster.wait_for("gossip reports the failure", SECOND * 120, |cluster| {
+        cluster.agent(leader).gossip().member(&name).is_some_and(|member| member.status() == Status::Failed)
+    });
+    cluster.ask(leader, agent::Request::ForceLeave { node: name, prune: false }).unwrap();
+    cluster.run(SECOND * 10);
+    assert_eq!(cluster.members().0, [1, 2, 3]);
+    assert_eq!(cluster.put_at(leader, "a", "1"), DONE);
+    (cluster, [leader, dead, needed])
+}
+
+#[test]
+fn removal_of_a_needed_voter_waits_until_the_others_have_a_quorum() {
+    let (mut cluster, [_, dead, needed]) = with_needed_voter_that_has_left(1);
+    cluster.power_on(dead);
+    let others: Vec<u64> = (1..=3).filter(|n| *n != needed).collect();
+    assert!(cluster.run_until(SECOND * 5, |cluster| cluster.leader().is_some() && cluster.members().0 == others));
+}
+
+#[test]
+fn deferred_removal_does_not_block_a_replacement() {
+    let (mut cluster, [leader, ..]) = with_needed_voter_that_has_left(2);
+    cluster.start(expecting_server(4, 3));
+    cluster.join(4, leader);
+    assert!(cluster.run_until(SECOND * 60, |cluster| cluster.leader().is_some() && cluster.members().0 == [leader, 4]));
+    assert_eq!(cluster.put_at(leader, "a", "2"), DONE);
 }
 
 #[test]

@@ -222,6 +222,10 @@ impl Reconcile {
                 corrections.push(Correction::Command(Box::new(command)));
             }
             match change {
+                // A deferred removal must not take the turn of another change.
+                Some(Correction::Change(_, change)) if !raft.keeps_quorum(change, cx.config) => {
+                    lictor_base::reached!("a leader defers the removal of a voter that its quorum needs");
+                }
                 // Propose only one membership change, because the next one would have to wait for it anyway.
                 Some(change @ Correction::Change(..)) if !changes => {
                     changes = true;
@@ -325,9 +329,13 @@ impl Reconcile {
                 }
                 None => {
                     // If the raft configuration still lists a departed server at this address, remove that server
-                    // first.
+                    // first. One that still answers has only moved.
+                    let is_departed = |id: PeerId| {
+                        !raft.has_replied(id, config.raft.election_timeout)
+                            && raft.keeps_quorum(Change::Remove(id), config)
+                    };
                     let former = members.servers.iter().find(|(_, server)| server.address == address);
-                    let former = former.and_then(|(former, _)| remove(*former));
+                    let former = former.map(|(former, _)| *former).filter(|id| is_departed(*id)).and_then(remove);
                     Some(former.unwrap_or_else(|| Correction::Change(name.to_owned(), Change::Add { id, address })))
                 }
                 // A follower that responds keeps its address, even if gossip reports a different one.
