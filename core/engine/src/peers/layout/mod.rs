@@ -188,7 +188,8 @@ pub(crate) fn read_prefix<T: Layout>(bytes: &[u8], version: Protocol) -> Result<
 }
 
 /// Encodes a reply on its own, for a transfer in chunks or for the record of results. The encoding is that of
-/// protocol 11, unless the reply has a variant that only protocol 12 can represent, or updates a copy of checks.
+/// protocol 11, unless the reply has a variant that only protocol 12 can represent, or updates a copy of checks. A reply
+/// that needs a later protocol starts with that protocol's number, which is not the tag of `Ok` or `Err`.
 pub(crate) fn encode_reply(reply: &Reply) -> bytes::Bytes {
     // The checks come last, so a reader of protocol 11 finds trailing bytes and cannot mistake the reply.
     let has_checks = matches!(reply, Ok(Response::Changes(read)) if read.value.checks.is_some());
@@ -198,12 +199,19 @@ pub(crate) fn encode_reply(reply: &Reply) -> bytes::Bytes {
         out = Writer::new(Vec::new(), Protocol::V12);
         reply.write(&mut out);
     }
+    if out.is_broken {
+        out = Writer::new(vec![13], Protocol::V13);
+        reply.write(&mut out);
+    }
     out.bytes.into_boxed_slice().into()
 }
 
 /// Decodes the result of [`encode_reply`].
 pub(crate) fn decode_reply(bytes: &[u8]) -> Option<Reply> {
-    read(bytes, Protocol::V11).or_else(|_| read(bytes, Protocol::V12)).ok()
+    match bytes {
+        [13, rest @ ..] => read(rest, Protocol::V13).ok(),
+        _ => read(bytes, Protocol::V11).or_else(|_| read(bytes, Protocol::V12)).ok(),
+    }
 }
 
 /// Implements [`Layout`] for structs. In `Type { a, b; V9: c }`, the fields `a` and `b` exist in all protocol versions,

@@ -187,6 +187,26 @@ fn declared_length_is_not_preallocated() {
 }
 
 #[test]
+fn reply_in_chunks_keeps_its_caveat() {
+    use crate::api::caveat::Caveat;
+    use crate::api::{Error, Read, Response, cached, prepared};
+
+    let (service, dns_ttl, datacenter) = Default::default();
+    let empty =
+        Read::new(prepared::ExecutedQuery { service, instances: Vec::new(), dns_ttl, datacenter, failovers: 1 });
+    let responses = [
+        (Response::Cached(cached::Answer::with_ties(empty.clone(), vec![1])), Protocol::V12),
+        (Caveat::FailoverFailed(Error::NoAnswer).attach(Response::Executed(empty)), Protocol::V13),
+        (Caveat::Unfiltered.attach(Response::ServiceNames(Read::new([].into()))), Protocol::V13),
+    ];
+    for (response, version) in responses {
+        assert_eq!(needed(&response), version);
+        let reply = Ok(response);
+        assert_eq!(super::decode_reply(&super::encode_reply(&reply)), Some(reply));
+    }
+}
+
+#[test]
 fn filtered_read_has_a_fixed_layout_and_cannot_be_nested() {
     use crate::api::filter::Criteria;
     use crate::api::{ReadOptions, coordinate, refined};
