@@ -124,7 +124,7 @@ class Cluster:
         return PLACEHOLDER.sub(lambda found: self.ids[found[1]][: 8 if found[2] else None], text)
 
     def anonymize(self, text: str) -> str:
-        """Replaces this side's IDs with their placeholders, other generated IDs with `<id>`, and the binary's version."""
+        """Replaces this side's IDs with their placeholders, and masks other generated IDs and the binary's version."""
         if self.binary.version in text:
             # The commit and the protocol versions may follow.
             text = re.sub(

@@ -10,7 +10,7 @@ from usage import Option, Usage
 
 
 def command_probes(usages: list[Usage], gaps: list[str]) -> Iterator[Probe]:
-    """Yields the probes of all commands. Adds to `gaps` each command that needs a recipe, and each option without a value."""
+    """Yields the probes of all commands. Adds to `gaps` each command without a recipe or an option's value."""
     commands: Usage = {}
     for usage in usages:
         for name, options in usage.items():
@@ -24,9 +24,10 @@ def command_probes(usages: list[Usage], gaps: list[str]) -> Iterator[Probe]:
             gaps.append(f"lictor {name} needs an entry in RECIPES or NOT_RUN of command_recipes.py")
             continue
         run = [option for option in options.values() if f"{name} {option.name}" not in NOT_RUN]
-        # Related commands share their unsupported options, and a start of the binary is expensive.
-        family = name.split()[0]
-        run = [option for option in run if option.is_supported or tried.setdefault((family, option.name), name) == name]
+        # Related commands share the code of these options, and a start of the binary is expensive.
+        family = name.rpartition(" ")[0] or name
+        shared = {option.name for option in run if not option.is_supported or option.name == "-meta"}
+        run = [it for it in run if it.name not in shared or tried.setdefault((family, it.name), name) == name]
         variations = [found for option in run for found in variations_of(name, recipe, option, gaps)]
         # An option that only some binaries have would make the whole group fail on the others.
         common = [option for option in run if all(option.name in usage.get(name, options) for usage in usages)]

@@ -78,7 +78,7 @@ def broken_recipes(probes: list[Probe], transcripts: list[Transcript]) -> Iterat
 
 
 def describe(findings: Iterable[Finding], limit: int) -> Iterator[str]:
-    """Yields a paragraph for each request. Shows at most `limit` requests for one variation, and as many differences."""
+    """Yields a paragraph for each request. `limit` bounds its differences, and the requests of one variation."""
     by_request: dict[tuple[str, str, str], dict[tuple[str, str], set[int | None]]] = defaultdict(
         lambda: defaultdict(set)
     )

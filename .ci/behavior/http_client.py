@@ -51,7 +51,7 @@ class HttpClient:
         return Response(status, headers, content)
 
     def send(self, message: bytes) -> tuple[Connection, int]:
-        """Sends a message and reads the status. Reconnects if the agent has closed the connection since its last use."""
+        """Sends a message and reads the status. Reconnects if the agent has closed an idle connection."""
         is_reused = self.connection is not None
         self.connection = self.connection or connect(self.address, PORT, TIMEOUT)
         try:

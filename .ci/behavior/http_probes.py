@@ -53,7 +53,9 @@ def http_probes(releases: list[Binary], gaps: list[str]) -> Iterator[Probe]:
         first = plain_probe(route, recipe, objects[0], list(SECRETS))
         if not recipe.is_slow and (route.is_supported or route.method == "GET"):
             singles = [*own_variations(route, recipe), *common_variations(route, recipe)]
-            groups = [*foreign_groups(route, parameters), *([fields] if isinstance(recipe.body, dict) else [])]
+            groups = foreign_groups(route, parameters)
+            if isinstance(recipe.body, dict):
+                groups[1] += fields
             first = replace(first, singles=tuple(dict.fromkeys([*first.singles, *singles])), groups=tuple(groups))
         yield replace(first, must_succeed=not recipe.fails)
 

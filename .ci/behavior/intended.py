@@ -132,7 +132,7 @@ INTENDED = [
         "0.4.0",
         r"GET /v1/acl/token/[^?]+\?expanded=true",
         r"body\.(ExpandedPolicies|ResolvedByAgent) appears",
-        "?expanded was ignored, so the policies that acl:read may see, and the name of the resolving agent, were missing.",
+        "?expanded was ignored, so the resolving agent and the policies that acl:read may see were missing.",
         token="auditor",
     ),
     *(

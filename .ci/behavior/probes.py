@@ -84,7 +84,8 @@ class Probe:
 def essential(probes: list[Probe]) -> list[Probe]:
     """Returns a smaller set for the runs with `max_protocol`, which only affects what agents send to each other.
 
-    The set has the plain form of each command that takes a token, and each valid request with its first token and a narrow one.
+    The set has the plain form of each command that takes a token. It also has each valid request, with its first token
+    and a narrow one.
     """
     kept = []
     for probe in probes:

@@ -95,7 +95,7 @@ def routes(releases: Iterable[Binary]) -> list[Route]:
 
 
 def lacking_routes(release: Binary, candidates: Iterable[str]) -> set[str]:
-    """Returns those of the routes, such as `GET kv/<key>`, that the release's table lacks, if that table is available."""
+    """Returns the candidates, such as `GET kv/<key>`, that the release's table lacks, if that table is available."""
     listed = {
         without_placeholder(f"{method} {row[2]}")
         for row in ROUTE.finditer(released_page(release, HTTP_PAGE))
