@@ -124,6 +124,7 @@ fn with_needed_voter_that_has_left(seed: u64) -> (Cluster, [u64; 3]) {
     cluster.restart_within(needed, networks);
     cluster.run(SECOND * 5);
     cluster.power_off(dead);
+    cluster.run(SECOND * 5);
 
     let name = format!("n{needed}");
     cluster.wait_for("gossip reports the failure", SECOND * 120, |cluster| {
