@@ -22,7 +22,7 @@
 //! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
 //! | [`routes`], `reference` | the table of all routes, and the reference page generated from it |
-//! | `change_stream` | the sequence of calls that serves `/v1/changes` |
+//! | `change_stream`, `token_expansion` | the sequences of calls that serve `/v1/changes` and `?expanded` |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
 //! | `endpoints` | the parsers and JSON encoders for each group of endpoints |
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
@@ -60,12 +60,12 @@ pub mod response;
 pub mod restrictions;
 pub mod routes;
 pub mod timestamp;
+mod token_expansion;
 mod translate;
 pub mod types;
 mod unsupported_fields;
 
 pub use change_stream::ChangeStream;
-pub use endpoints::acl::expanded::TokenExpansion;
 pub use endpoints::acl::records::translate_rules;
 pub use endpoints::exec;
 pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};
@@ -74,4 +74,5 @@ pub use lictor_types::path;
 pub use options::{Options, Process, TlsSettings};
 pub use question::{Question, ReadHeaders};
 pub use reference::reference;
+pub use token_expansion::TokenExpansion;
 pub use translate::{Api, Head, Peer, Routed, Translation};

@@ -27,7 +27,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         return response;
     }
     if shape == Shape::ExpandedToken
-        && let Some(response) = acl::expanded::unexpanded(reply, target)
+        && let Some(response) = acl::json::unexpanded(reply, target)
     {
         return response;
     }

@@ -59,18 +59,18 @@ fn joins_go_from_the_bound_address_to_the_listening_port() {
 #[test]
 fn join_without_a_port_tries_the_advertised_port_next() {
     let directory = tempfile::tempdir().unwrap();
-    let peer = Agent::start(&["-dev", "-node=peer", "-bind=127.0.73.7"]);
-    let advertised = json!({ "advertise_addrs": { "serf_lan": format!("127.0.73.6:{}", peer.gossip().port()) } });
-    let mut options = client("mapped", directory.path());
-    options.extend(["-bind=127.0.73.6".to_owned(), config_file(directory.path(), &advertised)]);
-    let agent = Agent::start(&options);
+    let peer = TcpListener::bind("127.0.73.7:0").unwrap();
+    let port = peer.local_addr().unwrap().port();
+    let advertised = json!({ "advertise_addrs": { "serf_lan": format!("127.0.73.6:{port}") } });
+    let agent = Agent::start(&["-dev", "-bind=127.0.73.6", &config_file(directory.path(), &advertised)]);
 
-    let listening = agent.get("/v1/agent/self").json()["Config"]["Ports"]["SerfLan"].clone();
-    if listening != peer.gossip().port() {
-        assert_eq!(agent.ask("PUT", &format!("/v1/agent/join/127.0.73.7:{listening}"), b"").status, 500);
-    }
-    agent.put("/v1/agent/join/127.0.73.7", b"");
-    assert_eq!(agent.get("/v1/agent/members").json().as_array().map(Vec::len), Some(2));
+    // An address with a port is tried only at that port.
+    let refused = agent.ask("PUT", "/v1/agent/join/127.0.73.7:1", b"");
+    assert!(refused.text().starts_with("1 error"), "{refused:?}");
+
+    let mut http = agent.http();
+    http.send("PUT", "/v1/agent/join/127.0.73.7", b"").unwrap();
+    assert_eq!(source_of_connection(&peer), "127.0.73.6");
 }
 
 #[test]

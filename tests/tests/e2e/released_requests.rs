@@ -7,7 +7,7 @@ use lictor_tests::cluster::{client, joining, server_of};
 use lictor_tests::{Agent, binary, require, until};
 use serde_json::{Value, json};
 
-use super::acl::{ROOT, ask, configured, token};
+use super::acl::{ROOT, ask, configured};
 use super::releases::{FIFTH, FOURTH, unpack};
 
 const WARNING: &str = "x-lictor-warning";
@@ -85,7 +85,9 @@ fn tokens_are_expanded_and_selected_by_service_and_by_a_prefix_of_their_policy()
     );
     assert_eq!((&expanded["SecretID"], &expanded["AgentACLDefaultPolicy"]), (&made["SecretID"], &json!("deny")));
     assert_eq!(ask(&agent, ROOT, "GET", &format!("{target}?expanded=false"), "").json(), made);
-    let narrow = ask(&agent, &token(&agent, r#"acl = "read""#), "GET", &format!("{target}?expanded"), "").json();
+    create("policy", json!({ "Name": "reader", "Rules": r#"acl = "read""# }));
+    let reader = create("token", json!({ "Policies": [{ "Name": "reader" }] }));
+    let narrow = ask(&agent, reader["SecretID"].as_str().unwrap(), "GET", &format!("{target}?expanded"), "").json();
     assert_eq!((&narrow["SecretID"], &narrow["ExpandedRoles"]), (&json!("<hidden>"), &json!([role])));
     assert_eq!(narrow.get("ResolvedByAgent"), None);
     assert_eq!(ask(&agent, "", "GET", &format!("{target}?expanded"), "").status, 403);

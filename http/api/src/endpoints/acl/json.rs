@@ -37,6 +37,14 @@ pub(super) fn one(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     Some(response)
 }
 
+/// Returns the response to `?expanded` from a server that runs no [`TokenExpansion`](crate::TokenExpansion). The token
+/// would look as if it had no policies, so the response has a warning.
+pub(crate) fn unexpanded(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    const WARNING: &str = "?expanded was ignored: read the token's policies and roles by ID";
+    let response = one(reply, target)?;
+    Some(if response.status().is_success() { response::warn(response, WARNING) } else { response })
+}
+
 /// Converts records to the JSON of a list response.
 pub(crate) fn list(records: &Records) -> Vec<Value> {
     match records {
@@ -48,7 +56,7 @@ pub(crate) fn list(records: &Records) -> Vec<Value> {
     }
 }
 
-pub(super) fn token(token: &Token, is_detailed: bool) -> Value {
+pub(crate) fn token(token: &Token, is_detailed: bool) -> Value {
     let details = token.details.clone().unwrap_or_default();
     let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
     add_grants(&mut json, &details.grants);
@@ -76,7 +84,7 @@ pub(super) fn token(token: &Token, is_detailed: bool) -> Value {
     json
 }
 
-pub(super) fn policy(policy: &Policy, is_detailed: bool) -> Value {
+pub(crate) fn policy(policy: &Policy, is_detailed: bool) -> Value {
     let mut json = json!({ "ID": policy.id, "Name": policy.name, "Description": policy.description });
     add_list(&mut json, "Datacenters", &policy.rules.datacenters, |name| json!(name));
     add_hash_and_indexes(&mut json, &policy.rules.text, policy.create_index, policy.modify_index);
@@ -88,7 +96,7 @@ pub(super) fn policy(policy: &Policy, is_detailed: bool) -> Value {
     json
 }
 
-pub(super) fn role(role: &Role) -> Value {
+pub(crate) fn role(role: &Role) -> Value {
     let mut json = json!({ "ID": role.id, "Name": role.name, "Description": role.description });
     add_grants(&mut json, &role.grants);
     add_hash_and_indexes(&mut json, "", role.create_index, role.modify_index);

@@ -2,7 +2,6 @@
 //! by its secret.
 
 mod body;
-pub(crate) mod expanded;
 pub(crate) mod json;
 pub(crate) mod login;
 pub(crate) mod records;

@@ -12,11 +12,11 @@ use lictor_core::api::{self, Call, Read, ReadMeta, ReadOptions, Reply, Response,
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::json;
 use crate::body_writer::Room;
+use crate::endpoints::acl::json;
 use crate::form::Shape;
 use crate::question::Question;
-use crate::response::{self, HttpResponse, Target};
+use crate::response::{self, HttpResponse};
 
 /// The sequence of calls that reads an expanded token.
 ///
@@ -117,12 +117,4 @@ impl<'q> TokenExpansion<'q> {
         response::set_meta(&mut response, meta);
         response
     }
-}
-
-/// Returns the response of a server that makes only the first call. A token without its expansion would look as if it had
-/// no policies, so the response has a warning.
-pub(crate) fn unexpanded(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
-    const WARNING: &str = "?expanded was ignored: read the token's policies and roles by ID";
-    let response = json::one(reply, target)?;
-    Some(if response.status().is_success() { response::warn(response, WARNING) } else { response })
 }
