@@ -10,7 +10,7 @@ pub(crate) use lictor_agent::daemon::Args;
 /// Runs the agent. `matches` is the parsed form of the whole command line.
 pub(crate) fn run(args: Args, matches: &ArgMatches) -> ExitCode {
     let ignored = matches.subcommand_matches("agent").map(daemon::ignored_options).unwrap_or_default();
-    crate::allocator::fit_resource_limits();
+    crate::allocator::fit_data_limit();
     daemon::run(args, &ignored, crate::allocator::release_memory)
 }
 

@@ -11,11 +11,8 @@ use rustix::process::{Resource, getrlimit};
 /// The alignment that mimalloc gives to every block.
 const NATURAL_ALIGNMENT: usize = align_of::<usize>();
 
-/// mimalloc's option for the size of the address ranges that it reserves, in KiB. The bindings do not name it.
-const ARENA_RESERVE: mi_option_t = 23;
-
-/// The size of those ranges under a resource limit, in KiB.
-const SMALL_ARENA_KIB: std::ffi::c_long = 64 << 10;
+/// mimalloc's option that makes a reserved address range writable at once. The bindings do not name it.
+const ARENA_EAGER_COMMIT: mi_option_t = 4;
 
 /// mimalloc with a fast path for ordinary alignments.
 ///
@@ -64,12 +61,13 @@ pub(crate) fn release_memory() {
     unsafe { mi_collect(false) }
 }
 
-/// Makes mimalloc reserve smaller address ranges if a resource limit counts them. With its default of at least 128 MiB,
-/// a process under `ulimit -d` can abort while most of its last 128 MiB are unused. Call this before starting threads.
-pub(crate) fn fit_resource_limits() {
-    if [Resource::Data, Resource::As].into_iter().any(|resource| getrlimit(resource).current.is_some()) {
+/// Makes mimalloc leave its reserved address ranges inaccessible until it uses them, if `ulimit -d` is set. That limit
+/// counts all writable ranges, which are at least 128 MiB each, so the agent could otherwise abort with much of its limit
+/// unused. Call this before starting threads.
+pub(crate) fn fit_data_limit() {
+    if getrlimit(Resource::Data).current.is_some() {
         // SAFETY: the function takes no pointer, and no other thread reads the options yet.
-        unsafe { mi_option_set(ARENA_RESERVE, SMALL_ARENA_KIB) }
+        unsafe { mi_option_set(ARENA_EAGER_COMMIT, 0) }
     }
 }
 
@@ -78,9 +76,8 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_pointer_width = "64")]
-    fn option_number_is_that_of_the_arena_size() {
-        // SAFETY: the function takes no pointer. Only this option has a default of 1 GiB.
-        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(ARENA_RESERVE) }, 1 << 20);
+    fn option_number_is_that_of_the_eager_commit() {
+        // SAFETY: the function takes no pointer. The neighbouring options have the default 1.
+        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(ARENA_EAGER_COMMIT) }, 2);
     }
 }
