@@ -105,7 +105,7 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
                 ));
             }
         }
-        let ended = started - open.len();
+        let ended = started - open.values().filter(|download| !download.is_finished).count();
         let discarded = cluster.discards.len();
         require!(discarded == ended, "downloads/released", "{ended} downloads released {discarded} stores");
     }

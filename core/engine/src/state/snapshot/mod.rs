@@ -112,6 +112,11 @@ impl Encoder {
         self.0.into_store()
     }
 
+    /// Takes the store out of an encoder that will encode no further chunk.
+    pub(crate) fn take_store(&mut self) -> Store {
+        self.0.take_store()
+    }
+
     /// Returns whether the last chunk has been encoded.
     #[must_use]
     pub fn is_finished(&self) -> bool {

@@ -174,7 +174,9 @@ impl Snapshots {
             let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);
         }
-        self.downloads.chunk(cx.now, id, number)
+        let chunk = self.downloads.chunk(cx.now, id, number);
+        self.obsolete.extend(self.downloads.release_if_finished(id));
+        chunk
     }
 
     /// Queues an obsolete store for the driver to drop.

@@ -24,9 +24,17 @@ struct Download {
     index: Index,
     term: Term,
     encoder: Encoder,
+    /// Whether the encoder still holds its store.
+    has_store: bool,
     /// The most recently served chunk, which is kept in case the request is retried.
     last: Bytes,
     asked: Instant,
+}
+
+impl Download {
+    fn take_store(&mut self) -> Option<Store> {
+        std::mem::take(&mut self.has_store).then(|| self.encoder.take_store())
+    }
 }
 
 /// The snapshot downloads in progress.
@@ -57,10 +65,10 @@ impl Downloads {
         if self.by_id.len() >= MAX_DOWNLOADS {
             let finished = self.by_id.iter().find(|(_, download)| download.encoder.is_finished()).map(|(id, _)| *id);
             let finished = finished.ok_or(Error::Busy { what: Busy::Snapshots, limit: MAX_DOWNLOADS as u64 })?;
-            gone = self.by_id.remove(&finished).map(|download| download.encoder.into_store());
+            gone = self.by_id.remove(&finished).and_then(|mut download| download.take_store());
         }
         let (index, term) = (meta.position.index, meta.position.term);
-        self.by_id.insert(id, Download { index, term, encoder, last: Bytes::new(), asked: now });
+        self.by_id.insert(id, Download { index, term, encoder, has_store: true, last: Bytes::new(), asked: now });
         Ok(gone)
     }
 
@@ -80,9 +88,14 @@ impl Downloads {
         Ok(snapshot::Piece { index: download.index, term: download.term, bytes: download.last.clone(), is_last })
     }
 
-    /// Returns the number of downloads.
+    /// Takes the store of a finished download. A restore that follows could otherwise need memory for three stores.
+    pub(super) fn release_if_finished(&mut self, id: Uuid) -> Option<Store> {
+        self.by_id.get_mut(&id).filter(|download| download.encoder.is_finished())?.take_store()
+    }
+
+    /// Returns the number of downloads that hold a store.
     pub(super) fn len(&self) -> usize {
-        self.by_id.len()
+        self.by_id.values().filter(|download| download.has_store).count()
     }
 
     /// Returns when the next idle download expires.
@@ -93,7 +106,7 @@ impl Downloads {
     /// Drops idle downloads, and returns their stores.
     pub(super) fn drop_idle(&mut self, now: Instant) -> Vec<Store> {
         let unread = self.by_id.extract_if(.., |_, download| download.asked + IDLE_TIMEOUT <= now);
-        unread.map(|(_, download)| download.encoder.into_store()).collect()
+        unread.filter_map(|(_, mut download)| download.take_store()).collect()
     }
 }
 

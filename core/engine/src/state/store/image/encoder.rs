@@ -102,6 +102,11 @@ impl Encoder {
         self.store
     }
 
+    /// Takes the store out of an encoder that will encode no further chunk.
+    pub(crate) fn take_store(&mut self) -> Store {
+        std::mem::take(&mut self.store)
+    }
+
     /// Returns whether the last chunk has been encoded.
     #[must_use]
     pub fn is_finished(&self) -> bool {
