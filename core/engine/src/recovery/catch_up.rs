@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn decision_on_the_quota_survives_a_restart() {
-        let upgrade = |to| Command::Upgrade { to }.encode().0.into();
+        let upgrade = |to| Command::Upgrade { to }.encode().0;
         for (is_kept, expected) in [(false, QuotaGrace::Ended), (true, QuotaGrace::Kept)] {
             let log = [upgrade(Protocol::V11), upgrade(Protocol::V13), with_epoch(7, &grace_entry(is_kept))];
             let mut snapshot = None;

@@ -5,6 +5,7 @@ use uuid::Uuid;
 use crate::api::snapshot::{Step, is_forced};
 use crate::api::storage::{Quota, Sizes, default_quota};
 use crate::error::CommitFailure;
+use crate::protocol::Protocol;
 use crate::state::store::Store;
 
 /// The memory that a server should have during a restore apart from both stores, in addition to 1/8 of its limit.
@@ -26,7 +27,11 @@ pub(super) fn admit(
         _ if is_forced(id) => Ok(()),
         // Chunk 0 discards the earlier chunks.
         Step::Abort | Step::Piece { number: 0, .. } => Ok(()),
-        Step::Piece { .. } => memory_limit.map_or(Ok(()), |limit| check_memory(store, limit, id)),
+        Step::Piece { .. } => {
+            check_quota(store, setting, memory_limit, id)?;
+            memory_limit.map_or(Ok(()), |limit| check_memory(store, limit, id))
+        }
+        // The last step takes no further memory.
         Step::Finish { .. } => check_quota(store, setting, memory_limit, id),
     }
 }
@@ -56,8 +61,8 @@ const fn least_memory(sizes: &Sizes) -> u64 {
 /// Checks that the restored data would not be so far above an enforced quota that locks and registrations fail.
 fn check_quota(store: &Store, setting: Option<u64>, memory_limit: Option<u64>, id: Uuid) -> Result<(), CommitFailure> {
     let Some(snapshot) = store.staged(id) else { return Ok(()) };
-    // A snapshot that was not subject to the default quota suspends it, like an upgrade.
-    let has_default = store.enforces_default_quota() && snapshot.enforces_default_quota();
+    // A snapshot from before the default quota suspends it, like an upgrade.
+    let has_default = store.enforces_default_quota() && snapshot.protocol() >= Protocol::V12;
     let bytes = setting.or_else(|| memory_limit.filter(|_| has_default).map(default_quota));
     let Some(quota) = bytes.filter(|bytes| *bytes > 0) else { return Ok(()) };
 
