@@ -119,5 +119,15 @@ pub(super) fn run(rng: &mut Rng) -> CheckOutcome {
     same!("downloads/timeout", cluster.discards.len(), 0, "the stores released before a download's timeout");
     cluster.run(TICK);
     same!("downloads/timeout", cluster.discards.len(), 1, "the stores released at a download's timeout");
+
+    // A finished download expires too, although it has already released its store.
+    let read = |number| Request::Read { id: Uuid::max(), number, read: ReadOptions::default() };
+    let mut last = 0;
+    while !matches!(cluster.must(0, read(last))?, Response::SnapshotPiece(piece) if piece.value.is_last) {
+        last += 1;
+    }
+    cluster.skip(IDLE);
+    cluster.run(TICK);
+    same!("downloads/timeout", cluster.try_call(0, read(last)), Some(Err(Error::SnapshotGone)), "a late retry");
     Ok(())
 }

@@ -208,8 +208,9 @@ impl Snapshots {
         if self.clones() > 0 {
             let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
             self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
-            self.obsolete.extend(self.downloads.drop_idle(cx.now));
         }
+        // A finished download holds no clone, but still expires.
+        self.obsolete.extend(self.downloads.drop_idle(cx.now));
     }
 
     /// Returns the position up to which the in-memory log should be compacted.
