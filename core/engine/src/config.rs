@@ -261,6 +261,14 @@ pub struct Local {
     pub checks: usize,
 }
 
+impl Local {
+    /// Converts a past or future instant to the time of the wall clock as it is set now.
+    pub(crate) fn wall_time(&self, at: Instant) -> Option<Duration> {
+        let set_at = self.time_of_day_at;
+        self.time_of_day.map(|time| time.saturating_add(at.since(set_at)).saturating_sub(set_at.since(at)))
+    }
+}
+
 impl Default for Local {
     fn default() -> Self {
         Self {
@@ -295,7 +303,7 @@ impl Config {
 
     /// Returns the wall-clock time as a duration since 1970, if the driver provided the start time.
     pub(crate) fn time_of_day(&self, now: Instant) -> Option<Duration> {
-        self.local.time_of_day.map(|time| time + now.since(self.local.time_of_day_at))
+        self.local.wall_time(now)
     }
 
     /// Returns the port of the WAN pool.

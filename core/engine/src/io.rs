@@ -196,8 +196,8 @@ pub enum Input {
         /// The file's content, truncated to the requested limit. Empty if the file cannot be read.
         bytes: Bytes,
     },
-    /// The wall-clock time as a duration since 1970. Token expiry depends on this time, so the driver should send it
-    /// periodically if the system clock can be adjusted.
+    /// The wall-clock time as a duration since 1970. Token expiry and the stored deadlines of TTL checks depend on this
+    /// time, so the driver should send it periodically if the system clock can be adjusted. Running timers ignore it.
     TimeOfDay(Duration),
     /// A timeout is due: the clock has reached the deadline from [`poll_timeout`](crate::agent::Agent::poll_timeout).
     /// Feeding this input early or twice is harmless.

@@ -350,7 +350,10 @@ impl Agent {
             Input::JobDone { id, outcome } => self.handle_file_task(id, outcome),
             Input::FileRead { bytes, .. } => self.handle_reset_file(&bytes),
             Input::Fetched { id, result } => self.handle_fetched(id, result),
-            Input::TimeOfDay(time) => self.cx.set_time_of_day(time),
+            Input::TimeOfDay(time) => {
+                self.cx.set_time_of_day(time);
+                self.services.registrations.follow_wall_clock(&self.cx.config.local);
+            }
             Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
             Input::Backups(report) => self.membership.show_backups(&self.cx, report),
@@ -441,6 +444,7 @@ impl Agent {
         assert_eq!(self.store.index(), applied, "the store differs from raft in the last applied entry");
         assert_eq!(self.view.store().index(), applied, "the published view is behind the store");
 
+        assert!(self.services.registrations.has_wall_clock(&self.cx.config.local), "the agent has two wall clocks");
         self.calls.assert_invariants();
     }
 

@@ -1,6 +1,7 @@
 //! Unit tests that drive a single agent directly, without the simulator.
 
 mod check_states;
+mod clock_steps;
 mod draining;
 pub(super) mod driver;
 mod machines;

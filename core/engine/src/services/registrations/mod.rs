@@ -83,7 +83,7 @@ use crate::disk::file::FileName;
 use crate::id::CheckRunId;
 use crate::rng::Rng;
 use crate::services::check_run::CheckRun;
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use other_nodes::OtherNodes;
 use registry::Registry;
 use schedule::{Due, Schedule};
@@ -134,8 +134,6 @@ pub struct Registrations {
     schedule: Schedule,
     sync: Sync,
     rng: Rng,
-    /// The agent's start time, both as a monotonic instant and as Unix time. `None` if the wall-clock time is unknown.
-    started: Option<(Instant, Duration)>,
     /// The IDs of the checks whose state files are out of date.
     unsaved_states: BTreeSet<String>,
     state_files: StateFiles,
@@ -154,13 +152,13 @@ impl Registrations {
     #[must_use]
     pub fn new(config: &Config, files: &BTreeMap<FileName, Bytes>, rng: Rng, now: Instant) -> Self {
         let mut options = config.local.clone();
+        options.time_of_day_at = now;
         let definitions = std::mem::take(&mut options.definitions);
         let mut local = Self {
             node: node(config),
             catalog_node: None,
             tokens: Tokens::default(),
             enforces_rules: config.acl.is_on() && config.acl.enforced.version_8,
-            started: options.time_of_day.map(|time| (now, time)),
             options,
             registry: Registry::default(),
             schedule: Schedule::default(),
@@ -322,11 +320,6 @@ impl Registrations {
 
     fn notify(&mut self, event: RegistrationEvent) {
         self.outputs.push_back(RegistrationsOutput::Tell(event));
-    }
-
-    /// Returns the current Unix time, if the agent knows it.
-    fn time_of_day(&self, now: Instant) -> Option<Duration> {
-        self.started.map(|(started, time)| time + now.since(started))
     }
 
     /// Checks the invariants, for tests and simulations.

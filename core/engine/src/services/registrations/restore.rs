@@ -186,7 +186,7 @@ impl Registrations {
 
     /// Restores the status and the deadline of a TTL check.
     fn restore_state(&mut self, now: Instant, state: PersistedState) {
-        let time = self.time_of_day(now);
+        let time = self.options.wall_time(now);
         let Some(check) = self.registry.check_mut(&state.id) else { return };
         let StatusSource::Ttl(ttl) = check.source else { return };
         let remaining = match (time, state.until) {

@@ -66,6 +66,10 @@ impl Schedule {
         self.deadlines.clear(due);
     }
 
+    pub(super) fn get(&self, due: &Due) -> Option<Instant> {
+        self.deadlines.get(due)
+    }
+
     pub(super) fn is_set(&self, due: &Due) -> bool {
         self.deadlines.get(due).is_some()
     }

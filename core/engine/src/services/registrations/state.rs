@@ -21,7 +21,7 @@ impl Registrations {
         if !is_state(status) {
             return Err(Error::BadCheckStatus(status.to_owned()));
         }
-        let known_time = self.started.is_some();
+        let known_time = self.options.time_of_day.is_some();
         let Some((check, ttl)) = self.registry.check_mut(id).and_then(|check| match check.source {
             StatusSource::Ttl(ttl) => Some((check, ttl)),
             _ => None,

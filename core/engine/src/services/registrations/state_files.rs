@@ -19,8 +19,10 @@ use std::ops::Bound;
 
 use super::definition::StatusSource;
 use super::persisted::{EXPIRED, PersistedState, STATES, StateFileChange, delete, erase_state, persist_state};
+use super::schedule::Due;
 use super::{Registrations, RegistrationsOutput};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
+use crate::config;
 use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
 use crate::time::{Duration, Instant};
@@ -150,6 +152,27 @@ impl Registrations {
             self.state_files.queue_sync(id).push(ticket);
         }
         must_wait
+    }
+
+    /// Returns whether the stored deadlines refer to the wall clock in the agent's `settings`.
+    pub(crate) fn has_wall_clock(&self, settings: &config::Local) -> bool {
+        self.options.time_of_day == settings.time_of_day && self.options.time_of_day_at == settings.time_of_day_at
+    }
+
+    /// Follows a step of the agent's wall clock. Running TTLs are monotonic and stay as they are. Their stored deadlines
+    /// are written again, because the next start compares them with the new clock.
+    pub(crate) fn follow_wall_clock(&mut self, settings: &config::Local) {
+        if self.has_wall_clock(settings) {
+            return;
+        }
+        self.options.time_of_day = settings.time_of_day;
+        self.options.time_of_day_at = settings.time_of_day_at;
+
+        for (id, check) in self.registry.checks() {
+            if check.is_persisted && matches!(check.source, StatusSource::Ttl(_)) {
+                self.unsaved_states.insert(id.clone());
+            }
+        }
     }
 
     /// Returns whether a state is being written, or has yet to be written.
@@ -308,7 +331,9 @@ impl Registrations {
         let check = self.registry.check(id)?;
         let StatusSource::Ttl(ttl) = check.source else { return None };
         let until = if check.has_result || check.entry.status != CRITICAL {
-            self.time_of_day(check.persisted_at.unwrap_or_default()).map(|time| time + ttl)
+            // A check that has had no update since the start keeps the deadline with which it was restored.
+            let restored = || self.schedule.get(&Due::Expiry(id.to_owned())).unwrap_or_default();
+            self.options.wall_time(check.persisted_at.map_or_else(restored, |at| at + ttl))
         } else {
             Some(EXPIRED)
         };
