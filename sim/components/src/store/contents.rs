@@ -10,7 +10,7 @@ use lictor_core::rng::Rng;
 use lictor_core::store::{Command, Contents, acl};
 
 use super::draw::plain_session;
-use super::{apply, same};
+use super::{Tables, apply, same};
 use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Adds one random record with the index `at`. Returns the oldest protocol version that can store the record.
@@ -68,6 +68,13 @@ pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
         contents.reset_index = at;
     }
     same("tables/contents", &"a round trip", &store.contents(), &contents)?;
+
+    // A cluster upgrades an imported store, and then writes it in the newest format.
+    let mut newest = Tables { store: store.clone(), ..Tables::default() };
+    apply(&mut newest.store, Command::Upgrade { to: Protocol::NEWEST });
+    newest.reload()?;
+    same("tables/contents", &"the newest protocol", &Contents { index, ..newest.store.contents() }, &contents)?;
+
     if has_token && protocol == Protocol::V7 {
         let destroy = Command::Acl(acl::Command::Destroy { id: "secret".to_owned() });
         let reap = |up_to| Command::ReapTombstones { up_to };

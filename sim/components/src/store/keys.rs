@@ -14,7 +14,7 @@ use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Applies writes, TTLs, prefix deletions and session ends to a store that is rarely swept.
 pub(super) fn check_overlapping_changes(rng: &mut Rng) -> CheckOutcome {
-    let (mut tables, large_change) = (Tables::new(Protocol::V10)?, rng.between(1, 3) as usize);
+    let (mut tables, large_change) = (Tables::new(Protocol::NEWEST)?, rng.between(1, 3) as usize);
     tables.apply(&plain_node())?;
     let mut saved = None;
     for _ in 0..super::STEPS {
@@ -39,7 +39,7 @@ pub(super) fn check_binary_keys(rng: &mut Rng) -> CheckOutcome {
     let bytes = |rng: &mut Rng, shortest, longest| -> Bytes {
         (0..rng.between(shortest, longest)).map(|_| *rng.pick(&[0_u8, 1, 0xfe, 0xff, 0xff])).collect()
     };
-    let mut tables = Tables::new(Protocol::V10)?;
+    let mut tables = Tables::new(Protocol::NEWEST)?;
     tables.is_swept = true;
     for _ in 0..30 {
         let command = if rng.one_in(8) {

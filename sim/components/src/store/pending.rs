@@ -19,7 +19,7 @@ const PREFIXES: [&str; 7] = ["", "a/", "a/2", "b/", "b/1", "c/", "d/"];
 /// Ends a session or deletes a prefix in a new store, and then reads pages. Their indexes must be exact, because only
 /// one change is pending and no key is written after it.
 pub(super) fn check(rng: &mut Rng) -> CheckOutcome {
-    let mut tables = Tables::new(Protocol::V10)?;
+    let mut tables = Tables::new(Protocol::NEWEST)?;
     tables.sweeping = Sweeping { large_change: 1, rows: 1 };
     tables.is_swept = !tables.store.sweep(tables.sweeping);
     tables.apply(&plain_node())?;
@@ -50,6 +50,7 @@ pub(super) fn check_sweeping(rng: &mut Rng) -> CheckOutcome {
     let sweeping = Sweeping { large_change: count - 1 + rng.below(3) as usize, rows };
     let (mut store, id) = (Store::default(), SessionId(rng.uuid()));
     store.sweep(sweeping);
+    apply(&mut store, Command::Upgrade { to: Protocol::NEWEST });
     apply(&mut store, plain_node());
     apply(&mut store, Command::CreateSession(Box::new(plain_session(rng, id))));
     let mode = Mode::Lock { session: id, judged_at: Index(0) };

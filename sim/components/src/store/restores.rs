@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::{Tables, apply, same};
 use crate::harness::{CheckOutcome, RngExt as _};
 
-const PROTOCOLS: [Protocol; 4] = [Protocol::V8, Protocol::V9, Protocol::V10, Protocol::V10];
+const PROTOCOLS: [Protocol; 5] = [Protocol::V8, Protocol::V9, Protocol::V10, Protocol::NEWEST, Protocol::NEWEST];
 
 /// The number of chunks in the image: the head, the rows and the end marker.
 const CHUNKS: u32 = 3;
@@ -63,10 +63,11 @@ pub(super) fn check_steps(rng: &mut Rng) -> CheckOutcome {
 }
 
 /// Checks the bootstrap index after an upgrade. Before protocol 9, a restore does not record whether access control
-/// was bootstrapped. A direct upgrade to protocol 10 must assume that it was.
+/// was bootstrapped. A direct upgrade to protocol 10 or later must assume that it was.
 fn check_upgrade(store: &mut Store, to: Protocol) -> CheckOutcome {
     let versions = (store.protocol(), to);
-    let expected = if versions == (Protocol::V8, Protocol::V10) { store.restored_at() } else { store.reset_index() };
+    let is_direct = store.protocol() == Protocol::V8 && to >= Protocol::V10;
+    let expected = if is_direct { store.restored_at() } else { store.reset_index() };
     apply(store, Command::Upgrade { to });
     same("tables/upgrade", &versions, &store.reset_index(), &expected)
 }
