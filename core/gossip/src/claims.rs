@@ -99,6 +99,7 @@ impl Gossip {
         if claim.state != State::Suspect {
             return;
         }
+        lictor_base::reached!("a member becomes suspect");
         let bounds = self.options.suspicion_bounds(self.live);
         let wanted = self.options.confirmations(self.live);
         let suspicion = Suspicion::new(claim.incarnation, from.clone(), wanted, bounds, self.now);
@@ -126,9 +127,11 @@ impl Gossip {
             if suspicion.tell(self.now) {
                 let (incarnation, from) = (suspicion.incarnation, self.name.clone());
                 self.timers.set(Due::Suspicion(name.clone()), suspicion.next_step());
+                lictor_base::reached!("a suspect gets its last warning");
                 let to = self.members[name].address;
                 return self.send_uncounted(to, &[Message::Suspect { name: name.clone(), incarnation, from }]);
             }
+            lictor_base::reached!("a suspicion expires");
             let claim = Claim { incarnation: suspicion.incarnation, state: State::Dead, profile: None };
             let us = self.name.clone();
             self.handle_claim(name, &claim, &us);
@@ -294,6 +297,7 @@ impl Gossip {
         if accused {
             // Another member got no reply from this one, so this member may be slow (Lifeguard).
             self.health.worsen(1);
+            lictor_base::reached!("a member refutes an accusation");
             self.pool_events.push_back(Event::Refuted { incarnation });
         }
     }

@@ -141,6 +141,7 @@ impl Gossip {
     }
 
     fn begin_vote(&mut self) {
+        lictor_base::reached!("a member asks the pool who owns its name");
         let seq = self.vote_seq();
         let voters = self.pick(MAX_VOTERS, |member| member.state.is_live());
         let voters: Vec<SocketAddr> = voters.iter().map(|name| self.members[name].address).collect();

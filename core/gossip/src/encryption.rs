@@ -151,6 +151,13 @@ impl Gossip {
         self.keyring_state = KeyringState::starting_at(self.rng.u64() >> 1);
     }
 
+    /// Decodes a packet with this member's keys, without handling it. Simulations use this to observe the protocol.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn decode(&self, bytes: &[u8]) -> Option<Vec<Message>> {
+        self.sealer.open(bytes).ok().map(|opened| opened.messages)
+    }
+
     /// Returns the encryption settings, or `None` if there is no key.
     #[must_use]
     pub const fn encryption(&self) -> Option<&Encryption> {

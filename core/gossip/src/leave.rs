@@ -88,6 +88,7 @@ impl Gossip {
     }
 
     fn broadcast_left(&mut self) {
+        lictor_base::reached!("a member has announced its intent to leave");
         self.phase = Phase::Leaving;
         let us = &self.members[&self.name];
         let (incarnation, tags) = (us.incarnation, Arc::clone(&us.tags));

@@ -126,6 +126,7 @@ impl Gossip {
         let Some(target) = self.members.get(&probe.target) else {
             return self.timers.set(Due::Probe, probe.ends.max(self.now));
         };
+        lictor_base::reached!("a probe is retried through other members");
         let address = target.address;
         let helpers = self
             .pick(self.options.indirect_checks, |member| member.state == State::Alive && member.name != probe.target);

@@ -125,6 +125,7 @@ impl Gossip {
         if failed.is_empty() || self.rng.below(self.live.max(1) as u64) >= failed.len() as u64 {
             return;
         }
+        lictor_base::reached!("a member tries to reconnect to a failed member");
         let to = failed[self.rng.below(failed.len() as u64) as usize];
         self.begin_exchange(to, false);
     }
@@ -225,11 +226,15 @@ impl Gossip {
                 let claim = self.claim_message(us, &self.name);
                 claim.inspect(|claim| self.broadcast(claim));
             }
-            self.broadcast_intent(IntentKind::Stay);
+            // A member may have begun to leave since it sent the request, and must not revoke that intent.
+            if self.phase == Phase::Active {
+                self.broadcast_intent(IntentKind::Stay);
+            }
             // The reply omits members that joined through other members at the same time. Few members know this member
             // yet, so it may miss the broadcasts about those newcomers. Schedule another exchange soon.
             let again = self.rng.duration(self.options.probe_interval, self.options.push_pull_interval / 3);
             self.timers.set(Due::PushPull, self.now + again);
+            lictor_base::reached!("a member joins a pool");
             self.pool_events.push_back(Event::JoinSucceeded { address });
         }
     }
@@ -256,6 +261,7 @@ impl Gossip {
             None if !record.state.is_live() => self.add_gone_member(record),
             // The member may still be alive, so only suspect it. That gives it time to refute the claim.
             Some(member) if member.state.is_live() && record.state == State::Dead && record.name != self.name => {
+                lictor_base::reached!("a push/pull lists a live member as dead");
                 claim = Claim { state: State::Suspect, ..claim };
                 self.handle_claim(&record.name, &claim, &state.from);
             }

@@ -2,5 +2,6 @@
 
 mod bounds;
 mod encryption;
+mod leaving;
 mod names;
 mod survivors;
