@@ -26,7 +26,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup update stable
-      - name: Build the simulator, and run seeds for an hour
+      - name: Build the simulator, and run seeds for an hour, three quarters of it in `mixed`
         timeout-minutes: 120
         env:
           SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}

@@ -3,7 +3,10 @@
 // `out.rs` is a symbolic link to the `lictor` binary's module. `cargo package` replaces the link with a copy.
 #[macro_use]
 mod out;
+#[macro_use]
+mod json_output;
 mod help;
+mod interrupt;
 mod line_coverage;
 mod mutants;
 mod plan_commands;
@@ -12,6 +15,7 @@ mod rust_source;
 mod spelling;
 mod summary;
 mod swarm_command;
+mod swarm_results;
 mod workspace;
 
 use std::path::PathBuf;

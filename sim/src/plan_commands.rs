@@ -15,10 +15,11 @@ use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::shrink::{self, Shrunk};
 use lictor_sim::swarm::{self, Template};
 use lictor_sim::{Plan, Simulation};
+use serde_json::{Value, json};
 
 use crate::spelling::Spelling;
-use crate::summary;
 use crate::workspace::processors;
+use crate::{json_output, summary};
 
 /// Maximum number of characters printed per event, except at the most verbose level.
 const WIDTH: usize = 200;
@@ -101,6 +102,9 @@ pub(crate) struct RunArgs {
     /// traces
     #[arg(long)]
     check_determinism: bool,
+    /// Print the result as JSON on standard output, and all text on standard error
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -249,6 +253,10 @@ impl Case {
         self.spelling.rule(&failure.violation().rule, &self.plan)
     }
 
+    pub(crate) fn failure_json(&self, failure: &Failure) -> Value {
+        json_output::failure(self.plan.seed, failure, &self.rule(failure), &self.replay())
+    }
+
     /// Spells the line of `text` that names the broken rule.
     fn spell_rule(&self, text: &str, failure: &Failure) -> String {
         text.replace(&format!("rule: {}", failure.violation().rule), &format!("rule: {}", self.rule(failure)))
@@ -300,17 +308,21 @@ impl Case {
         });
         bar.finish_and_clear();
         let Some(Shrunk { plan, failure, runs, is_complete }) = shrunk else { return Ok(None) };
-        say!("before shrinking: {} (failure found by {})", self.plan.size(), failure.found_by);
-        say!("after shrinking:  {} (same failure; {runs} runs in {:.0} s)", plan.size(), begin.elapsed().as_secs_f64());
+        tell!("before shrinking: {} (failure found by {})", self.plan.size(), failure.found_by);
+        tell!(
+            "after shrinking:  {} (same failure; {runs} runs in {:.0} s)",
+            plan.size(),
+            begin.elapsed().as_secs_f64()
+        );
         for fault in &plan.faults {
-            say!("{}", self.spelling.fault(fault));
+            tell!("{}", self.spelling.fault(fault));
         }
         let usual = PathBuf::from(format!("{}.min.json", self.stem.trim_end_matches(".min")));
         let path = output.unwrap_or(&usual);
         save("saved", path, &(self.spelling.plan(&plan) + "\n"))?;
         let smallest = Self::saved(plan, path, self.spelling);
         if !is_complete {
-            say!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
+            tell!("shrinking reached its time limit; to continue, run: lictor-sim shrink {}", smallest.options);
         }
         Ok(Some((smallest, failure)))
     }
@@ -323,12 +335,13 @@ pub(crate) fn print_plan(args: &PlanArgs, spelling: Spelling) -> Result<(), Stri
 }
 
 pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String> {
+    json_output::select(args.json);
     let case = args.source.select(spelling)?;
     let filter = args.filter(&case.plan)?;
-    say!("{}", case.plan.summary());
+    tell!("{}", case.plan.summary());
     // The note is part of the report, so a passing run leaves standard error empty.
     if let Some(note) = args.source.note() {
-        say!("{note}");
+        tell!("{note}");
     }
     let mut simulation = Simulation::new(case.plan.clone());
     if let Some(filter) = &filter {
@@ -347,14 +360,24 @@ pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String
             .events
             .drain(..)
             .filter(|event| filter.selects(event))
-            .for_each(|event| say!("{event:.width$}"));
-        say!("{:#}", report.stats);
+            .for_each(|event| tell!("{event:.width$}"));
+        tell!("{:#}", report.stats);
         let speed = report.stats.simulated.as_secs_f64() / wall.as_secs_f64();
-        say!("speed       {speed:.0} simulated seconds per second");
+        tell!("speed       {speed:.0} simulated seconds per second");
     } else {
-        say!("{}", summary::of_run(&report.stats));
+        tell!("{}", summary::of_run(&report.stats));
     }
-    say!("trace       {}", report.trace);
+    tell!("clients     {}", summary::losses(&report.stats));
+    tell!("outage      {}", summary::outage(&report.stats));
+    tell!("trace       {}", report.trace);
+
+    let mut result = json_output::totals(&report.stats);
+    result["verdict"] = json!(if report.failure.is_some() { "failed" } else { "passed" });
+    result["seed"] = json!(report.seed);
+    result["trace"] = json!(report.trace.to_string());
+    result["failure"] = json!(report.failure.as_ref().map(|failure| case.failure_json(failure)));
+    json_output::print(&result);
+
     if let Some(failure) = &report.failure {
         case.report(failure, args.picture.as_deref())?;
         return Ok(ExitCode::FAILURE);
@@ -362,7 +385,7 @@ pub(crate) fn run(args: &RunArgs, spelling: Spelling) -> Result<ExitCode, String
     if let Some(path) = &args.picture {
         save("picture", path, &case.explain().picture())?;
     }
-    say!("passed");
+    tell!("passed");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -401,16 +424,18 @@ pub(crate) fn shrink(args: &ShrinkArgs, spelling: Spelling) -> Result<ExitCode, 
         complain!("there is nothing to shrink: the run `{}` does not fail", case.replay());
         return Ok(ExitCode::FAILURE);
     };
-    say!("replay:  {}", smallest.replay());
+    tell!("replay:  {}", smallest.replay());
     Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn explain(args: &ExplainArgs, spelling: Spelling) -> Result<ExitCode, String> {
     let case = args.source.case(spelling)?;
     let explanation = case.explain();
-    say!("{}", case.story(&explanation));
+    tell!("{}", case.story(&explanation));
+    tell!("clients: {}", summary::losses(&explanation.report().stats));
+    tell!("outage:  {}", summary::outage(&explanation.report().stats));
     if let Some(faults) = summary::skipped(&explanation.report().stats) {
-        say!("skipped: {faults}; `{} -v` gives the reasons", case.replay());
+        tell!("skipped: {faults}; `{} -v` gives the reasons", case.replay());
     }
     let usual = PathBuf::from(format!("{}.html", case.stem));
     save("page", args.output.as_deref().unwrap_or(&usual), &explanation.page(&case.replay()))?;
@@ -440,7 +465,7 @@ pub(crate) fn read_plan(path: &Path, selected: Spelling) -> Result<(Template, Sp
 /// Writes `text` to `path`, and prints the path with the label `what`.
 fn save(what: &str, path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|why| format!("cannot write {}: {why}", path.display()))?;
-    say!("{:<8} {}", format!("{what}:"), path.display());
+    tell!("{:<8} {}", format!("{what}:"), path.display());
     Ok(())
 }
 

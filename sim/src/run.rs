@@ -279,6 +279,7 @@ impl Simulation {
             report.recording.merge(world.take_recording());
         }
         report.stats.runs = 1;
+        wan.count_cuts(all.now, all.healed, &mut report.stats);
         if level.is_some() {
             report.recording.merge(wan.cuts_until(all.now, all.healed));
         }
@@ -293,6 +294,7 @@ fn build_world(
     more_workloads: Vec<Box<dyn Workload>>,
     more_checkers: Vec<Box<dyn Checker>>,
 ) -> Result<World, String> {
+    plan.max_outage()?;
     let mut workloads = workload::of(plan)?;
     workloads.extend(more_workloads);
     let mut checkers = check::standard(plan);

@@ -22,11 +22,11 @@ use crate::plan::{
     WITH_ACCESS_CONTROL, WanPlan,
 };
 use crate::workload::{
-    Cluster, access, bootstrap, bystanders, kinds, login, pools, recipes, resolvers, upgrade, wan_keys,
+    Cluster, access, bootstrap, cleanup, kinds, login, pools, recipes, resolvers, upgrade, wan_keys,
 };
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
-use preset::{ClientAgents, Preset};
+use preset::{ClientAgents, Preset, Scale};
 pub use table::{SCENARIOS, all};
 
 /// A template from which plans are generated.
@@ -93,10 +93,12 @@ impl ScenarioName {
         Ok(Self { forces_access_control: true, ..self })
     }
 
-    /// Returns the variant of the scenario to run for `seed`. One seed in four enables access control.
+    /// Returns the variant of the scenario to run for `seed`. One seed in four enables access control, except among
+    /// the bare storms of `mixed`.
     #[must_use]
     pub fn for_seed(self, seed: u64) -> Self {
-        self.with_access_control().ok().filter(|_| draws_access_control(seed)).unwrap_or(self)
+        let draws = if self.name == mixed::NAME { mixed::draws_access_control } else { draws_access_control };
+        self.with_access_control().ok().filter(|_| draws(seed)).unwrap_or(self)
     }
 
     pub(crate) const fn forces_access_control(self) -> bool {
@@ -164,9 +166,6 @@ impl Plan {
         let features = (name.name == mixed::NAME).then(|| mixed::Features::draw(seed, name.forces_access_control));
         let preset = &features.as_ref().map_or(name.scenario().preset, mixed::Features::preset);
         let mut plan = Self::draw_one(seed, name, preset, size);
-        if let Some((features, settings)) = features.as_ref().zip(plan.workloads.get_mut(upgrade::KIND.key)) {
-            upgrade::rotate_release(features.earlier_upgrades, settings);
-        }
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
         let datacenters = *rng.pick(preset.datacenters) as usize;
         if datacenters < 2 {
@@ -239,8 +238,7 @@ impl Plan {
             clients: (0..clients).map(|_| draw_client(rng, agents, preset.deletes_trees)).collect(),
             keys: rng.between(1, KEYS.len() as u64) as usize,
             fault_ms,
-            // The cluster needs part of the liveness phase to recover before progress can be required.
-            liveness_ms: 2_000 + 15 * election_ms + if preset.is_storm { 0 } else { rng.between(2_000, 6_000) },
+            liveness_ms: draw_liveness_ms(rng, preset, election_ms),
             snapshots: is_small.then(|| draw_snapshots(rng, preset.piece_bytes)),
             // With an operator, the agents do not discover each other, so there is no gossip pool.
             pool: (!is_operated).then(|| draw_pool(rng, preset, size.services)),
@@ -251,6 +249,12 @@ impl Plan {
             datacenter: None,
             wan: None,
         };
+        let is_large = preset.scale == Scale::Large;
+        if preset.has_long_fault && !is_large {
+            plan.faults.clear();
+        } else if name.name == mixed::NAME {
+            fault::feasible::adjust(frame, &mut plan);
+        }
         let mut rng = stream(seed, Stream::UnknownPeers);
         if let Some(pool) = &mut plan.pool {
             pool.encrypted =
@@ -269,14 +273,27 @@ impl Plan {
         match (preset.has_mistakes, preset.is_storm) {
             (true, true) => fault::storm::begin_with_mistake(&mut rng, frame, &mut plan),
             (true, false) => fault::mistakes::add(&mut rng, frame, &mut plan),
-            (false, true) if preset.datacenters == [1] => fault::storm::add_outage(&mut rng, frame, &mut plan),
+            (false, true) if is_large && preset.datacenters == [1] => {
+                fault::storm::add_outage(&mut rng, frame, &mut plan);
+            }
             (false, false) if name.name == mixed::NAME => fault::connections::add(&mut rng, frame, &mut plan),
             (false, _) => {}
         }
-        if name.name == mixed::NAME {
+        if name.name == mixed::NAME && is_large {
             fault::runaway::add(&mut rng, frame, &mut plan.faults);
+            crate::workload::machines::add(&mut plan);
         }
-        if plan.has(bystanders::KIND.key) && preset.datacenters == [1] && !preset.has_mistakes {
+        if preset.scale == Scale::Small && rng.one_in(3) {
+            fault::upkeep::add(&mut rng, &mut plan);
+        }
+        if preset.scale == Scale::Bare {
+            keep_log_busy(&mut plan.clients[0], election_ms);
+        }
+        // Half of the large worlds leave this work to the leader.
+        if name.name == mixed::NAME && is_pooled && (!is_large || rng.one_in(2)) {
+            plan.workloads.insert(cleanup::KIND.key.to_owned(), (cleanup::KIND.draw)(&mut rng, cluster));
+        }
+        if preset.has_long_fault {
             fault::neighbours::append(&mut rng, frame, &mut plan);
         }
         if name.name == mixed::NAME {
@@ -290,6 +307,9 @@ impl Plan {
         }
         if let Some(settings) = plan.workloads.get_mut(upgrade::KIND.key) {
             upgrade::draw_release(seed, settings);
+            if name.name == mixed::NAME {
+                upgrade::prefer_previous_release(seed, settings);
+            }
         }
         if plan.has(recipes::KIND.key) {
             plan.liveness_ms += recipes::RECOVERY.as_millis() as u64;
@@ -301,6 +321,18 @@ impl Plan {
             (plan.rare_choices, plan.network.loss_ppm, plan.network.damage_ppm) = (false, 0, 0);
         }
         plan
+    }
+}
+
+/// Draws how long the clients continue after the faults.
+fn draw_liveness_ms(rng: &mut Rng, preset: &Preset<'_>, election_ms: u64) -> u64 {
+    // The cluster needs this time to recover before progress can be required.
+    let settling_ms = 2_000 + 15 * election_ms;
+    match preset.scale {
+        Scale::Bare => 1_500,
+        Scale::Small => 2_000 + 5 * election_ms,
+        Scale::Large if preset.is_storm => settling_ms,
+        Scale::Large => settling_ms + rng.between(2_000, 6_000),
     }
 }
 
@@ -381,6 +413,14 @@ fn draw_client(rng: &mut Rng, servers: usize, deletes_trees: bool) -> ClientPlan
         timeout_ms: (timeout / 2, timeout),
         mix,
     }
+}
+
+/// Turns a client into a writer that does not wait long for an agent. Without one, a storm may have almost no entries.
+fn keep_log_busy(client: &mut ClientPlan, election_ms: u64) {
+    client.mix = Mix { put: 60, watch: 0, ..client.mix };
+    client.think_us = (5_000, 50_000);
+    client.timeout_ms = (election_ms / 2, election_ms * 2);
+    client.switches_host_percent = 20;
 }
 
 /// Generates small snapshot limits. With these limits, logs are compacted frequently, and even a small store needs

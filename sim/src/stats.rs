@@ -5,9 +5,11 @@ use std::fmt;
 use std::ops::AddAssign;
 
 use lictor_core::raft::MessageKind;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 
-use crate::event_log::text::span;
+// The `lictor-sim` binary needs this function, which is not part of the library's API.
+#[doc(hidden)]
+pub use crate::event_log::text::span;
 pub use crate::tally::RuleCount;
 
 /// A list of named counters.
@@ -114,6 +116,43 @@ pub struct Stats {
     pub simulated: Duration,
     /// How often each rule was checked and exempted.
     pub rules: BTreeMap<String, RuleCount>,
+    pub(crate) impact: Impact,
+}
+
+/// What the clients experienced, from the cluster's start-up until they stopped. docs/reference/plans.md defines the
+/// terms.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Impact {
+    /// The longest outage in any datacenter and run, or `None` if no client tried to write.
+    pub longest_outage: Option<Outage>,
+    /// The requests that ended, and the refused connections.
+    pub requests: u64,
+    /// The requests that the cluster could not serve.
+    pub failed_requests: u64,
+    /// The locks whose session expired or was invalidated.
+    pub lost_locks: u64,
+}
+
+/// A time in which clients tried to write, and no write succeeded. Outages are ordered by their length.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Outage {
+    /// The duration.
+    pub length: Duration,
+    /// The simulated time at which the outage began.
+    pub start: Instant,
+    /// The datacenter's name, if the run has several.
+    pub datacenter: Option<String>,
+}
+
+impl AddAssign<&Self> for Impact {
+    fn add_assign(&mut self, other: &Self) {
+        self.longest_outage = self.longest_outage.take().max(other.longest_outage.clone());
+        self.requests += other.requests;
+        self.failed_requests += other.failed_requests;
+        self.lost_locks += other.lost_locks;
+    }
 }
 
 /// The counters of one kind of fault.
@@ -241,6 +280,12 @@ counts! {
 }
 
 impl Stats {
+    /// Returns the longest outage, the failed requests and the lost locks.
+    #[must_use]
+    pub const fn impact(&self) -> &Impact {
+        &self.impact
+    }
+
     /// Counts a message between servers.
     pub(crate) fn count_message(&mut self, kind: &MessageKind) {
         match kind {
@@ -287,6 +332,7 @@ impl Stats {
 impl AddAssign<&Self> for Stats {
     fn add_assign(&mut self, other: &Self) {
         self.runs += other.runs;
+        self.impact += &other.impact;
         self.elections += other.elections;
         self.campaigns += other.campaigns;
         self.step_downs += other.step_downs;

@@ -3,7 +3,14 @@
 use std::time::Duration;
 
 use indicatif::HumanCount;
-use lictor_sim::stats::{Counts, Stats};
+use lictor_core::time::Instant;
+use lictor_sim::stats::{Counts, Stats, span};
+
+/// The description of the longest outage.
+pub(crate) const OUTAGE: &str = "longest time without a successful write";
+
+/// The description of a run that can have no outage.
+pub(crate) const NO_WRITES: &str = "not measured, because no client tried to write";
 
 /// The number of workloads up to which each gets a line of its own.
 const MAX_WORKLOAD_LINES: usize = 4;
@@ -21,9 +28,29 @@ pub(crate) fn totals(stats: &Stats) -> String {
     format!(
         "{} of simulated time, {}, {}",
         humantime::format_duration(Duration::from_secs(stats.simulated.as_secs())),
-        count(stats.faults.values().sum::<u64>().saturating_sub(stats.damage.skipped), "fault"),
+        count(fired_faults(stats), "fault"),
         count(stats.calls, "API operation"),
     )
+}
+
+/// Returns the number of faults that became due and were not skipped.
+pub(crate) fn fired_faults(stats: &Stats) -> u64 {
+    stats.faults.values().sum::<u64>().saturating_sub(stats.damage.skipped)
+}
+
+/// Describes the failed requests and the lost locks.
+pub(crate) fn losses(stats: &Stats) -> String {
+    let impact = stats.impact();
+    let requests = count(impact.requests, "request");
+    format!("{} of {requests} failed, {} lost", HumanCount(impact.failed_requests), count(impact.lost_locks, "lock"))
+}
+
+/// Describes the longest outage of a run.
+pub(crate) fn outage(stats: &Stats) -> String {
+    let Some(outage) = &stats.impact().longest_outage else { return NO_WRITES.to_owned() };
+    let start = outage.start.since(Instant::ZERO).as_secs_f64();
+    let place = outage.datacenter.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+    format!("{OUTAGE}: {}, starting at {start:.3} s{place}", span(outage.length))
 }
 
 /// Lists the skipped faults, as in `3 faults (move 1, wipe 2)`. Returns `None` if no fault was skipped.

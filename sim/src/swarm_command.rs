@@ -20,8 +20,9 @@ use lictor_sim::swarm::{Options, Summary, Template, swarm_plans};
 
 use crate::plan_commands::{self, AccessArgs, Case, SizeArgs};
 use crate::spelling::Spelling;
-use crate::summary;
+use crate::swarm_results::{Batch, SharedResults};
 use crate::workspace::processors;
+use crate::{json_output, summary};
 
 /// The end of a range of seeds that was written as `A..`.
 const OPEN_END: u64 = u64::MAX;
@@ -44,6 +45,10 @@ pub(crate) struct SwarmArgs {
     /// time, and each runs at least one seed [default without `--seeds`: 30s]
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_time_limit)]
     time_limit: Option<Duration>,
+    /// With `--scenario all`, run `mixed` first, for this percentage of the time. The other scenarios share the rest, and
+    /// are skipped once a time above zero has run out
+    #[arg(long, value_name = "PERCENT", requires = "time_limit", value_parser = clap::value_parser!(u32).range(1..=100))]
+    mixed_percent: Option<u32>,
     /// Run only shard I of N: every Nth seed, starting with the Ith. Shards 1/N to N/N together run each seed once
     #[arg(long, value_name = "I/N", default_value = "1/1")]
     shard: Shard,
@@ -97,6 +102,9 @@ pub(crate) struct SwarmArgs {
     /// After the verdict, print counters of what the runs exercised, and how often each rule was checked
     #[arg(long, short)]
     verbose: bool,
+    /// Print the result as JSON on standard output, and all text on standard error
+    #[arg(long)]
+    json: bool,
 }
 
 fn parse_time_limit(text: &str) -> Result<Duration, &'static str> {
@@ -250,33 +258,63 @@ impl SwarmArgs {
     }
 }
 
+/// Moves `mixed` to the front. The seed rotates the other scenarios, so that short swarms do not all skip the same ones.
+fn put_mixed_first(sources: &mut [Source], seed: u64) -> Result<(), String> {
+    let place = sources.iter().position(|source| source.to_string().trim_end_matches("+acl") == "mixed");
+    let place = place.filter(|_| sources.len() > 1).ok_or("--mixed-percent requires --scenario all")?;
+    sources[..=place].rotate_right(1);
+    let others = &mut sources[1..];
+    others.rotate_left((seed % others.len() as u64) as usize);
+    Ok(())
+}
+
 fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
 pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, String> {
-    let mut has_passed = true;
+    json_output::select(args.json);
+    let results = SharedResults::printed_on_signal()?;
     let mut reported_rules = BTreeSet::new();
-    let (sources, spelling) = args.sources(spelling)?;
+    let (mut sources, spelling) = args.sources(spelling)?;
     let is_all = sources.len() > 1;
     let seeds = args.shard.range(&args.seeds())?;
+    if args.mixed_percent.is_some() {
+        put_mixed_first(&mut sources, seeds.start)?;
+    }
+    let may_skip = args.mixed_percent.is_some() && args.time_limit != Some(Duration::ZERO);
     let mut time_left = args.time_limit.or(args.seeds.is_none().then_some(DEFAULT_TIME));
     for (done, source) in sources.iter().enumerate() {
+        if may_skip && time_left == Some(Duration::ZERO) {
+            let names: Vec<String> = sources[done..].iter().map(Source::to_string).collect();
+            complain!("note: no time is left for {}", names.join(", "));
+            break;
+        }
         if is_all {
-            say!("scenario {source}");
+            tell!("scenario {source}");
         }
         let jobs = args.jobs.unwrap_or_else(processors);
-        let time_limit = time_left.map(|left| left / (sources.len() - done) as u32);
-        let (summary, elapsed) = run_seeds(args, source, &seeds, jobs, time_limit);
+        let time_limit = time_left.map(|left| match args.mixed_percent {
+            Some(percent) if done == 0 => left / 100 * percent,
+            _ => left / (sources.len() - done) as u32,
+        });
+        let (summary, elapsed) = run_seeds(args, source, &seeds, time_limit, &results, spelling);
         time_left = time_left.map(|left| left.saturating_sub(elapsed));
         let mut problems = problems(args, source.scenario(), &summary, spelling);
         problems.extend(coverage_gaps(args).filter(|_| !is_all));
-        has_passed &= problems.is_empty();
-        say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
+
+        // The lock keeps Ctrl-C from printing the same totals.
+        let mut locked = results.lock();
+        locked.problems.extend(problems.iter().map(|problem| format!("{source}: {problem}")));
+        tell!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
         // Seeds start in ascending order, and every seed that starts also finishes.
         let seeds = seeds.start..seeds.start + (summary.stats.runs - 1) * args.shard.count.get() + 1;
         // Scripts compare the standard output with "passed".
         complain!("{source}: {}", totals(&seeds, args.shard, &summary.stats));
+        locked.current().print_impact();
+        locked.current().bar = None;
+        drop(locked);
+
         if matches!(source, Source::File(_)) {
             report_skipped(source, &summary.stats, seeds.start);
         }
@@ -286,10 +324,10 @@ pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, Stri
         }
         if args.verbose {
             let seconds = elapsed.as_secs_f64();
-            say!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
-            say!("{:#}", summary.stats);
+            tell!("simulations {} (seeds {}..{}, up to {jobs} at a time)", summary.stats.runs, seeds.start, seeds.end);
+            tell!("{:#}", summary.stats);
             let speed = summary.stats.simulated.as_secs_f64() / seconds;
-            say!("speed       {speed:.0} simulated seconds per second ({seconds:.1} s elapsed)");
+            tell!("speed       {speed:.0} simulated seconds per second ({seconds:.1} s elapsed)");
         }
         for report in &summary.failures {
             let Some(failure) = &report.failure else { continue };
@@ -306,9 +344,10 @@ pub(crate) fn run(args: &SwarmArgs, spelling: Spelling) -> Result<ExitCode, Stri
         }
     }
     if let Some(gaps) = coverage_gaps(args).filter(|_| is_all) {
-        say!("{gaps}");
-        has_passed = false;
+        tell!("{gaps}");
+        results.lock().problems.push(gaps);
     }
+    let has_passed = results.lock().finish(false);
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -334,13 +373,14 @@ fn run_seeds(
     args: &SwarmArgs,
     source: &Source,
     seeds: &Range<u64>,
-    jobs: usize,
     time_limit: Option<Duration>,
+    results: &SharedResults,
+    spelling: Spelling,
 ) -> (Summary, Duration) {
     let scenario = source.scenario();
     let options = Options {
         seeds: seeds.clone(),
-        jobs,
+        jobs: args.jobs.unwrap_or_else(processors),
         scenario,
         size: args.size.get(),
         check_determinism: args.check_determinism,
@@ -353,6 +393,8 @@ fn run_seeds(
         "{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}"
     });
     bar.set_style(style.expect("the progress bar template should be valid"));
+    let is_file = matches!(source, Source::File(_));
+    results.lock().batches.push(Batch::new(source.to_string(), source.options(), is_file, bar.clone()));
     let begin = Instant::now();
     let is_done = |stats: &Stats| {
         time_limit.is_some_and(|limit| begin.elapsed() >= limit)
@@ -360,6 +402,9 @@ fn run_seeds(
     };
     let plan = |seed| source.case(seed, Spelling::Unset).map(Case::into_plan);
     let summary = swarm_plans(&options, args.shard.count, plan, is_done, |report| {
+        let describe = |failure| Some(source.case(report.seed, spelling).ok()?.failure_json(failure));
+        let failure = report.failure.as_ref().and_then(describe);
+        results.lock().current().add(report, failure);
         bar.inc(1);
         if let Some(failure) = &report.failure {
             // The `mutants` command and .github/workflows/swarm.yml parse this line.
@@ -398,7 +443,7 @@ fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), 
     if args.no_shrink {
         return Ok(());
     }
-    say!("");
+    tell!("");
     match case.shrink(args.jobs.unwrap_or_else(processors), plan_commands::SHRINK_SECONDS, args.output.as_deref())? {
         Some((smallest, failure)) => smallest.report(&failure, picture),
         None => Ok(()),

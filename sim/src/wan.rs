@@ -34,6 +34,7 @@ use crate::kernel::{World, held_queries};
 use crate::newcomer::Newcomer;
 use crate::plan::Plan;
 pub use crate::plan::{Cut, WanPlan};
+use crate::stats::Stats;
 use crate::workload::access::Board;
 use crate::{require, tally, violation};
 
@@ -60,6 +61,16 @@ impl WanPlan {
             }
         }
         Self { others, latency_ms: (latency / 2, latency), loss_ppm: *rng.pick(&[0, 1_000, 20_000]), cuts }
+    }
+
+    /// Counts the cuts that have started by `now` as faults. Links that are cut and restored together are one fault.
+    pub(crate) fn count_cuts(&self, now: Instant, healed: Instant, stats: &mut Stats) {
+        let periods: BTreeSet<_> = self.cuts.iter().map(|cut| (Instant::from_millis(cut.at_ms), cut.ms)).collect();
+        let started = periods.iter().filter(|(at, _)| *at <= now && *at < healed).count() as u64;
+        if started > 0 {
+            *stats.faults.entry("WAN cut").or_default() += started;
+            stats.faults_by_key.entry("isolate").or_default().due += started;
+        }
     }
 
     /// Returns an event for each outage between datacenters that has started by `now`. `healed` is the time at which
@@ -100,7 +111,9 @@ pub(crate) struct Datacenters {
 impl Datacenters {
     pub(crate) fn new(plan: &Plan, wan: &WanPlan, mut worlds: Vec<World>) -> Self {
         let shared = worlds[0].record.shared.clone();
+        let max_outage = worlds[0].meter.bound;
         for world in &mut worlds {
+            world.meter.bound = world.meter.bound.or(max_outage);
             world.record.shared = shared.clone();
         }
         let ends = wan.others.iter().chain([plan]).map(|plan| plan.fault_ms);

@@ -6,8 +6,8 @@ use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
+use crate::kernel::World;
 use crate::kernel::host::Work;
-use crate::kernel::{Phase, World};
 use crate::plan::Plan;
 use crate::require;
 
@@ -75,12 +75,7 @@ impl Budget {
 impl Checker for Budget {
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
         // Skip the settling time, during which hosts that were down or partitioned catch up.
-        let is_settled = match world.phase() {
-            Phase::Liveness { since } => world.now() >= since + world.settling_time(),
-            Phase::Probing { .. } | Phase::Converging { .. } => true,
-            Phase::Faults | Phase::Over => false,
-        };
-        if !is_settled {
+        if !world.has_settled() {
             return Ok(());
         }
         let account = Totals {

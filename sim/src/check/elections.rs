@@ -2,11 +2,10 @@
 
 use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
-use lictor_core::time::Instant;
 
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
-use crate::kernel::{Phase, World};
+use crate::kernel::World;
 use crate::require;
 
 /// A checker that inspects vote requests.
@@ -21,13 +20,8 @@ impl Checker for Elections {
             return Ok(());
         }
         world.stats.outsiders_campaigns += 1;
-        let since = match world.phase() {
-            Phase::Faults | Phase::Over => return Ok(()),
-            Phase::Liveness { since } => since,
-            Phase::Probing { .. } | Phase::Converging { .. } => Instant::ZERO,
-        };
         require!(
-            world.now() < since + world.settling_time(),
+            !world.has_settled(),
             "raft/only-voters-campaign",
             [Server(server), Term(message.term)],
             "the non-voter {} started an election in term {} after all faults had ended",

@@ -2,6 +2,7 @@
 //! loses its disk. [`filters`] checks which agents receive an event.
 
 pub(crate) mod filters;
+pub(super) mod once;
 
 use std::collections::BTreeMap;
 

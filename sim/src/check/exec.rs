@@ -6,7 +6,8 @@
 //!
 //! [`coordinator`] checks each job's requests, events and outcome. [`intent`] checks which commands may start,
 //! [`deadline`] checks timeouts, and [`outages`] and [`gated`] check health-gated rollouts. [`interference`] covers
-//! restores, rollbacks and other clients.
+//! restores, rollbacks and other clients. [`progress`] checks that jobs advance on the hosts that [`reachability`] does
+//! not excuse.
 
 pub(crate) mod buffers;
 pub(crate) mod coordinator;
@@ -15,15 +16,20 @@ pub(crate) mod gated;
 pub(crate) mod intent;
 pub(crate) mod interference;
 pub(crate) mod outages;
+pub(crate) mod progress;
+pub(crate) mod reachability;
+mod requests;
+mod timeline;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
 
-use lictor_core::config::{Config, Exec};
-use lictor_core::exec::JobEvent;
-use lictor_core::exec::coordinator::CoordinatorEvent;
+use lictor_core::exec::child::Ended;
+use lictor_core::exec::coordinator::{CoordinatorEvent, NodeResult, NodeStatus};
 use lictor_core::exec::layout::{JobPath, KILLED, NOT_RUN, TIMED_OUT, UNHEALTHY};
+use lictor_core::exec::{JobEvent, Loss};
 use lictor_core::id::SessionId;
+use lictor_core::time::Instant;
 
 use super::CheckOutcome;
 use super::model::Model;
@@ -32,7 +38,7 @@ use crate::kernel::World;
 use crate::tally::exempts;
 use crate::{require, violation};
 use intent::Intent;
-use interference::{is_rewritten, is_rewritten_in, is_valid_reason};
+use interference::{has_retried, is_cut_short, is_rewritten, is_rewritten_in, is_valid_reason, may_be_denied};
 
 /// The maximum number of output bytes in flight when output is streamed directly. These are bytes that the command has
 /// written but its reader has not yet received.
@@ -40,6 +46,9 @@ const MAX_BYTES_AHEAD: u64 = 256 << 10;
 
 /// The maximum number of output keys that the checker looks up when a job sends its output through the KV store.
 const MAX_OUTPUT_KEYS: u32 = 2_000;
+
+/// The number of jobs that an agent queues.
+const MAX_QUEUED_JOBS: u64 = 256;
 
 /// Prefix of the notice that marks truncated output.
 const TRUNCATION_NOTICE: &[u8] = b"\n[lictor: ";
@@ -63,10 +72,11 @@ pub(crate) fn text(run: &Run, from: u64, bytes: u64) -> Vec<u8> {
 enum RunState {
     /// The command is still running, or was lost when its agent stopped.
     Unknown,
-    /// The command exited by itself. The fields are the exit code and the number of output bytes.
-    Exited(i32, u64),
-    /// The command was killed or never started.
-    Ended,
+    /// The command exited with this code.
+    Exited(i32),
+    Killed,
+    /// The driver could not start the command.
+    FailedToStart,
     /// The agent's configuration does not allow the command.
     Rejected,
 }
@@ -75,15 +85,19 @@ enum RunState {
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     created: u64,
-    /// The settings of each agent, by datacenter and by every name that the agent has had.
-    agents: BTreeMap<(String, String), Exec>,
+    /// The jobs that were announced to a node more than once.
+    repeated: BTreeSet<u64>,
+    /// The commands that an agent has handled twice, because their acknowledgements were lost.
+    reruns: BTreeSet<Run>,
     paths: BTreeMap<u64, JobPath>,
     intents: BTreeMap<u64, Intent>,
-    /// The commands that timed out and received SIGTERM. The value is true if the agent was also leaving the cluster.
+    /// The commands that timed out and received SIGTERM. The value is true if the agent was also stopping its commands.
     expired: BTreeMap<Run, bool>,
     runs: BTreeMap<Run, RunState>,
     /// The maximum number of output bytes that the agent forwards, for each command that has started.
     limits: BTreeMap<Run, u64>,
+    /// The number of bytes that each command has passed to its agent.
+    written: BTreeMap<Run, u64>,
     /// The output that the user has received.
     received: BTreeMap<Run, Vec<u8>>,
 }
@@ -94,9 +108,30 @@ impl Jobs {
         world.record.shared.lock()
     }
 
-    /// Records the settings of an agent.
-    pub(crate) fn agent_started(&mut self, config: &Config) {
-        self.agents.insert((config.datacenter.clone(), config.name.clone()), config.exec.clone());
+    /// Records that a job's event is fired again.
+    pub(crate) fn repeat(&mut self, job: u64) {
+        self.repeated.insert(job);
+    }
+
+    /// Records that an agent has refused to start a command.
+    pub(crate) fn rejected(&mut self, run: Run) {
+        if self.runs.insert(run.clone(), RunState::Rejected).is_some() {
+            self.reruns.insert(run);
+        }
+    }
+
+    /// Returns the time at which a node's acknowledgement was first committed.
+    pub(crate) fn acknowledged_at(&self, world: &World, run: &Run) -> Option<Instant> {
+        let first = world.record.model.versions(&self.paths.get(&run.job)?.ack(&run.node)).first()?;
+        Some(world.record.committed_at(first.index))
+    }
+
+    pub(crate) fn has_expired(&self, run: &Run) -> bool {
+        self.expired.contains_key(run)
+    }
+
+    pub(crate) fn has_failed_to_start(&self, run: &Run) -> bool {
+        self.runs.get(run) == Some(&RunState::FailedToStart)
     }
 
     /// Allocates and returns a new job number.
@@ -122,9 +157,18 @@ impl Jobs {
 
     /// Checks the reasons for which the agent on `host` rejects or abandons a job.
     pub(crate) fn check_notice(&self, world: &World, host: usize, event: &JobEvent) -> CheckOutcome {
+        require!(
+            self.may_decline(world, host, event),
+            "exec/declines-with-reason",
+            [Host(host)],
+            "{} declined a job for a reason that does not apply: {event}",
+            name(host)
+        );
+
         match event {
             JobEvent::Lost { place, why } => require!(
-                is_valid_reason(world, host, place.session(), why),
+                is_valid_reason(world, host, place.session(), why)
+                    && (!matches!(why, Loss::ServersUnreachable(_)) || has_retried(world, host, place)),
                 "exec/gives-up-with-reason",
                 [Host(host)],
                 "{} abandoned the job {place:?} for a reason that does not apply: {why:?}",
@@ -134,7 +178,7 @@ impl Jobs {
                 let intent = self.job_with(place.session()).and_then(|job| self.intents.get(&job));
                 // The forger tampers with named commands.
                 require!(
-                    intent.is_none_or(|intent| intent.name.is_some()),
+                    intent.is_none_or(|intent| intent.name.is_some() && world.plan.has_access_control()),
                     "exec/command-intact",
                     [Host(host)],
                     "{} rejected the valid job {place:?} as malformed: {why}",
@@ -144,6 +188,26 @@ impl Jobs {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Returns false if the notice says that the agent skips a job that it should have acknowledged.
+    fn may_decline(&self, world: &World, host: usize, event: &JobEvent) -> bool {
+        let job = |path: &JobPath| self.paths.iter().find(|(_, own)| *own == path).map(|(job, _)| *job);
+        match event {
+            JobEvent::NoJob { place } | JobEvent::TooLate { place } => {
+                job(place).is_none() || is_cut_short(&world.record.model, place.session()) || may_be_denied(world, host)
+            }
+            // A restarted agent can receive an event again, and a forwarded request can fire its event twice.
+            JobEvent::Known { place } => job(place).is_none_or(|job| {
+                let is_forwarded = world.hosts[host].config.acl.is_on() || self.intents[&job].is_remote;
+                let is_acknowledged = world.record.model.was_ever(&place.ack(&world.hosts[host].config.name));
+                self.repeated.contains(&job) || is_forwarded || is_acknowledged
+            }),
+            JobEvent::TooMany { place, .. } => {
+                job(place).is_none() || self.created > MAX_QUEUED_JOBS || world.hosts[host].config.exec.jobs == 0
+            }
+            _ => true,
+        }
     }
 
     /// Records that a command got SIGTERM after its timeout had expired.
@@ -164,7 +228,10 @@ impl Jobs {
             "{run:?} started before the agent acknowledged the job"
         );
         self.limits.insert(run.clone(), limit);
+        self.expired.remove(run);
+        self.written.remove(run);
         let before = self.runs.insert(run.clone(), RunState::Unknown);
+        self.reruns.extend(before.map(|_| run.clone()));
         // After a restart, an agent recognizes a job only by its acknowledgement.
         if !exempts("exec/started-once", before.is_some() && is_rewritten(model, place.session())) {
             require!(before.is_none(), "exec/started-once", [], "{run:?} started twice");
@@ -172,10 +239,12 @@ impl Jobs {
         Ok(())
     }
 
-    /// Records that a command has ended. `by_itself` holds the exit code and output size if the command exited on its
-    /// own.
-    pub(crate) fn ended(&mut self, run: &Run, by_itself: Option<(i32, u64)>) {
-        let fate = by_itself.map_or(RunState::Ended, |(code, bytes)| RunState::Exited(code, bytes));
+    /// Records that a command has ended.
+    pub(crate) fn ended(&mut self, run: &Run, ended: &Ended) {
+        let fate = match ended {
+            Ended::Exited { code } => code.map_or(RunState::Killed, RunState::Exited),
+            Ended::Failed { .. } => RunState::FailedToStart,
+        };
         self.runs.insert(run.clone(), fate);
     }
 
@@ -186,11 +255,20 @@ impl Jobs {
         let is_rewritten = || path.as_ref().is_some_and(|path| is_rewritten_in(world, &datacenter, path));
 
         match event {
-            CoordinatorEvent::Acknowledged(node) => {
-                let accepted = self.agents.get(&(datacenter.clone(), node.clone()));
-                if accepted.is_some_and(|accepted| self.intents[&job].is_rejected_by(accepted)) {
-                    self.runs.insert(Run { job, node: node.clone() }, RunState::Rejected);
-                }
+            // The result may belong to either run. Both exit codes are checked when the agent writes them.
+            CoordinatorEvent::Reported(NodeResult { node, .. }) | CoordinatorEvent::Ended { node, .. }
+                if self.reruns.contains(&Run { job, node: node.clone() }) =>
+            {
+                Ok(())
+            }
+            CoordinatorEvent::Reported(result) => {
+                let expected = self.status_of(&Run { job, node: result.node.clone() }, result.code);
+                require!(
+                    result.status == expected,
+                    "exec/status-reported",
+                    [],
+                    "got {result:?}, expected the status {expected:?}"
+                );
                 Ok(())
             }
             CoordinatorEvent::Wrote { node, output } => {
@@ -203,6 +281,21 @@ impl Jobs {
         }
     }
 
+    /// Returns the status that belongs to a reported exit code.
+    fn status_of(&self, run: &Run, code: Option<i32>) -> NodeStatus {
+        match (self.runs.get(run), code) {
+            (Some(RunState::Rejected | RunState::FailedToStart), _) => NodeStatus::CouldNotStart,
+            (_, Some(0)) => NodeStatus::Succeeded,
+            (_, Some(TIMED_OUT)) => NodeStatus::TimedOut,
+            (Some(RunState::Exited(0)), _) => NodeStatus::Unhealthy,
+            _ => NodeStatus::Failed,
+        }
+    }
+
+    fn written_bytes(&self, run: &Run) -> u64 {
+        self.written.get(run).copied().unwrap_or(0)
+    }
+
     fn limit_of(&self, run: &Run) -> u64 {
         self.limits.get(run).copied().unwrap_or(u64::MAX)
     }
@@ -213,7 +306,8 @@ impl Jobs {
 
     /// Checks backpressure on a command's output. At most `MAX_BYTES_AHEAD` of the `written` bytes may be in flight.
     /// The rest must have reached the KV store or the user.
-    pub(crate) fn check_progress(&self, run: &Run, written: u64, model: &Model) -> CheckOutcome {
+    pub(crate) fn check_progress(&mut self, run: &Run, written: u64, model: &Model) -> CheckOutcome {
+        self.written.insert(run.clone(), written);
         let received = self.received_bytes(run);
         if written <= received + MAX_BYTES_AHEAD {
             return Ok(());
@@ -262,7 +356,29 @@ impl Jobs {
         Ok(())
     }
 
+    /// Checks an exit code that the user has read, and that all output has preceded it.
     fn exited(&mut self, run: &Run, code: i32, is_rewritten: impl Fn() -> bool) -> CheckOutcome {
+        self.check_code(run, code)?;
+        if self.runs.get(run) == Some(&RunState::Rejected) {
+            return Ok(());
+        }
+
+        let written = self.written_bytes(run);
+        let limit = self.limit_of(run);
+        let length = self.received_bytes(run);
+        let is_complete = if written > limit { length > limit } else { length == written };
+        require!(
+            is_complete || exempts("exec/output-complete", is_rewritten()),
+            "exec/output-complete",
+            [],
+            "the command on {} wrote {written} bytes with a limit of {limit}, but {length} were received",
+            run.node
+        );
+        Ok(())
+    }
+
+    /// Checks that an exit code matches the fate of the command.
+    pub(crate) fn check_code(&mut self, run: &Run, code: i32) -> CheckOutcome {
         let has_expired = self.expired.contains_key(run);
         let is_gated = self.intent(run.job).max_unhealthy.is_some();
         require!(
@@ -274,19 +390,17 @@ impl Jobs {
             if has_expired { "had" } else { "had not" }
         );
 
-        let limit = self.limit_of(run);
-        let length = self.received_bytes(run);
         match self.runs.get(run).copied() {
-            Some(RunState::Rejected) => {
+            Some(RunState::Rejected | RunState::FailedToStart) => {
                 require!(
                     code == NOT_RUN,
                     "exec/rejection-reported",
                     [],
-                    "{} should have rejected the job, but reported exit code {code}",
+                    "{} did not run the command, but reported exit code {code}",
                     run.node
                 );
             }
-            Some(RunState::Exited(own, bytes)) => {
+            Some(RunState::Exited(own)) => {
                 require!(
                     code == own || has_expired || (is_gated && own == 0 && code == UNHEALTHY),
                     "exec/exit-code",
@@ -294,17 +408,10 @@ impl Jobs {
                     "{} reported exit code {code}, but the command exited with {own}",
                     run.node
                 );
-                require!(
-                    length >= bytes.min(limit) || exempts("exec/output-complete", is_rewritten()),
-                    "exec/output-complete",
-                    [],
-                    "the command on {} wrote {bytes} bytes, but only {length} were received",
-                    run.node
-                );
             }
-            Some(RunState::Ended) => {
+            Some(RunState::Killed) => {
                 require!(
-                    code == KILLED || code == NOT_RUN || has_expired,
+                    code == KILLED || has_expired,
                     "exec/killed-exit-code",
                     [],
                     "the command on {} was killed, but exit code {code} was reported",

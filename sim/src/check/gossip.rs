@@ -1,5 +1,16 @@
 //! Checks gossip after the cluster has recovered. Every agent must list exactly the running agents as alive, each at
-//! its correct address. No agent may have pending broadcasts.
+//! its correct address and with its current tags. No agent may have pending broadcasts.
+//!
+//! `protocol` judges every step of gossip, also during faults.
+
+mod broadcasts;
+mod claims;
+mod deliveries;
+mod probes;
+pub(super) mod protocol;
+mod replies;
+mod step;
+mod suspicions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,7 +35,8 @@ impl Checker for Pool {
         }
         let here = world.hosts.iter().filter(|host| !host.left_for_good);
         let expected = here.map(|host| (host.config.name.clone(), host.gossip_address())).collect();
-        agree(world.agents().map(|(_, agent)| agent.gossip()), &expected)
+        agree(world.agents().map(|(_, agent)| agent.gossip()), &expected)?;
+        check_tags(world)
     }
 
     /// Checks that no agent accepts two live members with the same node ID.
@@ -50,6 +62,18 @@ impl Checker for Pool {
     fn time_to_converge(&self, world: &World) -> Duration {
         world.time_to_see_all()
     }
+}
+
+/// Checks that all agents know the tags that each agent advertises.
+fn check_tags(world: &World) -> CheckOutcome {
+    let views = || world.agents().map(|(_, agent)| agent.gossip());
+    let advertised: BTreeMap<_, _> =
+        views().filter_map(|view| Some((view.name(), &view.member(view.name().as_str())?.tags))).collect();
+    for view in views() {
+        let outdated = view.members().find(|it| advertised.get(&it.name).is_some_and(|tags| **tags != it.tags));
+        require!(outdated.is_none(), "gossip/member-tags", [], "{} has outdated tags in {outdated:?}", view.name());
+    }
+    Ok(())
 }
 
 /// Checks that every agent's member list matches the actual members. `world` maps the names of those members to their

@@ -173,8 +173,10 @@ fn check_pruned_by_wall_clock(world: &World) -> CheckOutcome {
     let mut recent = steps.take_while(|step| now < world.record.committed_at(step.state.applied) + TIME_TO_PRUNE);
     let has_changed = recent
         .any(|it| records_versions(it) || matches!(it.command, Some(Command::History(_) | Command::Restore { .. })));
+    // A step of the leader's clock can make a version overdue at once.
+    let since_step = now.since(world.hosts[leader].reading.stepped_at);
     require!(
-        time.is_none_or(|time| time < expiry + TIME_TO_PRUNE)
+        time.is_none_or(|time| time.saturating_sub(expiry).min(since_step) < TIME_TO_PRUNE)
             || exempts("history/pruned", has_changed || !world.is_calm_since(now - TIME_TO_PRUNE)),
         "history/pruned",
         [Host(leader)],

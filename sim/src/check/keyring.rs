@@ -122,8 +122,6 @@ pub(crate) struct Ledger {
     pub(crate) ready: BTreeSet<usize>,
     /// The last time at which a member left, was removed or lost its disk. Commands do not reach such a member.
     pub(crate) last_departure: Option<Instant>,
-    /// The datacenters whose operators have stopped.
-    pub(crate) stopped: BTreeSet<usize>,
 }
 
 impl Ledger {

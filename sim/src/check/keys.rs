@@ -66,13 +66,13 @@ impl Keys {
     }
 
     /// Checks the response to an operation against the committed log.
-    fn check_response(world: &mut World, id: OpId, response: &Response) -> CheckOutcome {
+    fn check_response(world: &mut World, id: OpId, call: &OpenCall, response: &Response) -> CheckOutcome {
         let is_cut_off = world.may_miss_primary_since(world.record.history[id].invoked);
         let (now, record) = (world.now(), &mut world.record);
         let op = &record.history[id];
         record.reads.answered(op, response, &record.model)?;
         // In a secondary datacenter, the down policy changes a token's rules, which wakes its queries.
-        if op.blocks().is_some() && !tally::exempts("watch/no-spurious-wake-up", is_cut_off) {
+        if op.blocks().is_some() && !call.is_drained && !tally::exempts("watch/no-spurious-wake-up", is_cut_off) {
             world.stats.wakes += u64::from(watch::answered(op, now, response, &record.model)?);
         }
         Ok(())
@@ -133,7 +133,8 @@ impl Checker for Keys {
             outcome => outcome,
         };
         if let Outcome::Answer(response) = &outcome {
-            Self::check_response(world, id, response).inspect_err(|_| world.blame_operation(id, Some(&outcome)))?;
+            Self::check_response(world, id, call, response)
+                .inspect_err(|_| world.blame_operation(id, Some(&outcome)))?;
         }
         let op = &mut world.record.history[id];
         world.stats.count(op, now, &outcome);

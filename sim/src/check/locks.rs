@@ -5,7 +5,7 @@ use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::{CallId, SessionId};
-use lictor_core::io::Notice;
+use lictor_core::io::{Incoming, Notice};
 use lictor_core::time::{Duration, Instant};
 
 use super::session::DRIFT_PERCENT;
@@ -29,6 +29,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Locks {
     /// The last time at which a server changed its role. A new leader restarts all timers.
     role_changed: Instant,
+    /// The last time at which a leader took a step without having applied all committed entries.
+    outdated_leader: Instant,
     next_search: Instant,
 }
 
@@ -107,8 +109,10 @@ impl Locks {
                     holder.is_some_and(|holder| holder != id) || state.delays.contains_key(key)
                 });
                 // A deposed leader may still see a lock delay.
+                let had_delay = model.last_delay(key).is_some() || !model.restores().is_empty();
+                let may_see_delay = had_delay && self.outdated_leader.max(self.role_changed) >= call.invoked;
                 require!(
-                    was_blocked || exempts("lock/free-lock-granted", !self.is_stable_since(world, call.invoked)),
+                    was_blocked || exempts("lock/free-lock-granted", may_see_delay),
                     "lock/free-lock-granted",
                     [],
                     "a request for a lock was refused, although the lock was free and had no lock delay"
@@ -127,6 +131,14 @@ impl Locks {
 }
 
 impl Checker for Locks {
+    fn handle_inputs(&mut self, world: &mut World, host: usize, _: &[Incoming]) -> CheckOutcome {
+        let leader = world.agent(host).filter(|agent| agent.raft().is_leader());
+        if leader.is_some_and(|agent| agent.raft().applied().index < world.record.model.applied()) {
+            self.outdated_leader = world.now();
+        }
+        Ok(())
+    }
+
     fn handle_notice(&mut self, world: &mut World, _: usize, notice: &Notice) -> CheckOutcome {
         if let Notice::Raft(_) = notice {
             self.role_changed = world.now();

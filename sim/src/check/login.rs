@@ -12,7 +12,7 @@ use lictor_core::store::{self, Command};
 use lictor_core::time::{Duration, Instant};
 use lictor_model::acl::{Claims, Tables};
 
-use super::access::{AccessPlan, DownPolicy, Ledger, acl_states, is_local_call, secret_of};
+use super::access::{AccessPlan, DownPolicy, Judges, Ledger, acl_states, is_local_call, secret_of};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
@@ -131,10 +131,10 @@ impl Logins {
             return Ok(());
         }
         require!(
-            !world.record.shared.lock::<Ledger>().has_expired(token, call.invoked),
+            !world.record.shared.lock::<Ledger>().has_expired(token, Judges::for_call(world, call), call.invoked),
             "login/token-expires",
             [Host(call.host), Subject::token(&token.id)],
-            "{host} accepted a token that had expired according to every host's clock"
+            "{host} accepted a token that had expired according to its own clock and every server's"
         );
         require!(
             is_local || !token.is_stored_locally(),
@@ -174,12 +174,12 @@ fn check_entitled(world: &World, index: Index, login: &store::acl::VerifiedLogin
     );
     let attempts = world.record.shared.lock::<Attempts>();
     let Some(attempt) = attempts.marked_in(&token.description) else { return Ok(()) };
-    let time_of_day = world.record.shared.lock::<Ledger>().earliest_time_of_day(attempt.invoked);
+    let time_of_day = world.record.shared.lock::<Ledger>().clocks.earliest(Judges::Leaders, attempt.invoked);
     require!(
         attempt.flaw.is_none() && time_of_day <= attempt.expires + CLOCK_SKEW + CLOCK_MARGIN,
         "login/valid-jwt",
         [Entry(index)],
-        "entry {index} is a login whose JWT has a flaw, or had expired according to every host's clock: {attempt:?}"
+        "entry {index} is a login whose JWT has a flaw, or had expired according to the leader's clock: {attempt:?}"
     );
     let grants = &token.grants;
     let granted: BTreeSet<String> = grants.services.iter().map(|service| service.name.clone()).collect();

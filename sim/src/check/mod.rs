@@ -27,11 +27,13 @@ pub(crate) mod identity;
 pub(crate) mod invariants;
 pub(crate) mod keyring;
 pub(crate) mod keys;
+pub(crate) mod leader_timers;
 pub(crate) mod leases;
 pub(crate) mod limits;
 pub(crate) mod linear;
 pub(crate) mod locks;
 pub(crate) mod login;
+pub(crate) mod memory;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
 pub(crate) mod paging;
@@ -45,6 +47,7 @@ pub(crate) mod session_log;
 pub(crate) mod session_queries;
 pub(crate) mod slow_links;
 pub(crate) mod snapshot;
+pub(crate) mod status;
 pub(crate) mod stores;
 pub(crate) mod wakes;
 pub(crate) mod watch;
@@ -89,5 +92,8 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(paging::Paging),
         Box::new(replies::Replies::default()),
         Box::new(history::KeyHistory),
+        Box::new(leader_timers::LeaderTimers::default()),
+        Box::new(gossip::protocol::Protocol::default()),
+        Box::new(events::once::EventsOnce::default()),
     ]
 }

@@ -9,15 +9,20 @@
 //! | `identity/probation-survives` | An emptied server would restart on probation, until it has its former entries. |
 //! | `disk/lost-writes-erased` | Recovery would erase the remains of the writes that it drops, so they cannot reappear. |
 //! | `disk/rot-is-not-torn` | Recovery would not take a flipped bit in the last synced write for a torn write. |
+//! | `disk/compaction-keeps-fallback` | After it has deleted log segments, the server could still do without its newest snapshot. |
 //!
 //! The check runs whenever a server votes, truncates its log or installs a snapshot. Other moments are sampled, because
 //! each check reads the whole disk.
 
+use std::collections::BTreeMap;
+
 use lictor_core::agent::Agent;
+use lictor_core::io::{FileName, Incoming, Input};
 use lictor_core::raft::{Message, MessageKind};
 use lictor_core::recovery::{self, Recovered};
 use lictor_core::rng::Rng;
 use lictor_core::rpc::{Body, Envelope};
+use lictor_core::wal;
 
 use super::{CheckOutcome, Checker, snapshot};
 use crate::event_log::name;
@@ -44,11 +49,35 @@ pub(crate) struct PowerCuts {
     compactions: u64,
     /// The number of bytes that sampled checks may still read.
     credit: u64,
+    files: BTreeMap<usize, Files>,
+}
+
+/// The files that a running server has had.
+#[derive(Debug)]
+struct Files {
+    /// The newest snapshot at the start. It may have reached the disk before entries that were then lost.
+    inherited_snapshot: Option<FileName>,
+    first_segment: Option<u64>,
+}
+
+/// Returns the snapshots on a disk, oldest first.
+fn snapshot_files(disk: &Disk) -> Vec<FileName> {
+    disk.list().into_iter().filter(|name| lictor_core::snapshot::position_of(name).is_some()).collect()
+}
+
+fn first_segment(disk: &Disk) -> Option<u64> {
+    disk.list().iter().filter_map(|name| wal::segment_number(name)).min()
 }
 
 impl PowerCuts {
     pub(crate) fn new(plan: &Plan) -> Self {
-        Self { rng: stream(plan.seed, Stream::Workload("power cuts", 0)), replacements: 0, compactions: 0, credit: 0 }
+        Self {
+            rng: stream(plan.seed, Stream::Workload("power cuts", 0)),
+            replacements: 0,
+            compactions: 0,
+            credit: 0,
+            files: BTreeMap::new(),
+        }
     }
 
     /// Checks a disk that keeps only the synced data, and one that also keeps a random part of the other data.
@@ -72,6 +101,34 @@ impl PowerCuts {
         if self.rng.one_in(4) || world.mistakes.empty.contains(&host) {
             check_restart(world, host, recovered)?;
         }
+        Ok(())
+    }
+
+    /// Checks that the older snapshot and the log can replace the newest snapshot, if log segments have been deleted.
+    fn check_fallback(&mut self, world: &World, host: usize) -> CheckOutcome {
+        let target = &world.hosts[host];
+        let Some(files) = self.files.get_mut(&host) else { return Ok(()) };
+        let first = first_segment(&target.disk);
+        if std::mem::replace(&mut files.first_segment, first) == first || target.disk.is_lying() {
+            return Ok(());
+        }
+
+        let mut disk = target.disk.durable();
+        let snapshots = snapshot_files(&disk);
+        let [.., _, newest] = &snapshots[..] else { return Ok(()) };
+        if files.inherited_snapshot.as_ref() == Some(newest) || !target.can_rebuild_snapshot(newest) {
+            return Ok(());
+        }
+        disk.delete(newest);
+        let refusal = recovery::recover_server(&mut disk, target.config.id).err();
+        require!(
+            refusal.is_none(),
+            "disk/compaction-keeps-fallback",
+            [Server(target.server), Disk],
+            "if {} lost {newest} now, it would refuse to start, although it has an older snapshot: {}",
+            name(target.server),
+            refusal.map(|why| why.to_string()).unwrap_or_default()
+        );
         Ok(())
     }
 
@@ -160,6 +217,20 @@ fn check_restart(world: &World, host: usize, recovered: Recovered) -> CheckOutco
 }
 
 impl Checker for PowerCuts {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let target = &world.hosts[host];
+        if target.config.server {
+            let inherited_snapshot = snapshot_files(&target.disk).pop();
+            self.files.insert(host, Files { inherited_snapshot, first_segment: first_segment(&target.disk) });
+        }
+        Ok(())
+    }
+
+    fn handle_inputs(&mut self, world: &mut World, host: usize, inputs: &[Incoming]) -> CheckOutcome {
+        let has_changed_files = inputs.iter().any(|input| matches!(input, Incoming::Input(Input::JobDone { .. })));
+        if has_changed_files { self.check_fallback(world, host) } else { Ok(()) }
+    }
+
     /// Runs after the outputs, so that the step's own writes are in flight.
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let target = &world.hosts[host];

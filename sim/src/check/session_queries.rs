@@ -88,7 +88,7 @@ impl Checker for SessionQueries {
         let high = world.record.model.applied();
         let Some((index, wait)) = blocks(call) else { return Ok(()) };
         let took = world.now().since(call.invoked);
-        if took < wait * (100 - DRIFT_PERCENT) / 100 {
+        if !call.is_drained && took < wait * (100 - DRIFT_PERCENT) / 100 {
             let (change, result) = (sessions.may_wake(of, world.record.model.log_index(index), high), read.meta.index);
             // The down policy of a secondary datacenter can hide all sessions, and end a blocking query.
             require!(

@@ -1,5 +1,5 @@
 //! Checks stale blocking queries of every kind for missed wake-ups. A server must answer such a query as soon as it
-//! applies a change to the query's result.
+//! applies a change to the query's result, or begins to drain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use super::window::{Window, sees_everything};
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{OpenCall, World};
-use crate::require;
-use crate::tally::exempts;
+use crate::tally::{self, exempts};
+use crate::{require, violation};
 
 /// The maximum delay before a blocking query wakes after its result changes. Only cached queries and queries that need
 /// token resolution are allowed this delay. Server pauses do not count toward it.
@@ -113,6 +113,9 @@ impl Checker for Wakes {
         if self.blocked.is_empty() || world.has_queued_reads(host) {
             return Ok(());
         }
+        if world.is_draining(host) {
+            tally::checked("drain/queries-return");
+        }
         let mut released = Vec::new();
         self.blocked.retain(|id, _| world.open_call(*id).is_some());
         for (id, blocked) in &mut self.blocked {
@@ -122,6 +125,15 @@ impl Checker for Wakes {
                 continue;
             };
             let request = &call.call.request;
+            // With ACLs, the query may still be waiting for its token.
+            if world.is_draining(host) && !world.hosts[host].config.acl.is_on() {
+                return Err(violation!(
+                    "drain/queries-return",
+                    [Host(host), Call(*id)],
+                    "{request:?} is still blocked on {}, although that agent is draining",
+                    name(host)
+                ));
+            }
             if std::mem::replace(&mut blocked.compared, state.applied) != state.applied {
                 blocked.overdue.set(world.now(), shown(state, request).is_some_and(|(_, now)| now != blocked.shown));
             }

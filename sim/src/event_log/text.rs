@@ -155,7 +155,8 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Formats a duration with about three significant digits.
-pub(crate) fn span(duration: Duration) -> String {
+#[must_use]
+pub fn span(duration: Duration) -> String {
     let (value, unit) = match duration.as_micros() {
         ..1_000 => return format!("{} µs", duration.as_micros()),
         1_000..1_000_000 => (duration.as_secs_f64() * 1e3, "ms"),

@@ -77,12 +77,12 @@ impl Strike {
     }
 }
 
-/// Draws one of the frequent actions or, more often, a marked branch.
+/// Draws one of the frequent actions or, more often, any branch. A run would seldom take a branch drawn in advance.
 fn draw_trigger(rng: &mut Rng) -> Trigger {
     match rng.below(8) {
         0 => Trigger::Start,
         1 | 2 => Trigger::Action(*rng.pick(&MOMENTS)),
-        _ => Trigger::Mark(rng.pick::<&str>(Trigger::branches())),
+        _ => Trigger::AnyBranch,
     }
 }
 

@@ -164,12 +164,13 @@ fn choices() -> Vec<(&'static str, Vec<(String, &'static str)>)> {
     };
     let listed = |name| CHOICES.iter().filter(move |(other, _)| *other == name).flat_map(|(_, values)| owned(values));
     let start = (r#""starts""#.to_owned(), "an agent has started");
+    let any = (r#""any_branch""#.to_owned(), "an agent takes one of the branches below, which the seed selects");
     let branches = Trigger::branches().iter().map(|name| (format!("\"{name}\""), "an agent takes this branch"));
     let all_hosts = ("null".to_owned(), "all hosts");
 
     let mut choices: Vec<_> = CHOICES.iter().map(|(name, values)| (*name, owned(values))).collect();
     choices.push(("Scope", listed("Target").chain([all_hosts]).collect()));
-    choices.push(("Trigger", listed("Moment").chain([start]).chain(branches).collect()));
+    choices.push(("Trigger", listed("Moment").chain([start, any]).chain(branches).collect()));
     choices
 }
 

@@ -180,8 +180,7 @@ impl Fault for Drift {
 }
 
 fault! {
-    /// A host's wall clock jumps forward or backward. The agent reads the wall clock only at startup, so it sees the
-    /// new time after its next restart.
+    /// A host's wall clock jumps forward or backward. A running agent notices within about five seconds.
     ClockJump("clock_jump", "clock jump", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,

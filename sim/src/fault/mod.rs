@@ -10,7 +10,9 @@ pub mod catalog;
 pub(crate) mod connections;
 pub mod disks;
 mod draw;
+pub(crate) mod effect;
 mod episodes;
+pub(crate) mod feasible;
 pub mod impostors;
 pub mod machines;
 pub mod members;
@@ -26,6 +28,7 @@ pub(crate) mod runaway;
 pub(crate) mod spelling;
 pub(crate) mod storm;
 pub mod strangers;
+pub(crate) mod upkeep;
 
 use std::fmt;
 use std::sync::Arc;
@@ -217,7 +220,8 @@ pub fn kinds() -> impl Iterator<Item = &'static Kind> {
         &messages::Intercept::KIND,
         &rare_choices::RareChoice::KIND,
     ];
-    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed).chain([&runaway::Runaway::KIND])
+    let later = [&runaway::Runaway::KIND, &upkeep::GracefulRestart::KIND];
+    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed).chain(later)
 }
 
 /// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.

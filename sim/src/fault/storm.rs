@@ -38,7 +38,7 @@ const FAVORED: [(&Kind, u64); 15] = [
 ];
 
 /// The time by which most clusters have a leader, their tokens and some data.
-const FORMED_MS: u64 = 1_500;
+pub(super) const FORMED_MS: u64 = 1_500;
 
 /// The time by which most clusters are healthy enough for an operator's mistake.
 const HEALTHY_MS: u64 = 3_000;
@@ -51,8 +51,8 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame, from_ms: Option<u64>) -> Vec<Sch
         add_founding_faults(rng, frame, &mut faults);
     }
 
-    // Most branches are rare, so these ambushes wait from the start.
-    for _ in 0..rng.between(2, 8) {
+    // Some branches run only once, so these ambushes wait from the start.
+    for _ in 0..rng.between(1, 5) {
         let common = draw_common(rng, frame);
         faults.push(ScheduledFault::new(from_ms, Ambush::draw(rng, frame, common)));
     }
@@ -87,6 +87,7 @@ pub(crate) fn begin_with_mistake(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
     let common = draw_common(rng, frame);
     plan.faults = vec![ScheduledFault { at_ms: HEALTHY_MS, fault: (kind.draw)(rng, frame, common) }];
     plan.faults.extend(draw(rng, frame, Some(HEALTHY_MS + 100)));
+    super::feasible::adjust(frame, plan);
 }
 
 /// Sometimes adds an outage to a storm: a long period without a leader, or new addresses for all hosts.

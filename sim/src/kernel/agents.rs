@@ -13,8 +13,9 @@ use lictor_core::time::Instant;
 use lictor_core::wire::{self, Content, HEADER_BYTES, Malformed};
 
 use super::aims::{Moment, Trigger};
+use super::disturbances::Channel;
 use super::fault::IMPOSTOR;
-use super::host::{Host, host_at, host_named};
+use super::host::{DISCOVERY_PROGRAM, Host, host_at, host_named};
 use super::messages::MessageType;
 use super::remote::datacenter_at;
 use super::trace::Mark;
@@ -137,10 +138,10 @@ impl World {
                     let event = CheckRunEvent::Finished(*id, finding);
                     self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
                 }
+                Incoming::Drain => self.hosts[host].drain.get_or_insert_default().is_delivered = true,
                 _ => {}
             }
         }
-        self.each_checker(|checker, world| checker.handle_inputs(world, host, &inputs))?;
         let target = &mut self.hosts[host];
         let local = target.clock.local(self.now);
         if inputs.is_empty() {
@@ -155,6 +156,10 @@ impl World {
             );
             inputs.push(Input::Timeout.into());
         }
+        if let Some(time) = self.poll_time_of_day(host, local) {
+            inputs.insert(0, Input::TimeOfDay(time).into());
+        }
+        self.each_checker(|checker, world| checker.handle_inputs(world, host, &inputs))?;
         let mut output = self.watch_marks(host, |target| {
             let agent = target.agent.as_mut().expect("a host that processes an event should have a running agent");
             target.peak_checks = 0;
@@ -171,6 +176,7 @@ impl World {
             self.hosts[host].inbox = inputs;
         }
         // The checkers run before any output takes effect.
+        self.check_wall_clock(host, local)?;
         self.observe(host)?;
         while let Some(next) = output {
             match next {
@@ -266,9 +272,11 @@ impl World {
                 }
             }
             Output::Datagram { to, bytes } => {
+                self.each_checker(|checker, world| checker.handle_gossip(world, host, to, &bytes, false))?;
                 self.send_packet(host, to, Packet { is_stream: false, is_wan: false, bytes });
             }
             Output::Stream { to, bytes } => {
+                self.each_checker(|checker, world| checker.handle_gossip(world, host, to, &bytes, true))?;
                 self.send_packet(host, to, Packet { is_stream: true, is_wan: false, bytes });
             }
             Output::ReadFile { file, .. } => {
@@ -283,7 +291,8 @@ impl World {
                 self.feed(host, Input::Resolved { name, addresses });
             }
             Output::Discover { command } => {
-                let output = Err("cannot run on a simulated host".to_owned());
+                let printed = command.strip_prefix(DISCOVERY_PROGRAM).map(|names| Bytes::from(names.to_owned()));
+                let output = printed.ok_or_else(|| "cannot run on a simulated host".to_owned());
                 self.feed(host, Input::Discovered { command, output });
             }
             // Connections between simulated hosts are not authenticated. The `Stranger` fault covers forged messages.
@@ -355,11 +364,13 @@ impl World {
         {
             self.log_message(from, Ok(to), packet, [None; 2]);
             self.stats.messages_lost += 1;
+            self.note_loss(from, to, Channel::Rpc);
             self.report_disconnection(from, to, Some(call));
             return Ok(());
         }
         let fate = self.net.send_frame(self.now, from, to, frame.len());
         let fate = self.net.filter(MessageType::from_body(&envelope.body), from, to, fate);
+        self.note_fate(from, to, Channel::Rpc, &fate);
         if let Body::Raft(message) = &envelope.body {
             self.stats.count_message(&message.kind);
         }
@@ -397,6 +408,7 @@ impl World {
     pub(super) fn on_frame(&mut self, from: usize, to: usize, frame: &Bytes) {
         if self.hosts[to].agent.is_none() || !self.net.is_open(from, to) {
             self.stats.messages_lost += 1;
+            self.note_loss(from, to, Channel::Rpc);
             return self.log_loss(from, to);
         }
         self.note(Mark::Delivery, (from * 8 + to) as u64);

@@ -12,8 +12,12 @@ use serde::de::value::StrDeserializer;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::host::Host;
+use super::rng::{RngExt as _, Stream, stream};
 use super::{CheckOutcome, Phase, World};
 use crate::event_log::name;
+
+/// The visits of a branch from which the seed selects the one that fires [`Trigger::AnyBranch`].
+const STRUCK_VISITS: [u32; 6] = [1, 1, 1, 2, 4, 10];
 
 /// An agent action that can trigger a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,10 +76,13 @@ pub(crate) enum Trigger {
     Action(Moment),
     /// An agent takes the branch that has this [coverage mark](reach).
     Mark(&'static str),
+    /// An agent takes one of the marked branches that the seed selects. A rare branch is as likely as a frequent one.
+    AnyBranch,
 }
 
 impl Trigger {
     const START: &str = "starts";
+    const ANY_BRANCH: &str = "any_branch";
 
     /// Returns the trigger for a marked branch.
     ///
@@ -99,6 +106,7 @@ impl Serialize for Trigger {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Start => Self::START.serialize(serializer),
+            Self::AnyBranch => Self::ANY_BRANCH.serialize(serializer),
             Self::Action(moment) => moment.serialize(serializer),
             Self::Mark(name) => name.serialize(serializer),
         }
@@ -111,12 +119,16 @@ impl<'de> Deserialize<'de> for Trigger {
         if text == Self::START {
             return Ok(Self::Start);
         }
+        if text == Self::ANY_BRANCH {
+            return Ok(Self::AnyBranch);
+        }
         if let Some(name) = reach::marks().into_keys().find(|name| *name == text) {
             return Ok(Self::Mark(name));
         }
         Moment::deserialize(StrDeserializer::<D::Error>::new(&text)).map(Self::Action).map_err(|why| {
             // Extend serde's list of the expected values.
-            let others = [Self::START].iter().chain(Self::branches()).map(|name| format!(", `{name}`"));
+            let others =
+                [Self::START, Self::ANY_BRANCH].iter().chain(Self::branches()).map(|name| format!(", `{name}`"));
             D::Error::custom(format!("{why}{}", others.collect::<String>()))
         })
     }
@@ -137,6 +149,12 @@ pub(crate) struct Aim {
     pub(crate) unfired: Option<&'static str>,
 }
 
+impl Aim {
+    fn waits_for(&self, host: usize, trigger: Trigger) -> bool {
+        self.trigger == trigger && self.host.is_none_or(|only| only == host)
+    }
+}
+
 impl fmt::Debug for Aim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Aim").field("trigger", &self.trigger).field("after", &self.after).finish_non_exhaustive()
@@ -146,22 +164,41 @@ impl fmt::Debug for Aim {
 impl World {
     /// Runs the code of a host's agent, and schedules the faults that wait for a branch that the code takes.
     pub(super) fn watch_marks<T>(&mut self, host: usize, work: impl FnOnce(&mut Host) -> T) -> T {
-        if !self.aims.iter().any(|aim| matches!(aim.trigger, Trigger::Mark(_))) {
+        if !self.aims.iter().any(|aim| matches!(aim.trigger, Trigger::Mark(_) | Trigger::AnyBranch)) {
             return work(&mut self.hosts[host]);
         }
         let (result, marks) = reach::observe(|| work(&mut self.hosts[host]));
-        marks.into_iter().for_each(|mark| self.strike_at(host, Trigger::Mark(mark)));
+        for mark in marks {
+            self.aim_at_branch(host, mark);
+            self.strike_at(host, Trigger::Mark(mark));
+        }
         result
+    }
+
+    /// Points one fault that waits for any branch at `mark`, if the seed selects this visit of the branch.
+    fn aim_at_branch(&mut self, host: usize, mark: &'static str) {
+        let Some(aim) = self.aims.iter_mut().find(|aim| aim.waits_for(host, Trigger::AnyBranch)) else { return };
+        let visits = self.branch_visits.entry(mark).or_default();
+        *visits += 1;
+        if !STRUCK_VISITS.contains(visits) || !Trigger::branches().contains(&mark) {
+            return;
+        }
+
+        // The choice depends only on the seed and the branch, so that it survives the shrinking of a plan.
+        let mut rng = stream(self.plan.seed, Stream::Workload(mark, 0));
+        if rng.one_in(2) && rng.pick(&STRUCK_VISITS) == visits {
+            aim.trigger = Trigger::Mark(mark);
+        }
     }
 
     /// Schedules the faults that wait for `trigger`.
     pub(super) fn strike_at(&mut self, host: usize, trigger: Trigger) {
-        let waits = |aim: &Aim| aim.trigger == trigger && aim.host.is_none_or(|only| only == host);
-        while let Some(place) = self.aims.iter().position(waits) {
+        while let Some(place) = self.aims.iter().position(|aim| aim.waits_for(host, trigger)) {
             let Aim { after, strike, .. } = self.aims.swap_remove(place);
             *self.stats.faults.entry("aimed strike triggered").or_default() += 1;
 
             let cause = match trigger {
+                Trigger::AnyBranch => unreachable!("an agent always takes a particular branch"),
                 Trigger::Start => format!("{} has started", name(host)),
                 Trigger::Action(moment) => format!("{} {}", name(host), moment.describe()),
                 Trigger::Mark(mark) => format!("{} has reached the branch \"{mark}\"", name(host)),

@@ -16,6 +16,7 @@ use lictor_core::wire;
 
 use super::history::{self, Op, OpId, Outcome};
 use super::remote::{Destination, Parcel, datacenter_name};
+use super::shutdown::{DrainedRemotely, STEP_DOWN_TIMEOUT};
 use super::trace::Mark;
 use super::{CheckOutcome, Event, World, log_event};
 use crate::event_log::{Ending, Kind, Level, Part, name, request, text};
@@ -147,6 +148,8 @@ enum Caller {
     Probe,
     /// The simulator itself. No workload waits for the reply.
     Nobody,
+    /// The driver, which stops the agent after the reply. The host then stays down for the given time.
+    Shutdown(Duration),
 }
 
 /// A call that is still awaiting its reply or has just ended.
@@ -168,6 +171,8 @@ pub struct OpenCall {
     /// Whether the call has reached the agent. This stays `false` for a read that is answered directly from the agent's
     /// read-only `View`.
     pub is_fed: bool,
+    /// Whether a draining agent has answered the call. The wait time of a blocking query ends when the draining begins.
+    pub(crate) is_drained: bool,
     /// The call's ID in the key-value history, if it is recorded there.
     pub(crate) op: Option<OpId>,
     hangs_up: bool,
@@ -258,9 +263,18 @@ impl World {
         self.ask_by(Caller::Nobody, host, Ask::new(request).with_token(None));
     }
 
+    /// Asks an agent to step down before a restart, with a downtime of `down`.
+    pub(super) fn ask_to_step_down(&mut self, host: usize, down: Duration) {
+        let ask = Ask::new(lictor_core::api::agent::Request::StepDown).with_token(None).within(STEP_DOWN_TIMEOUT);
+        self.ask_by(Caller::Shutdown(down), host, ask);
+    }
+
     fn ask_by(&mut self, caller: Caller, host: usize, ask: Ask) -> Option<CallId> {
         if self.hosts[host].agent.is_none() {
             self.stats.connections_refused += 1;
+            if matches!(caller, Caller::Workload(_)) && !ask.is_hostile {
+                self.measure_refused_connection(ask.client);
+            }
             return None;
         }
         self.focus(host);
@@ -309,6 +323,7 @@ impl World {
             invoked,
             floor,
             is_fed,
+            is_drained: false,
             op,
             hangs_up,
             remote: None,
@@ -319,9 +334,12 @@ impl World {
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
         let may_go_remote = may_go_remote && matches!(caller, Caller::Workload(_));
         let remote = if may_go_remote { self.maybe_route_remotely(id, &open) } else { None };
+        if matches!(caller, Caller::Workload(_)) {
+            self.measure_call(id, &open, remote.is_some());
+        }
         self.calls.open.insert(id, OpenCall { remote, ..open });
         if let Some(timeout) = timeout {
-            self.after(timeout, Event::CallTimeout(id));
+            self.after(self.effective_timeout(timeout), Event::CallTimeout(id));
         }
         if remote.is_none() {
             self.serve(id);
@@ -339,7 +357,7 @@ impl World {
                 name.cloned().unwrap_or_else(|| format!("{} client {client}", self.names[*number]))
             }
             Caller::Probe => "the liveness probe".to_owned(),
-            Caller::Nobody => "the simulator".to_owned(),
+            Caller::Nobody | Caller::Shutdown(_) => "the simulator".to_owned(),
         }
     }
 
@@ -397,6 +415,9 @@ impl World {
             self.hosts[host].waiting.push(id);
             return;
         }
+        if self.hosts[host].drain.as_mut().is_some_and(|drain| !drain.admits(&open.call.request)) {
+            return;
+        }
         let local = self.hosts[host].clock.local(self.now);
         let view = self.hosts[host]
             .view
@@ -432,7 +453,11 @@ impl World {
             Answer::Reply(reply) => self.trace.bytes(&wire::encode(reply)),
             Answer::TimedOut | Answer::Disconnected => {}
         }
-        if let Some(open) = self.calls.open.remove(&id) {
+        if let Some(mut open) = self.calls.open.remove(&id) {
+            open.is_drained = match open.remote {
+                None => self.is_draining(open.host),
+                Some(_) => self.record.shared.lock::<DrainedRemotely>().0.remove(&(self.datacenter_number(), id)),
+            };
             self.calls.ended.push_back((id, open, answer));
         }
     }
@@ -442,6 +467,7 @@ impl World {
         while let Some((id, open, answer)) = self.calls.ended.pop_front() {
             self.focus(open.host);
             self.log_answer(id, &open, &answer);
+            self.measure_answer(id, &open, &answer);
             self.deliver_answer(id, open, answer).inspect_err(|_| self.mark_call(id, Part::Violation))?;
             self.log_shown(id);
         }
@@ -457,6 +483,7 @@ impl World {
                 self.with_workload(number, |workload, world| workload.handle_answer(world, id, open, answer))?;
             }
             Caller::Probe => self.handle_probe_answer(open.host, &answer),
+            Caller::Shutdown(down) => self.finish_shutdown(open.host, open.generation, down),
             Caller::Nobody => {
                 if let Some(directed) = &mut self.directed {
                     directed.answers.insert(id, (self.now, answer));
@@ -477,15 +504,18 @@ impl World {
 
     /// Cancels a call from the client side, as if its connection had broken.
     pub fn cancel(&mut self, id: CallId) {
+        self.measure_hangup(id);
         self.hang_up(id);
         self.end_call(id, Answer::Disconnected);
     }
 
     /// Cancels a call from the client side without delivering an answer to the sender.
     pub fn forget(&mut self, id: CallId) {
+        self.measure_hangup(id);
         self.hang_up(id);
         if let Some(open) = self.calls.open.remove(&id) {
             self.log_answer(id, &open, &Answer::Disconnected);
+            self.measure_answer(id, &open, &Answer::Disconnected);
         }
     }
 

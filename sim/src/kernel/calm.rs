@@ -107,7 +107,8 @@ impl World {
         let is_old = |at: Instant| at + settled <= since;
         let runs = |host: usize| {
             let target = &self.hosts[host];
-            target.agent.is_some() && target.leaving.is_none() && is_old(target.paused_until.max(target.stalled_until))
+            let is_staying = target.leaving.is_none() && target.drain.is_none();
+            target.agent.is_some() && is_staying && is_old(target.paused_until.max(target.stalled_until))
         };
         is_old(self.disturbances.last)
             && self.leader().is_some_and(|host| self.hosts[host].leads)

@@ -1,6 +1,7 @@
 //! The interface through which the kernel runs checkers. The checkers themselves are in [`check`](crate::check).
 
 use std::fmt;
+use std::net::SocketAddr;
 
 use lictor_core::id::CallId;
 use lictor_core::io::{Incoming, Notice};
@@ -46,6 +47,19 @@ pub trait Checker: fmt::Debug + Send {
 
     /// Inspects a message that a server sends.
     fn handle_message(&mut self, _world: &mut World, _server: usize, _envelope: &Envelope) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Inspects a packet that an agent sends to its LAN pool.
+    #[doc(hidden)]
+    fn handle_gossip(
+        &mut self,
+        _world: &mut World,
+        _host: usize,
+        _to: SocketAddr,
+        _bytes: &[u8],
+        _is_stream: bool,
+    ) -> CheckOutcome {
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 //!
 //! - Damage to unused bytes has no effect. The server starts with the same state.
 //! - The server replaces a damaged snapshot with the older snapshot and the log, unless the damaged snapshot came from
-//!   a leader or is ahead of the durable log.
+//!   a leader or is ahead of the durable log. Such a snapshot may vanish unnoticed until the server relies on it.
 //! - Damage to the last log writes looks like a write torn by a power loss. Those writes may be lost if neither a later
 //!   write nor the [log mark](lictor_core::recovery) shows that they were durable. All earlier writes must survive.
 //! - The server must detect any other damage. It refuses to start and gets an empty disk. If only the tail of the log
@@ -502,6 +502,11 @@ impl Host {
         }
     }
 
+    /// Returns whether the server took the snapshot `file` from its own log, and its disk has never been damaged.
+    pub(crate) fn can_rebuild_snapshot(&self, file: &str) -> bool {
+        !self.received_snapshots.contains(file) && !self.has_harmless_damage
+    }
+
     /// Returns whether the server must still be able to start if the snapshot `file` is damaged. `before` is the state
     /// recovered from the disk before the damage.
     fn has_spare_for(&self, file: &str, before: &Recovered) -> bool {
@@ -569,6 +574,11 @@ fn check_damage(
         }
         Ok(after) => {
             let after = State::of(&after);
+            // The server has acknowledged none of the entries that only this snapshot held.
+            let keeps_promises = after.end.index.0 >= host.last_durable && State { end: before.end, ..after } == before;
+            if is_ahead_of_log && without == Some(after) && keeps_promises {
+                return Ok(Verdict::LostUnnoticed);
+            }
             require!(
                 is_log && without == Some(after),
                 "disk/state-preserved",

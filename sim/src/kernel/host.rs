@@ -27,9 +27,14 @@ use super::oracle::raft::mirror::Persisted;
 use super::plan::{HostPlan, Plan, SnapshotPlan};
 use super::remote;
 use super::rng::{RngExt as _, Stream, stream};
+use super::shutdown::Drain;
+use super::wall_clock::Reading;
 
 /// ID prefix of the services that are defined in configuration files.
 pub(crate) const FROM_FILE: &str = "file-";
+
+/// The only program that a simulated host can run to discover addresses. It prints its arguments.
+pub(crate) const DISCOVERY_PROGRAM: &str = "list-hosts";
 
 /// A simulated machine that runs one agent.
 #[derive(Debug)]
@@ -90,6 +95,8 @@ pub(crate) struct Host {
     /// The names of the snapshot files that the server received from a leader. Snapshots that the server took itself
     /// are not included.
     pub(super) received_snapshots: BTreeSet<FileName>,
+    /// The last log index that the agent considered durable when it stopped.
+    pub(super) last_durable: u64,
     /// The warnings from the agent's last recovery from disk.
     pub(super) warnings: Vec<String>,
     /// The plan for an agent that was asked to leave: how long it stays down, and whether and how it rejoins. `None` if
@@ -105,6 +112,11 @@ pub(crate) struct Host {
     pub(crate) decommissioned: u32,
     /// The host's wall-clock time at the start of the run, in seconds since 1970.
     pub(crate) wall_s: u64,
+    pub(crate) reading: Reading,
+    /// The memory that the agent may use in bytes, if the driver knows it.
+    pub(crate) memory_limit: Option<u64>,
+    /// The progress of a graceful restart.
+    pub(crate) drain: Option<Drain>,
     /// Counters of the work that the host has done.
     pub(crate) work: Work,
     /// The host's network traffic within its datacenter.
@@ -256,6 +268,7 @@ impl Host {
             refuses: false,
             has_harmless_damage: false,
             received_snapshots: BTreeSet::new(),
+            last_durable: 0,
             warnings: Vec::new(),
             leaving: None,
             is_stepping_down: false,
@@ -263,6 +276,9 @@ impl Host {
             left_for_good: false,
             decommissioned: 0,
             wall_s: 1_500_000_000,
+            reading: Reading::default(),
+            memory_limit: None,
+            drain: None,
             work: Work::default(),
             traffic: Traffic::default(),
             moves: 0,
@@ -416,7 +432,7 @@ impl Host {
         self.disk.sync_repairs(&recovered.repairs);
         self.is_setting_log_aside = false;
         self.warnings.clone_from(&recovered.warnings);
-        self.config.local.time_of_day = Some(Duration::from_secs(self.wall_s) + now.since(Instant::ZERO));
+        self.config.local.time_of_day = Some(self.read_wall_clock(now));
         self.log_marks.start(recovered.log.end.extent().seq);
         let agent = Agent::start_within(
             self.config.clone(),
@@ -433,10 +449,13 @@ impl Host {
 
     /// Stops the process, and drops all its pending inputs.
     pub(crate) fn stop(&mut self) {
-        self.agent = None;
+        if let Some(agent) = self.agent.take() {
+            self.last_durable = agent.raft_status().durable.0;
+        }
         self.view = None;
         self.inbox.clear();
         self.waiting.clear();
+        self.drain = None;
         self.is_scheduled = false;
         self.armed = Instant::NEVER;
         (self.leaving, self.has_left, self.is_stepping_down) = (None, false, false);

@@ -16,12 +16,15 @@ mod damage;
 pub(crate) mod directed;
 pub(crate) mod disk;
 mod disks;
+pub(crate) mod disturbances;
 pub(crate) mod effect;
 pub(crate) mod fault;
+mod final_scripts;
 pub(crate) mod held_queries;
 pub(crate) mod history;
 mod holders;
 pub(crate) mod host;
+mod impact;
 mod log_marks;
 mod lost_ends;
 pub(crate) mod messages;
@@ -40,7 +43,9 @@ mod recorder;
 pub(crate) mod remote;
 pub(crate) mod rng;
 mod shared;
+mod shutdown;
 pub(crate) mod trace;
+mod wall_clock;
 pub(crate) mod workload;
 
 use std::cmp::Reverse;
@@ -110,6 +115,8 @@ enum Event {
     Action(Action),
     /// All faults end.
     Heal,
+    /// The clients of all workloads but one stop.
+    StopOthers { workload: usize },
     /// Clients stop, and each server must accept a write.
     Probe { host: usize },
     /// The convergence check runs.
@@ -176,6 +183,9 @@ pub struct World {
     pub(crate) outgoing_frame: Bytes,
     pub(crate) fault_rng: Rng,
     phase: Phase,
+    stage: final_scripts::Stage,
+    /// The only workload whose clients still run, if the others have stopped before the end of the liveness phase.
+    sole_workload: Option<usize>,
     calls: Calls,
     /// The connection to other datacenters, if there are any.
     remote: Option<RemoteLink>,
@@ -193,6 +203,8 @@ pub struct World {
     reached_after: BTreeMap<usize, Duration>,
     /// Faults that are waiting for their trigger.
     pub(crate) aims: Vec<Aim>,
+    /// How often agents have taken each marked branch while a fault waited for any branch.
+    branch_visits: BTreeMap<&'static str, u32>,
     /// The rare choices that faults have enabled, with their odds.
     choices: Vec<(Choice, u16)>,
     /// The runaway client and the limits, while that fault lasts.
@@ -213,11 +225,13 @@ pub struct World {
     finder: Option<&'static str>,
     pub(crate) trace: Trace,
     pub(crate) stats: Stats,
+    pub(crate) meter: impact::Meter,
     /// Event log, if it was requested.
     recorder: Option<Recorder>,
     /// The start of the current period without a running leader, or `None` if there is a leader.
     leaderless_since: Option<Instant>,
     disturbances: calm::Disturbances,
+    disturbance_log: disturbances::DisturbanceLog,
     /// State of a directed test, if one controls this world.
     pub(crate) directed: Option<Box<directed::Directed>>,
     /// The number of the active host group. A group is a set of hosts that share a raft log. The fields `record`,
@@ -248,6 +262,8 @@ impl World {
             outgoing_frame: Bytes::new(),
             fault_rng: stream(seed, Stream::Faults),
             phase: Phase::Faults,
+            stage: final_scripts::Stage::Recovering,
+            sole_workload: None,
             calls: Calls::default(),
             remote: RemoteLink::new(plan),
             names: workloads.iter().map(|workload| workload.name()).collect(),
@@ -257,6 +273,7 @@ impl World {
             checkers: checkers.into_iter().map(Some).collect(),
             reached_after: BTreeMap::new(),
             aims: Vec::new(),
+            branch_visits: BTreeMap::new(),
             choices: Vec::new(),
             overload: None,
             overloaded_until: None,
@@ -269,9 +286,11 @@ impl World {
             finder: None,
             trace: Trace::default(),
             stats: Stats::default(),
+            meter: impact::Meter::new(plan),
             recorder: level.map(Recorder::new),
             leaderless_since: Some(Instant::ZERO),
             disturbances: calm::Disturbances::default(),
+            disturbance_log: disturbances::DisturbanceLog::default(),
             directed: None,
             group: 0,
             plan: plan.clone(),
@@ -281,6 +300,7 @@ impl World {
     /// Starts all hosts and workloads.
     pub(crate) fn begin(&mut self) -> CheckOutcome {
         self.had_old_build = self.hosts.iter().any(|host| host.config.protocol < Protocol::NEWEST);
+        self.enter_stage(final_scripts::Stage::Recovering);
         self.each_workload(|workload, world| workload.prepare(world))?;
         for host in 0..self.hosts.len() {
             self.start_host(host)?;
@@ -306,10 +326,11 @@ impl World {
     }
 
     /// Returns whether the simulated clients are still sending requests. They do so only during the fault phase and the
-    /// liveness phase.
+    /// liveness phase. In `mixed`, guests spend the end of that phase alone.
     #[must_use]
     pub fn has_clients(&self) -> bool {
-        matches!(self.phase, Phase::Faults | Phase::Liveness { .. })
+        let is_stopped = self.sole_workload.is_some() && self.sole_workload != self.running;
+        matches!(self.phase, Phase::Faults | Phase::Liveness { .. }) && !is_stopped
     }
 
     /// Returns the number of hosts. Servers come first.
@@ -367,9 +388,12 @@ impl World {
         let event = self.events[place].take().expect("a scheduled slot should contain an event");
         debug_assert!(at >= self.now, "simulated time should never go backwards");
         self.now = at;
+        let is_fault = matches!(event, Event::Fault(_) | Event::Action(_) | Event::Heal);
         self.carry_out_event(event)?;
+        self.sample_disturbances(is_fault);
         self.run_neighbor()?;
-        self.deliver_answers()
+        self.deliver_answers()?;
+        self.measure_step()
     }
 
     fn carry_out_event(&mut self, event: Event) -> CheckOutcome {
@@ -399,6 +423,7 @@ impl World {
                 return change(self);
             }
             Event::Heal => return self.on_heal(),
+            Event::StopOthers { workload } => return self.on_stop_others(workload),
             Event::Probe { host } => return self.on_probe(host),
             Event::ConvergenceCheck => return self.on_convergence_check(),
         }
@@ -490,6 +515,7 @@ impl World {
 
     /// Collects the counters of the `Record` and all workloads at the end of the run.
     pub(crate) fn finish_stats(&mut self) {
+        self.stop_measuring();
         self.end_leaderless_time();
         let stats = &mut self.stats;
         self.record.count(stats);

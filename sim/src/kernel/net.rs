@@ -115,6 +115,11 @@ impl Net {
         self.links[from * self.hosts + to].blocked == 0
     }
 
+    /// Returns whether messages from `from` to `to` are neither blocked nor held back.
+    pub(crate) fn delivers(&self, now: Instant, from: usize, to: usize) -> bool {
+        self.is_open(from, to) && self.links[from * self.hosts + to].held_until <= now
+    }
+
     /// Returns a random round-trip time, which is how long a sender takes to learn that a peer is unreachable.
     pub(crate) fn round_trip(&mut self) -> Duration {
         self.rng.micros(self.plan.latency_us) * 2

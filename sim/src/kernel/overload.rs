@@ -50,6 +50,14 @@ impl World {
         }
     }
 
+    /// Gives a running agent its memory limit, and the quota of the current overload.
+    pub(super) fn send_storage_settings(&mut self, host: usize) {
+        let mut settings = storage::Settings::default();
+        settings.memory_limit = self.hosts[host].memory_limit;
+        settings.quota = self.overload.map(|overload| overload.quota);
+        self.feed(host, Incoming::Quota(settings));
+    }
+
     /// Gives a running server the limits of the current overload, or its configured limits if there is none.
     pub(crate) fn reload_limits(&mut self, host: usize) {
         let config = &self.hosts[host].config;
@@ -57,13 +65,11 @@ impl World {
             return;
         }
 
-        let mut storage = storage::Settings::default();
         let mut settings = Reloadable::of(config);
-        if let Some(Overload { quota, write_rate, .. }) = self.overload {
-            storage.quota = Some(quota);
+        if let Some(Overload { write_rate, .. }) = self.overload {
             settings.rate_limits.writes = Some(Rate::new(write_rate.into(), write_rate));
         }
-        self.feed(host, Incoming::Quota(storage));
+        self.send_storage_settings(host);
 
         // This reload would undo those of the workloads that check their own reloads.
         if !self.plan.has("administrator") && !self.plan.has("agent_tokens") {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 
+use super::disturbances::Channel;
 use super::messages::MessageType;
 use super::neighbor::Crossing;
 use super::trace::Mark;
@@ -39,6 +40,9 @@ impl World {
         let target = self.host_with(to, |host| host.address_in_pool(is_wan));
         let is_reachable = target.is_some_and(|to| self.hosts[to].agent.is_some() && self.net.is_open(from, to));
         let Some(target) = target.filter(|_| is_reachable || !is_stream) else {
+            if let Some(target) = target {
+                self.note_loss(from, target, Channel::Gossip);
+            }
             if is_stream {
                 let generation = self.hosts[from].generation;
                 let after = self.net.round_trip();
@@ -49,6 +53,7 @@ impl World {
         };
         let fate = self.net.send(self.now, from, target, bytes.len());
         let fate = self.net.filter(MessageType::Gossip, from, target, fate);
+        self.note_fate(from, target, Channel::Gossip, &fate);
         let bytes = if fate.damaged && !is_stream { self.net.damage(&bytes) } else { bytes };
         if fate.arrivals[0].is_none() {
             self.stats.packets_lost += 1;
@@ -61,6 +66,7 @@ impl World {
 
     pub(super) fn on_packet(&mut self, from: usize, to: usize, packet: Packet) {
         if self.hosts[to].agent.is_none() || !self.net.is_open(from, to) {
+            self.note_loss(from, to, Channel::Gossip);
             self.stats.packets_lost += 1;
             return;
         }

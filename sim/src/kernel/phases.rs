@@ -55,7 +55,7 @@ impl World {
                 self.at(self.now, Event::Synced { host, generation });
                 self.at(self.now, Event::FileTaskDone { host, generation });
             }
-            if self.hosts[host].leaving.is_some() {
+            if self.hosts[host].leaving.is_some() || self.hosts[host].drain.is_some() {
                 self.stop_host(host, false)?;
             }
             if self.hosts[host].refuses {
@@ -94,7 +94,21 @@ impl World {
     #[must_use]
     pub fn settling_time(&self) -> Duration {
         let primary = if self.plan.is_secondary() { TIME_TO_REACH_PRIMARY } else { Duration::ZERO };
-        Duration::from_secs(2) + self.election_time() * 15 + primary
+        self.time_to_elect() + primary
+    }
+
+    fn time_to_elect(&self) -> Duration {
+        Duration::from_secs(2) + self.election_time() * 15
+    }
+
+    /// Returns whether the cluster has had the time to settle since the faults ended. A liveness phase may be shorter.
+    pub(crate) fn has_settled(&self) -> bool {
+        let needed = match self.phase {
+            Phase::Faults | Phase::Over => return false,
+            Phase::Liveness { .. } => self.settling_time(),
+            Phase::Probing { .. } | Phase::Converging { .. } => self.time_to_elect(),
+        };
+        self.record.liveness_since.is_some_and(|healed| self.now >= healed + needed)
     }
 
     /// Returns the time limit for gossip to converge. By then, all agents must see each other and no member may be
@@ -129,11 +143,27 @@ impl World {
         self.plan.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0) || self.plan.servers() < self.hosts.len()
     }
 
+    /// Schedules the stop of all workloads except the current one. `after` must end within the liveness phase.
+    pub(crate) fn stop_other_workloads(&mut self, after: Duration) {
+        let workload = self.running.expect("only a workload can stop the others");
+        self.after(after, Event::StopOthers { workload });
+    }
+
+    pub(super) fn on_stop_others(&mut self, remaining: usize) -> CheckOutcome {
+        log_event!(self, Kind::Action, "all clients stop, except those of the workload `{}`", self.names[remaining]);
+        self.sole_workload = Some(remaining);
+        let mut others = (0..self.workloads.len()).filter(|number| *number != remaining);
+        others.try_for_each(|number| self.with_workload(number, |workload, world| workload.stop(world)))
+    }
+
     pub(super) fn on_probe(&mut self, host: usize) -> CheckOutcome {
         if let Phase::Liveness { .. } = self.phase {
             let left = (0..self.hosts.len()).filter(|host| self.is_wanted(*host)).count();
             self.phase = Phase::Probing { since: self.now, left };
-            self.each_workload(|workload, world| workload.stop(world))?;
+            match self.sole_workload {
+                Some(number) => self.with_workload(number, |workload, world| workload.stop(world))?,
+                None => self.each_workload(|workload, world| workload.stop(world))?,
+            }
         }
         require!(
             self.hosts[host].agent.is_some(),
@@ -193,8 +223,8 @@ impl World {
         }
     }
 
-    /// Runs the convergence checks of all checkers and then of all workloads, and ends the run once they all pass. Each
-    /// check has a separate deadline.
+    /// Runs the convergence checks of all checkers and then of all workloads, each with its own deadline. Ends the run
+    /// once they all pass after the [final scripts](super::final_scripts).
     fn check_convergence(&mut self, after: Duration) -> CheckOutcome {
         for number in 0..self.checkers.len() {
             let Some(mut checker) = self.checkers[number].take() else { continue };
@@ -225,6 +255,9 @@ impl World {
                 self.note_finder(&outcome, || name);
                 return outcome;
             }
+        }
+        if !self.runs_final_scripts() {
+            return self.prepare_final_scripts();
         }
         match &mut self.remote {
             Some(remote) => remote.is_done = true,

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use lictor_core::config::Snapshots;
+use lictor_core::duration;
+use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
@@ -59,6 +61,7 @@ pub struct Plan {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
     /// The settings of all other workloads, indexed by their keys in [`workload::KINDS`](crate::workload::KINDS).
+    /// The key `max_outage` holds the longest allowed time without a successful write, such as `"5s"`.
     #[serde(flatten)]
     pub workloads: BTreeMap<String, Value>,
 }
@@ -306,6 +309,12 @@ pub const PREFIXES: [&str; 5] = ["", "a", "a/", "c/", "b"];
 /// The key under which a plan's `workloads` map stores the settings of the guest programs.
 pub(crate) const GUESTS: &str = "guests";
 
+/// The key under which a plan's `workloads` map stores the bound on outages.
+pub(crate) const MAX_OUTAGE: &str = "max_outage";
+
+/// The rule that an outage beyond this bound breaks.
+pub(crate) const OUTAGE_RULE: &str = "plan/max-outage";
+
 /// The maximum number of hosts in a plan.
 pub const MAX_HOSTS: usize = 4096;
 
@@ -350,7 +359,7 @@ impl Plan {
             count("client", |plan| plan.clients.len()),
             count("key", |plan| if plan.clients.is_empty() { 0 } else { plan.keys }),
             count("guest", |plan| plan.guest_count("clients")),
-            count("other workload", |plan| plan.workloads.keys().filter(|key| plan.has(key) && *key != GUESTS).count()),
+            count("other workload", |plan| plan.workload_keys().filter(|key| *key != GUESTS).count()),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
@@ -381,6 +390,24 @@ impl Plan {
     /// Returns whether this is a secondary datacenter, which gets its ACL tokens from the primary.
     pub(crate) fn is_secondary(&self) -> bool {
         self.has_access_control() && self.datacenter.as_ref().is_some_and(|place| place.number > 0)
+    }
+
+    /// Returns the longest outage that the plan allows, if it has a bound. Fails if the bound is invalid.
+    pub(crate) fn max_outage(&self) -> Result<Option<Duration>, String> {
+        const DAY_NANOS: i64 = 86_400_000_000_000;
+
+        let Some(value) = self.workloads.get(MAX_OUTAGE).filter(|value| !value.is_null()) else { return Ok(None) };
+        match value.as_str().and_then(duration::parse_nanos) {
+            Some(nanos @ 1..=DAY_NANOS) => Ok(Some(Duration::from_nanos(nanos.unsigned_abs()))),
+            _ => Err(format!(
+                "{MAX_OUTAGE}: expected a duration above zero and up to 24h, such as \"5s\", but found {value}"
+            )),
+        }
+    }
+
+    /// Returns the keys of the plan's workloads.
+    pub(crate) fn workload_keys(&self) -> impl Iterator<Item = &String> {
+        self.workloads.keys().filter(|key| self.has(key) && *key != MAX_OUTAGE)
     }
 
     /// Returns whether the plan has a workload with the given key.

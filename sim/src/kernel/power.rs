@@ -76,7 +76,10 @@ impl World {
         let agent = self.hosts[host].agent.as_ref().expect("the agent should be running after a successful start");
         self.record.observe(now, server, agent, true)?;
         self.each_checker(|checker, world| checker.handle_start(world, host))?;
-        // The first step has no input.
+        if self.hosts[host].memory_limit.is_some() {
+            self.send_storage_settings(host);
+        }
+        // The first step needs no input.
         self.schedule_run(host);
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Started))
     }
@@ -224,7 +227,7 @@ impl World {
         self.hosts[host].stalled_until = self.hosts[host].stalled_until.max(until);
     }
 
-    /// Moves a host's wall clock forward or back by `by_s` seconds. The agent reads the wall clock when it starts.
+    /// Moves a host's wall clock forward or back by `by_s` seconds. A running agent notices at its next reading.
     pub(crate) fn set_wall_clock(&mut self, host: usize, by_s: i64) {
         log_fault!(self, [host], 0, "the wall clock of {} jumps by {by_s} s", self.title(host));
         let target = &mut self.hosts[host];

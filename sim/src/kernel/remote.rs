@@ -18,6 +18,7 @@ use lictor_core::wire;
 use super::agents::decode_message;
 use super::plan::{DatacenterPlan, Plan};
 use super::rng::{RngExt as _, Stream, stream};
+use super::shutdown::DrainedRemotely;
 use super::trace::Mark;
 use super::{Answer, Event, OpenCall, World, log_event};
 use crate::event_log::Kind;
@@ -302,11 +303,14 @@ impl World {
     /// Sends a call's answer to its client if the client is in another datacenter. If the client is local, returns the
     /// answer instead.
     pub(super) fn answer_remote_call(&mut self, id: CallId, answer: Answer) -> Option<Answer> {
-        let Some((datacenter, theirs, _)) = self.remote.as_mut().and_then(|remote| remote.remote_calls.remove(&id))
+        let Some((datacenter, theirs, host)) = self.remote.as_mut().and_then(|remote| remote.remote_calls.remove(&id))
         else {
             // Either the remote client has disconnected, or the call is local.
             return (id.0 <= REMOTE_CALL_BASE).then_some(answer);
         };
+        if self.is_draining(host) {
+            self.record.shared.lock::<DrainedRemotely>().0.insert((datacenter, theirs));
+        }
         self.send_parcel(Destination::Datacenter(datacenter), Parcel::Answer { id: theirs, answer });
         None
     }

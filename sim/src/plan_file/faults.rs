@@ -5,7 +5,8 @@ use serde_json::{Map, Value, json};
 
 use super::node::{Node, nearest, short, suggest, with_suggestion};
 use super::overlay::{datacenter_number, host_name, resolve, scalar, spellings};
-use super::{datacenters, effect, fields_of};
+use super::{datacenters, fields_of};
+use crate::fault::effect;
 use crate::fault::network::Partition;
 use crate::fault::spelling::{self, DURATIONS, ISOLATE, ISOLATION};
 use crate::fault::{Kind, ScheduledFault, kinds};

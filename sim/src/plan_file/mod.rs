@@ -9,11 +9,9 @@
 //! | `node.rs` | JSON values with their path in the file, and error messages about them |
 //! | `overlay.rs` | merging fields with their defaults |
 //! | `faults.rs` | the short form of faults |
-//! | `effect.rs` | whether a fault can fire |
 //! | `saved.rs` | complete plans in the spelling of hand-written ones |
 //! | `template.rs` | one file with different seeds |
 
-mod effect;
 mod faults;
 mod node;
 mod overlay;
@@ -36,8 +34,8 @@ use serde_json::{Map, Value, json};
 use crate::fault::ScheduledFault;
 use crate::guest::GuestFault;
 use crate::plan::{
-    ACCESS_KEY, ClientPlan, DatacenterPlan, HostPlan, LimitsPlan, MAX_HOSTS, NetworkPlan, Plan, PoolPlan, ScenarioName,
-    SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
+    ACCESS_KEY, ClientPlan, DatacenterPlan, HostPlan, LimitsPlan, MAX_HOSTS, MAX_OUTAGE, NetworkPlan, Plan, PoolPlan,
+    ScenarioName, SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
 };
 use crate::scenario::{self, Outline};
 use crate::workload;
@@ -55,7 +53,7 @@ const REQUIRED: [&str; 10] =
     ["seed", "scenario", "raft_multiplier", "hosts", "network", "clients", "keys", "trouble_ms", "calm_ms", "troubles"];
 
 /// The optional fields of a complete plan, other than the workloads.
-const OPTIONAL: [&str; 6] = ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan"];
+const OPTIONAL: [&str; 7] = ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan", MAX_OUTAGE];
 
 /// The field that marks a plan as complete.
 const COMPLETE: &str = "complete";
@@ -206,6 +204,9 @@ fn read_fields(root: &Node<'_>) -> Result<Plan, String> {
              `lictor-sim test --plan`"
             .to_owned());
     }
+    if let Some(bound) = root.get(MAX_OUTAGE).filter(|bound| !bound.value.is_null()) {
+        bound.nanos()?;
+    }
     let is_complete = REQUIRED.iter().all(|key| fields.contains_key(*key));
     // A complete plan may fail to parse here because it contains short forms. The code below expands them, or reports
     // the error with its path.
@@ -353,7 +354,7 @@ fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(),
         }
         for (number, cut) in plan.wan.iter().flat_map(|wan| &wan.cuts).enumerate() {
             let path = format!("wan.cuts[{number}]");
-            effect::of_wan_cut(cut, datacenters(plan).len()).map_err(|why| format!("{path}: {why}"))?;
+            crate::fault::effect::of_wan_cut(cut, datacenters(plan).len()).map_err(|why| format!("{path}: {why}"))?;
             times.push((path, 0, cut.at_ms, cut.at_ms + cut.ms));
         }
     }

@@ -11,7 +11,10 @@ use serde_json::{Map, Value};
 use crate::event_log::text::shorten;
 
 /// Words that users often write by mistake. Each word is paired with the correct keyword.
-const SYNONYMS: [(&str, &str); 25] = [
+const SYNONYMS: [(&str, &str); 28] = [
+    ("outage", "max_outage"),
+    ("max_outage_ms", "max_outage"),
+    ("max_downtime", "max_outage"),
     ("nodes", "servers"),
     ("agents", "client_agents"),
     ("workload", "scenario"),

@@ -11,6 +11,7 @@ use super::node::{Node, nearest, short};
 use super::{OPTIONAL, REQUIRED, SHORT, fields_of, workload_keys};
 use crate::event_log::{HostName, datacenter_name, name};
 use crate::fault::spelling::{SECOND, Unit, short_name, without_unit};
+use crate::plan::MAX_OUTAGE;
 use crate::scenario::Outline;
 
 /// The maximum duration, in nanoseconds.
@@ -218,7 +219,7 @@ impl<'a> Overlay<'a> {
                 "duration" | "recovery" => resolve(plan, written, &node)?.expect("every plan has these fields"),
                 "wan" | "troubles" | "seed" | "scenario" => continue,
                 "hosts" if !is_first || !node.value.is_array() => continue,
-                "datacenter" if !is_first => continue,
+                "datacenter" | MAX_OUTAGE if !is_first => continue,
                 "clients" if node.value.is_number() => continue,
                 _ if SHORT.contains(&written) => continue,
                 _ => written.to_owned(),

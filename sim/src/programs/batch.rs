@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::faults::Plan;
-use super::host::interrupt::is_interrupted;
 use super::program::Program;
 use super::run::{Outcome, run};
+use crate::interrupt::is_interrupted;
 
 /// The maximum time to wait for one run's programs to start before launching the next run. Runs are staggered because
 /// starting all programs at once would slow them down.

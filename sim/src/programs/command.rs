@@ -14,13 +14,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::args::TestArgs;
 use super::batch::run_all;
 use super::faults::Plan;
-use super::host::interrupt::{self, is_interrupted};
 use super::judge::Verdict;
 use super::program::Program;
 use super::report::{self, Failure, RunSummary, Summary};
 use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
+use crate::interrupt::{self, is_interrupted};
 use crate::spelling::Spelling;
 
 /// The maximum number of failures that are shrunk. Each search takes minutes.

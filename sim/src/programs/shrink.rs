@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::batch::run_all;
 use super::faults::{Fault, Plan};
-use super::host::interrupt::is_interrupted;
 use super::judge::{RuleName, Verdict};
 use super::program::Program;
 use super::run::Outcome;
+use crate::interrupt::is_interrupted;
 
 /// The number of times that each candidate plan is run during shrinking.
 pub(super) const REPEATS: usize = 3;

@@ -1,16 +1,100 @@
-//! The scenario `mixed`, in which the seed chooses the features. Even seeds run a short [storm](crate::fault::storm), which
-//! tests safety. Odd seeds run longer with few faults, and also test liveness and cost.
+//! The scenario `mixed`, in which the seed chooses the size of the world and its features.
+//!
+//! Worlds of different sizes find different bugs, so consecutive seeds form [rounds](ROUND) that contain all sizes. Bare
+//! storms get about a fifth of a round's processor time, small worlds a third, and the large world the rest.
+
+use lictor_core::rng::Rng;
 
 use super::pairs::{BLOCK, Pairs, Set};
-use super::preset::{BASE, Preset};
-use crate::kernel::rng::{Stream, stream};
+use super::preset::{BASE, Preset, Scale};
+use crate::kernel::rng::{RngExt as _, Stream, stream};
 
 /// The scenario's name.
 pub(super) const NAME: &str = crate::plan::MIXED;
 
-/// The features that a seed selects, each with the percentage of seeds that have it regardless of the [pairs](Pairs). All
+/// The kind of world that a seed draws.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Slot {
+    /// A [storm](crate::fault::storm) with only key clients, which tests Raft and storage.
+    BareStorm,
+    /// A small world about one of these subjects. Successive rounds take turns.
+    Small(&'static [Subject]),
+    /// A world with five to ten features of any kind. It has a storm in every other round.
+    Large,
+}
+
+/// The worlds of consecutive seeds. The length is prime, so that every shard of a swarm gets all of them.
+const ROUND: [Slot; 11] = [
+    Slot::BareStorm,
+    Slot::Small(&[SESSIONS]),
+    Slot::BareStorm,
+    Slot::Small(&[EXEC]),
+    Slot::BareStorm,
+    Slot::Small(&[SERVICES, KEYS, HEALTH, ACCESS]),
+    Slot::BareStorm,
+    Slot::BareStorm,
+    Slot::Large,
+    Slot::BareStorm,
+    Slot::BareStorm,
+];
+
+const ROUND_SEEDS: u64 = ROUND.len() as u64;
+
+/// The related workloads of a small world, which has two to four of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Subject {
+    always: &'static [&'static str],
+    optional: &'static [&'static str],
+}
+
+const SESSIONS: Subject = Subject {
+    always: &["lockers", "sessions"],
+    optional: &["expiry", "transactions", "users", "checks", "registrar", "bystanders"],
+};
+const EXEC: Subject =
+    Subject { always: &["exec", "registrar"], optional: &["administrator", "upgrade", "keyring", "bystanders"] };
+const SERVICES: Subject = Subject {
+    always: &["registrar"],
+    optional: &["filters", "names", "service_watchers", "copies", "changes", "users"],
+};
+const KEYS: Subject = Subject {
+    always: &["transactions", "expiry"],
+    optional: &["history", "changes", "copies", "archives", "sessions"],
+};
+const HEALTH: Subject =
+    Subject { always: &["checks", "bystanders"], optional: &["registrar", "administrator", "copies"] };
+const ACCESS: Subject =
+    Subject { always: &["transactions"], optional: &["login", "audit", "copies", "changes", "filters"] };
+
+impl Subject {
+    fn draw(self, rng: &mut Rng) -> Set {
+        let mut set: Set = self.always.iter().map(|name| only(name)).sum();
+        let size = *rng.pick(&[2, 2, 3, 4]);
+        while set.count_ones() < size {
+            set |= only(rng.pick::<&str>(self.optional));
+        }
+        set
+    }
+}
+
+const fn slot(seed: u64) -> Slot {
+    ROUND[(seed % ROUND_SEEDS) as usize]
+}
+
+/// Returns the subject of a seed that draws a small world.
+fn subject(seed: u64) -> Option<Subject> {
+    let Slot::Small(subjects) = slot(seed) else { return None };
+    Some(subjects[(seed / ROUND_SEEDS % subjects.len() as u64) as usize])
+}
+
+/// Returns whether a seed has access control, if the user does not ask for it.
+pub(super) fn draws_access_control(seed: u64) -> bool {
+    subject(seed) == Some(ACCESS) || slot(seed) != Slot::BareStorm && super::draws_access_control(seed)
+}
+
+/// The features of large worlds, each with the percentage of worlds that have it regardless of the [pairs](Pairs). All
 /// but the first three are workloads. The first three workloads affect all others.
-const SELECTED: [(&str, u64); 28] = [
+const SELECTED: [(&str, u64); 29] = [
     ("datacenters", 5),
     ("mistakes", 5),
     ("pool", 10),
@@ -23,6 +107,7 @@ const SELECTED: [(&str, u64); 28] = [
     ("registrar", 6),
     ("lockers", 6),
     ("bystanders", 25),
+    ("sessions", 25),
     ("users", 0),
     ("filters", 0),
     ("guests", 0),
@@ -72,34 +157,41 @@ fn excluded_by(name: &str) -> Set {
     pairs.filter(|(one, _)| **one == name).map(|(_, other)| only(other)).sum()
 }
 
-/// Selects the features of each seed in a block, up to and including `seed`.
-fn select(seed: u64) -> Vec<Set> {
+/// Selects the features of a large world, which depend on those of the earlier large worlds in its block.
+fn select(seed: u64) -> Set {
     let mut pairs = Pairs::new(names().map(excluded_by).collect());
     let percents = SELECTED.map(|(_, percent)| percent);
-    let mut sets = Vec::new();
-    for seed in seed - seed % BLOCK..=seed {
-        let mut given = only(if seed.is_multiple_of(2) { "storm" } else { "calm" });
-        if super::draws_access_control(seed) {
+    let first = seed - seed / ROUND_SEEDS % BLOCK * ROUND_SEEDS;
+    let mut set = 0;
+    for seed in (first..=seed).step_by(ROUND.len()) {
+        let mut given = only(if (seed / ROUND_SEEDS).is_multiple_of(2) { "storm" } else { "calm" });
+        if draws_access_control(seed) {
             given |= only("access");
         }
-        sets.push(pairs.select(&mut stream(seed, Stream::Workload(NAME, 0)), given, &percents));
+        set = pairs.select(&mut stream(seed, Stream::Workload(NAME, 0)), given, &percents);
     }
-    sets
+    set
 }
 
 /// The features of one plan.
 #[derive(Debug)]
 pub(super) struct Features {
+    base: Preset<'static>,
     set: Set,
     workloads: Vec<&'static str>,
-    /// The number of earlier seeds in the block that have an upgrade.
-    pub(super) earlier_upgrades: usize,
 }
 
 impl Features {
     pub(super) fn draw(seed: u64, has_access_control: bool) -> Self {
-        let mut earlier = select(seed);
-        let mut set = earlier.pop().unwrap_or_default();
+        let rng = &mut stream(seed, Stream::Workload(NAME, 0));
+        let (base, mut set) = if let Some(subject) = subject(seed) {
+            (*rng.pick(&[SMALL_STORM, SMALL_STORM, SMALL, SMALL, LONG_FAULT]), subject.draw(rng) | only("pool"))
+        } else if slot(seed) == Slot::BareStorm {
+            (BARE_STORM, only("pool"))
+        } else {
+            let set = select(seed);
+            (if set & only("storm") == 0 { PRESET } else { STORM }, set)
+        };
         if has_access_control {
             set &= !excluded_by("access");
         }
@@ -108,8 +200,7 @@ impl Features {
         // With several datacenters, a change of the gossip key reaches every pool.
         let is_remote = set & only("datacenters") != 0;
         let workloads = selected.map(|key| if key == "keyring" && is_remote { "wan_keys" } else { key }).collect();
-        let earlier_upgrades = earlier.iter().filter(|set| *set & only("upgrade") != 0).count();
-        Self { set, workloads, earlier_upgrades }
+        Self { base, set, workloads }
     }
 
     fn has(&self, name: &str) -> bool {
@@ -117,13 +208,15 @@ impl Features {
     }
 
     pub(super) fn preset(&self) -> Preset<'_> {
-        let base = if self.has("storm") { STORM } else { PRESET };
+        let base = self.base;
+        let judges_bystanders = self.has("bystanders") && !self.has("datacenters") && !self.has("mistakes");
         let need_pool = ["pool", "mistakes", "bootstrap", "bystanders", "registrar", "checks", "exec", "administrator"];
         Preset {
             servers: if self.has("mistakes") { &[3] } else { base.servers },
             datacenters: if self.has("datacenters") { &[2] } else { &[1] },
             is_pooled: need_pool.iter().any(|name| self.has(name)),
             has_mistakes: self.has("mistakes"),
+            has_long_fault: base.has_long_fault || base.scale == Scale::Large && judges_bystanders,
             workloads: &self.workloads,
             ..base
         }
@@ -144,7 +237,7 @@ pub(super) const PRESET: Preset<'static> = Preset {
     ..BASE
 };
 
-/// The settings of the short runs.
+/// The settings of a large world with a storm.
 const STORM: Preset<'static> = Preset {
     servers: &[3, 3, 5],
     multipliers: &[1, 1, 2],
@@ -156,6 +249,27 @@ const STORM: Preset<'static> = Preset {
     ..PRESET
 };
 
+/// The settings of a small world with few faults.
+const SMALL: Preset<'static> = Preset {
+    servers: &[1, 3, 3, 3, 3],
+    multipliers: &[2, 3, 5],
+    clients: (1, 1),
+    fault_ms: (10_000, 20_000),
+    small_in: Some(4),
+    scale: Scale::Small,
+    ..PRESET
+};
+
+/// The settings of a small world with a storm.
+const SMALL_STORM: Preset<'static> =
+    Preset { servers: &[3], multipliers: &[1, 2, 2], fault_ms: (7_000, 12_000), is_storm: true, ..SMALL };
+
+/// The settings of a small world whose only fault is a long one.
+const LONG_FAULT: Preset<'static> = Preset { servers: &[3], multipliers: &[5], has_long_fault: true, ..SMALL };
+
+/// The settings of a bare storm.
+const BARE_STORM: Preset<'static> = Preset { multipliers: &[1], scale: Scale::Bare, ..STORM };
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -166,14 +280,13 @@ mod tests {
     use crate::plan::{Plan, ScenarioName};
     use crate::scenario::Size;
 
-    fn draw(seeds: Range<u64>) -> impl Iterator<Item = Plan> {
+    fn draw(seeds: impl Iterator<Item = u64>) -> impl Iterator<Item = Plan> {
         let name: ScenarioName = NAME.parse().unwrap();
         seeds.map(move |seed| Plan::draw_sized(seed, name.for_seed(seed), Size::default()))
     }
 
     fn features(plan: &Plan) -> Vec<String> {
         let mut features: Vec<String> = plan.workloads.keys().map(|key| key.replace("wan_keys", "keyring")).collect();
-        features.extend(plan.workloads.get("upgrade").map(|settings| format!("protocol {}", settings["from"])));
         let is_mistake = |name| fault::mistakes::KINDS.iter().any(|kind| kind.name == name);
         let others = [
             ("client agents", plan.servers() < plan.hosts.len()),
@@ -184,14 +297,15 @@ mod tests {
         features
     }
 
-    /// Returns the features of the seeds, and the possible pairs of them that no seed has.
-    fn coverage(seeds: Range<u64>) -> (BTreeSet<String>, Vec<(String, String)>) {
-        let plans: Vec<_> = draw(seeds).map(|plan| features(&plan)).collect();
+    fn large_worlds(rounds: Range<u64>) -> impl Iterator<Item = Plan> {
+        draw((rounds.start * ROUND_SEEDS..rounds.end * ROUND_SEEDS).filter(|seed| slot(*seed) == Slot::Large))
+    }
+
+    /// Returns the features of the large worlds, and the possible pairs of them that no world has.
+    fn coverage(rounds: Range<u64>) -> (BTreeSet<String>, Vec<(String, String)>) {
+        let plans: Vec<_> = large_worlds(rounds).map(|plan| features(&plan)).collect();
         let all: BTreeSet<String> = plans.iter().flatten().cloned().collect();
-        let excludes = |one: &str, other: &str| {
-            EXCLUSIONS.contains(&(one, other))
-                || other.starts_with("protocol") && (one == "bootstrap" || one.starts_with("protocol"))
-        };
+        let excludes = |one: &str, other: &str| EXCLUSIONS.contains(&(one, other));
         let pairs =
             all.iter().flat_map(|one| all.range::<String, _>(..one).map(move |other| (one.clone(), other.clone())));
         let missing = pairs.filter(|(one, other)| {
@@ -202,8 +316,8 @@ mod tests {
         (all, missing)
     }
 
-    /// The workloads, access control, five released protocols and the three other features.
-    const FEATURES: usize = SELECTED.len() - SETTINGS + 9;
+    /// The selected workloads, `machines`, `cleanup`, access control and the three other features.
+    const FEATURES: usize = SELECTED.len() - SETTINGS + 6;
 
     #[test]
     fn first_block_covers_every_feature_and_most_pairs() {
@@ -213,17 +327,44 @@ mod tests {
     }
 
     #[test]
-    fn every_pair_of_features_occurs_in_a_thousand_plans() {
-        let (all, missing) = coverage(0..1_000);
+    fn every_pair_of_features_occurs_in_ten_blocks() {
+        let (all, missing) = coverage(0..10 * BLOCK);
         assert_eq!(all.len(), FEATURES, "{all:?}");
         assert_eq!(missing, []);
     }
 
     #[test]
-    fn even_seeds_are_storms() {
-        for plan in draw(0..100).step_by(2) {
-            assert!([3, 5].contains(&plan.servers()) && plan.snapshots.is_some(), "{}", plan.summary());
-            assert!(plan.faults.len() > 8, "{}", plan.summary());
+    fn every_round_has_the_main_subjects_in_small_worlds() {
+        for first in (0..40).chain([987_654_321, u64::MAX - ROUND_SEEDS]) {
+            let plans: Vec<Plan> =
+                draw((first..first + ROUND_SEEDS).filter(|seed| slot(*seed) != Slot::Large)).collect();
+            assert!(plans.iter().all(|plan| plan.pool.is_some() && !plan.clients.is_empty() && plan.wan.is_none()));
+            for workload in ["lockers", "registrar", "exec"] {
+                assert!(plans.iter().any(|plan| plan.has(workload)), "no {workload} from seed {first}");
+            }
         }
+    }
+
+    #[test]
+    fn worlds_have_their_sizes() {
+        for plan in draw(0..20 * ROUND_SEEDS) {
+            let workloads = SELECTED.iter().filter(|(key, _)| plan.has(key)).count();
+            let has_size = match slot(plan.seed) {
+                Slot::BareStorm => {
+                    workloads == 0 && !plan.has_access_control() && plan.faults.len() > 8 && plan.snapshots.is_some()
+                }
+                Slot::Small(_) => (2..=4).contains(&workloads) && plan.servers() <= 3,
+                Slot::Large => workloads > 0,
+            };
+            assert!(has_size && plan.check().is_ok(), "{}", plan.summary());
+        }
+    }
+
+    #[test]
+    fn upgrades_start_mainly_at_the_previous_release() {
+        let releases: Vec<u64> =
+            large_worlds(0..10 * BLOCK).filter_map(|plan| plan.workloads.get("upgrade")?["from"].as_u64()).collect();
+        let previous = releases.iter().filter(|from| Some(*from) == releases.iter().max()).count();
+        assert!(previous * 2 > releases.len() && previous < releases.len(), "{releases:?}");
     }
 }

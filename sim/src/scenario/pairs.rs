@@ -1,13 +1,13 @@
-//! Selects features for consecutive seeds, so that few seeds cover every feature and most pairs of features.
+//! Selects the features of successive large worlds, so that few worlds cover every feature and most pairs of features.
 //!
-//! Seeds form blocks. Each seed starts with a few random features, and adds those that form the most pairs that its block
+//! The worlds form blocks. Each starts with a few random features, and adds those that form the most pairs that its block
 //! still lacks. The selection remains a function of the seed alone.
 
 use lictor_core::rng::Rng;
 
 use crate::kernel::rng::RngExt as _;
 
-/// The number of seeds in a block.
+/// The number of large worlds in a block.
 pub(super) const BLOCK: u64 = 30;
 
 /// The range of the number of features that one seed selects. More features would cover more pairs, but slow down each run.

@@ -35,6 +35,20 @@ pub(super) struct Preset<'a> {
     pub(super) has_mistakes: bool,
     /// Whether the faults form a [storm](crate::fault::storm).
     pub(super) is_storm: bool,
+    /// Whether the fault phase ends with a [long fault](crate::fault::neighbours).
+    pub(super) has_long_fault: bool,
+    pub(super) scale: Scale,
+}
+
+/// How much a plan adds to its main schedule of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scale {
+    /// The plan adds no outage or runaway client, and its clients stop soon after the faults.
+    Bare,
+    /// As `Bare`, but the clients continue for a few elections. A long fault replaces the schedule.
+    Small,
+    /// The plan may add any fault, and its clients continue in a settled cluster.
+    Large,
 }
 
 /// The number of client agents in a scenario.
@@ -65,4 +79,6 @@ pub(super) const BASE: Preset<'static> = Preset {
     sync_ms: &[3_000, 10_000, 30_000],
     has_mistakes: false,
     is_storm: false,
+    has_long_fault: false,
+    scale: Scale::Large,
 };

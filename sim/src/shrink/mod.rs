@@ -134,7 +134,8 @@ impl Search<'_> {
     /// passes: those that remove parts of the plan (`true`), or all others (`false`).
     fn round(&mut self, removes_parts: bool, other_seeds: u64) -> Result<bool, OutOfTime> {
         let mut has_shrunk = false;
-        for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts) {
+        let rule = self.best.failure.violation().rule;
+        for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts && pass.suits(&rule)) {
             // A success changes the list of proposals. Resume at the same position, because the earlier proposals
             // resemble those that were just rejected.
             let mut place = 0;

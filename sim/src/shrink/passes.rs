@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::fault::ScheduledFault;
 use crate::guest::GuestFault;
-use crate::plan::{Mix, Plan};
+use crate::plan::{Mix, OUTAGE_RULE, Plan};
 use crate::workload::access;
 
 /// A way to make plans smaller.
@@ -57,6 +57,12 @@ const HOSTS: [&str; 5] = ["host", "bridge", "halves", "one_way", "disabled"];
 const SHORT_MS: u64 = 1_000;
 
 impl Pass {
+    /// Returns whether the pass may shrink a plan that breaks `rule`. A bound on outages is a claim about the plan's own
+    /// hosts and clients: a single server, or a client that stays at a failed host, would exceed it for another reason.
+    pub(super) fn suits(&self, rule: &str) -> bool {
+        rule != OUTAGE_RULE || !["hosts", "clients", "settings"].contains(&self.name)
+    }
+
     /// Returns the valid plans that this pass proposes. Each proposal shrinks one datacenter of `plan`. `failed_at` is
     /// the time at which `plan` failed.
     pub(super) fn propose(&self, plan: &Plan, failed_at: Instant) -> Vec<Plan> {
@@ -145,7 +151,7 @@ fn fewer_clients(plan: &Plan, _: u64) -> Vec<Plan> {
 /// Returns smaller variants of `plan`. The first variants each drop a whole workload. The rest each drop some of a
 /// workload's clients.
 fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
-    let keys = plan.workloads.keys().filter(|key| plan.has(key) && *key != access::KEY);
+    let keys = plan.workload_keys().filter(|key| *key != access::KEY);
     let mut plans: Vec<Plan> = keys.map(|key| with(plan, |plan| drop(plan.workloads.remove(key)))).collect();
     if plan.has_access_control() && !plan.is_secondary() {
         plans.push(with(plan, |plan| each_datacenter(plan, |plan| drop(plan.workloads.remove(access::KEY)))));

@@ -103,7 +103,10 @@ impl Administrator {
                 let addresses = vec![rng.pick(&world.hosts).gossip_address().to_string()];
                 agent::Request::Join { addresses, wan: false }.into()
             }
-            7 if may_restart => agent::Request::StepDown.into(),
+            7 if may_restart => {
+                world.begin_draining(host);
+                agent::Request::StepDown.into()
+            }
             8 => status::Request::Leader.into(),
             9 => status::Request::Peers.into(),
             10 => catalog::Request::Datacenters.into(),
@@ -176,13 +179,7 @@ impl Administrator {
     /// Restarts an agent, unless something else has already stopped it.
     fn restart(&mut self, world: &mut World, &OpenCall { host, generation, .. }: &OpenCall) {
         self.counts.restarts += 1;
-        world.schedule(Duration::ZERO, format!("{} has stepped down", name(host)), move |world| {
-            if world.hosts[host].generation != generation || world.agent(host).is_none() {
-                return Ok(());
-            }
-            world.stop_host(host, false)?;
-            world.start_host(host)
-        });
+        world.finish_shutdown(host, generation, Duration::ZERO);
     }
 }
 

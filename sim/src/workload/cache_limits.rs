@@ -102,6 +102,9 @@ impl Workload for CacheLimits {
     }
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        if !world.runs_final_scripts() {
+            return Ok(());
+        }
         if !std::mem::replace(&mut self.has_started, true) {
             self.start_step(world);
         }

@@ -263,6 +263,9 @@ impl Workload for Clients {
         if switches || world.agent(connection.host).is_none() {
             connection.host = self.client.pick_host(world);
         }
+        if world.agent(connection.host).is_none() {
+            world.measure_refused_connection(client);
+        }
         let turn = Turn { rng: self.client.rng(world), client, host: connection.host };
         let step = if world.agent(turn.host).is_some() { self.traffic.next(world, turn) } else { None };
         self.send(world, client, step)

@@ -147,7 +147,7 @@ impl Operators {
             return None;
         }
         if !world.has_clients() {
-            return ledger.next_step(&key(world, LAST_KEY)).filter(|_| ledger.stopped.len() == ledger.ready.len());
+            return ledger.next_step(&key(world, LAST_KEY)).filter(|_| world.runs_final_scripts());
         }
         let rng = self.client.rng(world);
         let keys = u64::from(self.plan.keys) + 1;
@@ -353,7 +353,6 @@ impl Workload for Operators {
 
     fn stop(&mut self, world: &mut World) -> CheckOutcome {
         let mut ledger = world.record.shared.lock::<Ledger>();
-        ledger.stopped.insert(world.datacenter_number());
         // The last rotation must not begin before every member is back.
         ledger.ready.remove(&world.datacenter_number());
         Ok(())
@@ -362,6 +361,9 @@ impl Workload for Operators {
     /// Checks that a rotation completes in all datacenters once the faults have ended. A member that has failed for good
     /// blocks every rotation until it is removed.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        if !world.runs_final_scripts() {
+            return Ok(());
+        }
         let ledger = world.record.shared.lock::<Ledger>();
         let is_blocked = ledger.ready.len() < datacenter_count(world) && world.record.shared.lock::<Turnover>().0;
         let step = ledger.next_step(&key(world, LAST_KEY)).filter(|_| self.plan.operators > 0);

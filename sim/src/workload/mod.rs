@@ -17,6 +17,7 @@ mod cache_limits;
 mod certificates;
 mod changes;
 mod checks;
+pub(crate) mod cleanup;
 pub(crate) mod client;
 mod components;
 pub mod copies;
@@ -31,6 +32,7 @@ pub mod keys;
 mod load;
 pub mod locks;
 pub(crate) mod login;
+pub(crate) mod machines;
 mod names;
 mod old_protocol;
 pub mod operator;
@@ -42,6 +44,7 @@ pub mod registrations;
 pub mod resolvers;
 mod runaway;
 mod service_watchers;
+mod sessions;
 mod text;
 mod timers;
 pub mod tokens;
@@ -127,13 +130,14 @@ pub const KINDS: [&Kind; 40] = [
 
 /// Returns all kinds of workload: [`KINDS`], whose length is part of its type, and those added since.
 pub(crate) fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.into_iter().chain([&bootstrap::KIND, &bystanders::KIND])
+    KINDS.into_iter().chain([&bootstrap::KIND, &bystanders::KIND, &sessions::KIND, &machines::KIND, &cleanup::KIND])
 }
 
 /// Builds the workloads of a plan.
 pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
     let mut workloads: Vec<Box<dyn Workload>> = vec![keys::KeyClients::boxed(plan)];
-    for (key, settings) in plan.workloads.iter().filter(|(key, settings)| *key != access::KEY && !settings.is_null()) {
+    for key in plan.workload_keys().filter(|key| *key != access::KEY) {
+        let settings = &plan.workloads[key];
         // Only one workload can run the agents' commands, so `exec` reads the settings under both keys.
         if key == exec::ROLLOUTS.key && plan.has(exec::KIND.key) {
             continue;

@@ -24,8 +24,12 @@ pub(super) const KIND: Kind = Kind {
     draw: |_, _| serde_json::json!({}),
     build: |plan, _| {
         let hosts = plan.hosts.len();
-        let watchers =
-            ServiceWatchers { variants: vec![0; hosts], hashed: BTreeMap::new(), counts: Watches::default() };
+        let watchers = ServiceWatchers {
+            variants: vec![0; hosts],
+            hashed: BTreeMap::new(),
+            had_token: vec![false; 3 * hosts],
+            counts: Watches::default(),
+        };
         Ok(Clients::boxed(watchers, 3 * hosts, (1, 1_000 * hosts as u64)))
     },
 };
@@ -53,6 +57,8 @@ struct ServiceWatchers {
     variants: Vec<u64>,
     /// All service definitions seen so far, keyed by content hash.
     hashed: BTreeMap<String, Service>,
+    /// For each client, whether its agent stored the token of its last query when the query was sent.
+    had_token: Vec<bool>,
     counts: Watches,
 }
 
@@ -93,11 +99,12 @@ impl ServiceWatchers {
                 "the different services {first:?} and {service:?} have the same content hash"
             );
         }
-        // A woken query may have to wait until another agent has resolved its token.
-        let may_wait =
-            world.hosts[host].config.acl.is_on() && (world.plan.is_secondary() || world.leader() != Some(host));
+        let has_tokens = !world.plan.is_secondary() && world.leader() == Some(host);
         for (watch, open) in world.open_calls().filter(|(_, open)| open.host == host && open.invoked < call.invoked) {
             let AnyRequest::Agent(Request::Service { id, known, .. }) = &open.call.request else { continue };
+            // A query may wait until another agent has resolved its token. An election does not end that wait.
+            let is_resolved = has_tokens && self.had_token.get(open.client) == Some(&true);
+            let may_wait = world.hosts[host].config.acl.is_on() && !is_resolved;
             require!(
                 id != ID || hash.as_ref() == Some(known) || exempts("service/no-missed-wake-up", may_wait),
                 "service/no-missed-wake-up",
@@ -117,7 +124,7 @@ impl ServiceWatchers {
         self.counts.woken += u64::from(!is_unchanged && !known.is_empty());
         let is_leaving = world.hosts[call.host].leaving.is_some();
         require!(
-            !is_unchanged || is_leaving || took >= WAIT * (100 - DRIFT_PERCENT) / 100,
+            !is_unchanged || is_leaving || call.is_drained || took >= WAIT * (100 - DRIFT_PERCENT) / 100,
             "service/no-spurious-wake-up",
             [Host(call.host)],
             "spurious wake-up: {} answered a query after {took:?}, although the service still has the hash {known}",
@@ -132,6 +139,8 @@ impl Traffic for ServiceWatchers {
         let host = client % self.variants.len();
         let request = match rng.below(7) {
             _ if client != host => {
+                let token = world.hosts[host].config.acl.master_token.as_deref();
+                self.had_token[client] = token.and_then(|token| world.agent(host)?.store().token(token)).is_some();
                 let known = service_at(world, host).map(Service::content_hash).unwrap_or_default();
                 Request::Service { id: ID.to_owned(), known, wait: Some(WAIT) }
             }

@@ -47,9 +47,11 @@ pub(crate) fn draw_release(seed: u64, settings: &mut Value) {
     settings["from"] = json(stream(seed, Stream::Workload("upgrade release", 0)).pick(&RELEASES));
 }
 
-/// Sets the release at which the upgrade starts, so that five consecutive turns cover all releases, the latest first.
-pub(crate) fn rotate_release(turn: usize, settings: &mut Value) {
-    settings["from"] = json(&RELEASES[5 - turn % 5]);
+/// Usually replaces the drawn release with the previous one, from which three seeds in four then upgrade.
+pub(crate) fn prefer_previous_release(seed: u64, settings: &mut Value) {
+    if !stream(seed, Stream::Workload("upgrade release", 1)).one_in(3) {
+        settings["from"] = json(&RELEASES[RELEASES.len() - 1]);
+    }
 }
 
 /// The protocols of the releases. The oldest and the newest are drawn twice as often.
@@ -311,15 +313,14 @@ impl Workload for Upgrade {
         Ok(())
     }
 
-    /// Upgrades the agents that the operator has skipped because they were down, and the remaining servers that were
-    /// provisioned with the previous build.
+    /// Upgrades the servers that were provisioned with the previous build, because they cannot join. All other agents
+    /// keep their build until the cluster has recovered.
     fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
-        let outdated = std::mem::take(&mut self.outdated);
-        for host in 0..world.host_count() {
+        for host in std::mem::take(&mut self.outdated).into_keys() {
             if world.agent(host).is_none() {
                 self.switched.insert(host);
                 world.hosts[host].config.protocol = Protocol::NEWEST;
-            } else if outdated.contains_key(&host) && world.hosts[host].config.protocol == self.from {
+            } else if world.hosts[host].config.protocol == self.from {
                 self.replace(world, host, Build::New);
             }
         }

@@ -28,6 +28,16 @@ fn ambush_strikes_at_a_marked_branch_as_often_as_planned() {
 }
 
 #[test]
+fn ambush_at_any_branch_strikes_once_at_a_branch_that_runs() {
+    let events = events(
+        r#"{ "at": "0s", "ambush": "any_branch", "blow": "stall", "for": "1ms" },
+           { "at": "1s", "isolate": "leader", "for": "2s" }, { "at": "3500ms", "crash": "leader", "for": "1s" }"#,
+    );
+
+    assert_eq!(count(&events, "has reached the branch"), 1);
+}
+
+#[test]
 fn ambush_without_its_event_is_reported_as_skipped() {
     let events = events(r#"{ "ambush": "a leader commits its own removal" }"#);
 

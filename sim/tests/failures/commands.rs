@@ -33,8 +33,8 @@ fn folder_with_quick_plan() -> tempfile::TempDir {
 
 /// Returns the words of a line, without numbers and time units. Those parts can vary with any change to the engine.
 fn words(line: &str) -> String {
-    let words = line.split_whitespace().map(|word| word.replace(|c: char| c.is_ascii_digit() || c == '.', ""));
-    words.filter(|word| !["µs", "ms", "s"].contains(&word.trim_end_matches(','))).collect::<Vec<_>>().join(" ")
+    let words = line.split_whitespace().map(|word| word.replace(|c: char| c.is_ascii_digit() || ".,".contains(c), ""));
+    words.filter(|word| !["µs", "ms", "s"].contains(&word.as_str())).collect::<Vec<_>>().join(" ")
 }
 
 /// Runs the commands in the console blocks of a page, and checks that they print the lines that the page shows.

@@ -3,6 +3,9 @@
 
 mod aimed;
 mod commands;
+mod endings;
+mod inputs;
+mod outcome;
 mod page;
 mod plans;
 mod seeds;

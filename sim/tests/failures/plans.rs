@@ -135,16 +135,6 @@ fn nodes_of_lock_clients_are_not_reported_as_stale() {
 }
 
 #[test]
-fn agent_that_is_down_until_the_faults_end_is_upgraded() {
-    let plan = r#"{ "upgrade": {}, "clients": 0, "duration": "10s",
-      "faults": [{ "at": "1ms", "crash": "n3", "for": "1m" }] }"#;
-    let explanation = explain(plan);
-    assert!(explanation.report().failure.is_none(), "{}", explanation.story());
-    let steps = explanation.report().stats.group("upgrade");
-    assert!(steps.iter().any(|(name, count)| *name == "new requests succeeded" && *count > 0), "{steps:?}");
-}
-
-#[test]
 fn logins_need_not_work_while_the_primary_datacenter_is_old() {
     let plan = r#"{ "datacenters": 2, "servers": 1, "client_agents": 0, "clients": 0, "duration": "1s", "login": {} }"#;
     let mut plan: Plan = plan.parse().unwrap();

@@ -217,6 +217,9 @@ impl Judge {
         let may_be_certain = self.lookup.is_certain(&self.job);
         require!(self, !is_certain || may_be_certain, "exec/expected-nodes", "{targets:?} may be incomplete");
 
+        let waits_needlessly = may_be_certain && !is_certain && !self.lookup.is_remote;
+        require!(self, !waits_needlessly, "exec/expected-nodes", "{targets:?} is known to be complete");
+
         let is_partial = self.job.names_targets() && self.lookup.has_failed_lookup;
         require!(self, !is_partial, "exec/expected-nodes", "the job names {targets:?} after a failed lookup");
 

@@ -20,7 +20,7 @@ use lictor_model::State;
 use lictor_model::acl::Rights;
 
 use super::ledger::{Ledger, acl_states, changes_acl, secret_of};
-use super::{is_local_call, is_refusal};
+use super::{Judges, is_local_call, is_refusal};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::history::{concerns, writer_of};
 use crate::kernel::{Answer, OpenCall, World};
@@ -99,7 +99,8 @@ impl Case<'_> {
     fn rights(&self, state: &State) -> Option<Rights> {
         let config = &self.world.hosts[self.call.host].config;
         let secret = secret_of(self.call);
-        if state.acl.token(secret).is_some_and(|token| self.ledger.has_expired(token, self.call.invoked)) {
+        let judges = Judges::for_call(self.world, self.call);
+        if state.acl.token(secret).is_some_and(|token| self.ledger.has_expired(token, judges, self.call.invoked)) {
             return None;
         }
         let default = if config.acl.by_default == DefaultPolicy::Deny { Deny } else { Write };
@@ -124,7 +125,7 @@ impl Case<'_> {
             (_, Err(Error::UnknownToken)) => {
                 let may_be_unknown = |state: &State| {
                     let token = state.acl.token(secret_of(self.call));
-                    token.is_some_and(|token| self.ledger.may_have_expired(token, self.world.now()))
+                    token.is_some_and(|token| self.ledger.may_have_expired(token, self.world, self.call))
                         || self.rights(state).is_none()
                 };
                 require!(

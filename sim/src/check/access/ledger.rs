@@ -1,5 +1,5 @@
 //! The access control state that all datacenters in a run share. It holds the primary datacenter's ACL tables from
-//! the model, the range of the agents' clocks, and the calls of the hostile clients.
+//! the model, the agents' clocks, and the calls of the hostile clients.
 
 use lictor_core::acl::Access;
 use lictor_core::api::acl::{ANONYMOUS, Token};
@@ -9,6 +9,7 @@ use lictor_core::time::{Duration, Instant};
 use lictor_model::acl::{Rights, Tables};
 use lictor_model::{State, Step};
 
+use super::clocks::{Clocks, Judges};
 use crate::kernel::{OpenCall, World};
 
 /// The prefix of a marker string. Each marker identifies an [`Attempt`] in requests and log entries.
@@ -68,10 +69,7 @@ pub(crate) struct Ledger {
     lowest_applied: Vec<(Instant, Index)>,
     /// The latest end time of any agent pause or stall that has started so far.
     frozen_until: Instant,
-    /// The wall-clock time at the start of the run, according to the slowest agent clock.
-    slowest_clock: Option<Duration>,
-    /// The wall-clock time at the start of the run, according to the fastest agent clock.
-    fastest_clock: Duration,
+    pub(crate) clocks: Clocks,
     pub(crate) attempts: Vec<Attempt>,
 }
 
@@ -121,11 +119,7 @@ impl Ledger {
     pub(super) fn observe(&mut self, world: &World, host: usize) {
         let now = world.now();
         let target = &world.hosts[host];
-        if let Some(time) = target.agent.as_ref().and_then(|agent| agent.time_of_day(target.clock.local(now))) {
-            let start = time.saturating_sub(now.since(Instant::ZERO));
-            self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
-            self.fastest_clock = self.fastest_clock.max(start);
-        }
+        self.clocks.observe(world, host);
         self.frozen_until = self.frozen_until.max(target.paused_until).max(target.stalled_until);
         if world.is_primary() && target.config.server {
             let applied = world.servers().filter_map(|(_, server)| Some(server.view.as_ref()?.index()));
@@ -136,19 +130,15 @@ impl Ledger {
         }
     }
 
-    /// Returns whether all clocks agree that a token has expired at the simulated time `at`.
-    pub(crate) fn has_expired(&self, token: &Token, at: Instant) -> bool {
-        token.expires().is_some_and(|expires| self.earliest_time_of_day(at) >= expires + CLOCK_MARGIN)
+    /// Returns whether a token has been expired for all `judges` since the simulated time `since`.
+    pub(crate) fn has_expired(&self, token: &Token, judges: Judges, since: Instant) -> bool {
+        token.expires().is_some_and(|expires| self.clocks.earliest(judges, since) >= expires + CLOCK_MARGIN)
     }
 
-    /// Returns whether a token may have expired at the simulated time `at`, according to any clock.
-    pub(crate) fn may_have_expired(&self, token: &Token, at: Instant) -> bool {
-        token.expires().is_some_and(|expires| self.fastest_clock + at.since(Instant::ZERO) + CLOCK_MARGIN >= expires)
-    }
-
-    /// Returns the earliest wall-clock time that any agent's clock can show at the simulated time `at`.
-    pub(crate) fn earliest_time_of_day(&self, at: Instant) -> Duration {
-        self.slowest_clock.unwrap_or_default() + at.since(Instant::ZERO)
+    /// Returns whether a token may have been expired for an agent that has handled a call.
+    pub(crate) fn may_have_expired(&self, token: &Token, world: &World, call: &OpenCall) -> bool {
+        let latest = || self.clocks.latest(Judges::for_call(world, call), call.invoked, world.now());
+        token.expires().is_some_and(|expires| latest() + CLOCK_MARGIN >= expires)
     }
 
     /// Returns the index of the last token change committed before `time`.
@@ -188,7 +178,7 @@ impl Ledger {
                 && tables.policies.ptr_eq(&before.policies)
                 && tables.roles.ptr_eq(&before.roles)
         });
-        let valid = versions.into_iter().filter(|(token, _)| !self.has_expired(token, since));
+        let valid = versions.into_iter().filter(|(token, _)| !self.has_expired(token, Judges::All, since));
         valid.filter_map(|(_, tables)| tables.rights(secret, datacenter, Access::Deny)).collect()
     }
 }

@@ -14,6 +14,7 @@
 //!
 //! Two more checkers need no markers, and judge the calls of every workload: `records.rs` and `decisions.rs`.
 
+mod clocks;
 mod decisions;
 mod effects;
 mod ledger;
@@ -36,6 +37,7 @@ use lictor_core::time::{Duration, Instant};
 use lictor_model::State;
 use lictor_model::acl::Rights;
 
+pub(crate) use clocks::Judges;
 pub(crate) use effects::LOCAL_MARK;
 use effects::LocalRow;
 use ledger::{Attempt, marked_attempt};

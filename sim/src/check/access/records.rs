@@ -206,7 +206,7 @@ fn check_write(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> 
 /// Checks that a read shows the records of one recent state. Returns that state's index, unless the read is stale.
 fn check_read(world: &World, call: &OpenCall, request: &Acl, reply: &Reply) -> Result<Option<Index>, String> {
     let ledger = world.record.shared.lock::<Ledger>();
-    let may_omit = |token: &Token| ledger.may_have_expired(token, world.now());
+    let may_omit = |token: &Token| ledger.may_have_expired(token, world, call);
     // An agent of an older release drops the token fields that it does not know. Another datacenter's release is unknown.
     let is_lossy = world.hosts[call.host].config.protocol < Protocol::V10 || call.remote.is_some();
     let is_same = |stored: &Token, shown: &Token| {

@@ -11,12 +11,16 @@
 use lictor_core::api::event::{Event, EventList, Request, index_of};
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::api::{Error, EventFilter, Reply, Response};
-use lictor_core::time::Instant;
+use lictor_core::time::{Duration, Instant};
 
 use crate::check::CheckOutcome;
+use crate::kernel::disturbances::Cause;
 use crate::kernel::{OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
+
+/// The time after which an agent has repeated a write that found its disk full.
+pub(crate) const WRITE_RETRY: Duration = Duration::from_secs(6);
 
 /// The only malformed pattern that clients send.
 pub(crate) const MALFORMED: &str = "(";
@@ -26,7 +30,7 @@ pub(crate) const OVERSIZED: usize = 513;
 
 /// Returns whether `pattern` matches `text`, or `None` unless the pattern consists of literal alternatives with
 /// optional anchors. An empty pattern matches every text.
-fn is_match(pattern: &str, text: &str) -> Option<bool> {
+pub(crate) fn is_match(pattern: &str, text: &str) -> Option<bool> {
     let mut is_found = false;
     for alternative in pattern.split('|') {
         let literal = alternative.trim_start_matches('^').trim_end_matches('$');
@@ -196,7 +200,9 @@ impl Firing {
             Some(true) => {
                 // With access control, another server may fire the event, and the down policy may hide it. A disk fault
                 // delays the delivery.
-                let may_be_missing = target.config.acl.is_on() || !world.is_calm_since(self.sent);
+                let may_be_missing = target.config.acl.is_on()
+                    || target.disk.has_jobs()
+                    || world.is_host_disturbed(host, Cause::ALL, self.sent - WRITE_RETRY);
                 require!(
                     found.is_some() || exempts("events/reach-targets", may_be_missing),
                     "events/reach-targets",

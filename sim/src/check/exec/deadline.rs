@@ -1,4 +1,5 @@
-//! Checks that a command receives SIGTERM when its timeout expires, and SIGKILL five seconds later.
+//! Checks that a command receives SIGTERM when its timeout expires or its job is abandoned, and SIGKILL five
+//! seconds later.
 //!
 //! All times use the clock of the command's host. An agent counts as late only if it has run a step after the signal
 //! became due. The check therefore needs no tolerance for pauses, stalls or clock drift.
@@ -13,7 +14,7 @@ use crate::require;
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The signals that a command with a timeout must receive.
+/// The signals that a command must receive.
 #[derive(Debug)]
 pub(crate) struct Deadline {
     pub(crate) run: Run,
@@ -27,6 +28,18 @@ pub(crate) struct Deadline {
 impl Deadline {
     pub(crate) const fn new(run: Run, expires: Instant) -> Self {
         Self { run, expires, next: Some((Signal::Terminate, expires)), due_at_step: None }
+    }
+
+    /// Makes SIGTERM due, unless the command has already received it.
+    pub(crate) fn expect_termination(&mut self, now: Instant) {
+        if let Some((Signal::Terminate, due)) = &mut self.next {
+            *due = now.min(*due);
+        }
+    }
+
+    /// Returns whether the command has had its whole grace period.
+    pub(crate) fn may_kill(&self, now: Instant) -> bool {
+        matches!(self.next, Some((Signal::Kill, due)) if due <= now)
     }
 
     /// Records a signal that the agent sent to the command. Returns whether the command timed out, meaning that this is
@@ -43,9 +56,9 @@ impl Deadline {
 
     /// Checks that no signal is overdue for a command that is still running. `steps` is the agent's step count.
     pub(crate) fn check(&mut self, host: usize, now: Instant, steps: u64) -> CheckOutcome {
-        let Some((signal, due)) = self.next.filter(|(_, due)| *due <= now) else { return Ok(()) };
+        let Some((signal, due)) = self.next.filter(|(_, due)| *due < Instant::NEVER) else { return Ok(()) };
         require!(
-            *self.due_at_step.get_or_insert(steps) == steps,
+            now < due || *self.due_at_step.get_or_insert(steps) == steps,
             "exec/timeout-ends-command",
             [Host(host)],
             "the command of job {} is still running on {} and has not received the signal {signal:?}, which should \

@@ -10,6 +10,7 @@ use lictor_core::exec::layout::{DEFAULT_PREFIX, JobPath};
 use lictor_core::id::{Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
+use super::reachability::is_served;
 use crate::check::CheckOutcome;
 use crate::check::model::Model;
 use crate::check::window::Window;
@@ -52,7 +53,7 @@ pub(crate) fn is_cut_short(model: &Model, session: SessionId) -> bool {
 pub(crate) fn is_valid_reason(world: &World, host: usize, session: SessionId, why: &Loss) -> bool {
     match why {
         Loss::SessionEnded => is_cut_short(&world.record.model, session),
-        Loss::ServersUnreachable(_) => !is_undisturbed(world, world.now() - RETRY_TIMEOUT),
+        Loss::ServersUnreachable(_) => is_disturbed(world, host, world.now() - RETRY_TIMEOUT),
         Loss::Denied(error) => {
             matches!(error, Error::UnknownToken | Error::PermissionDenied) && may_be_denied(world, host)
         }
@@ -60,8 +61,24 @@ pub(crate) fn is_valid_reason(world: &World, host: usize, session: SessionId, wh
     }
 }
 
+/// Returns whether the agent on `host` can have retried its latest write for the whole timeout. An agent writes one key
+/// at a time, so all of its keys but the newest were confirmed before that write.
+pub(crate) fn has_retried(world: &World, host: usize, path: &JobPath) -> bool {
+    let model = &world.record.model;
+    let own = format!("{}{}/", path.root(), world.hosts[host].config.name);
+    let first_failure = world.now() - RETRY_TIMEOUT * 9 / 10;
+    let keys = model.all_keys().filter(|key| key.starts_with(own.as_bytes()));
+    let created = keys.filter_map(|key| model.versions(key).first());
+    created.filter(|version| world.record.committed_at(version.index) > first_failure).count() <= 1
+}
+
+/// Returns whether a fault may have delayed or failed a request of the agent on `host` since `since`.
+pub(crate) fn is_disturbed(world: &World, host: usize, since: Instant) -> bool {
+    !is_undisturbed(world, since) && !is_served(world, host, since)
+}
+
 /// Returns whether the cluster has had neither a fault nor a restore since `since`.
-pub(crate) fn is_undisturbed(world: &World, since: Instant) -> bool {
+fn is_undisturbed(world: &World, since: Instant) -> bool {
     let restored = world.record.model.restores().last();
     world.is_calm_since(since)
         && !world.may_miss_primary_since(since)

@@ -164,7 +164,8 @@ fn check_wake(world: &World, call: &OpenCall, index: Index, was_current: bool) -
     let request = &call.call.request;
     let Some(read) = request.read_options().filter(|read| read.index > Index(0)) else { return Ok(()) };
     let took = world.now().since(call.invoked);
-    if read.wait.is_none_or(|wait| took >= wait * (100 - DRIFT_PERCENT) / 100) || max_stale(request).is_some() {
+    let has_waited = call.is_drained || read.wait.is_none_or(|wait| took >= wait * (100 - DRIFT_PERCENT) / 100);
+    if has_waited || max_stale(request).is_some() {
         return Ok(());
     }
     // A query returns when its agent leaves, and when the down policy changes its permissions.

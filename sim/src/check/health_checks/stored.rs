@@ -6,7 +6,8 @@
 //! | `checks/old-status-stays-away` | A restarted agent does not take a better status from its disk or from the catalog. |
 //! | `checks/heartbeat-survives-restart` | After a restart of the process, an update would last three quarters of its TTL. |
 //!
-//! The first and the last rule restore copies of the agent's files, so the run continues undisturbed.
+//! The first and the last rule restore copies of the agent's files, so the run continues undisturbed. The last rule is
+//! checked again after each step of the wall clock.
 
 use std::collections::BTreeMap;
 
@@ -48,6 +49,10 @@ struct Host {
     arrival: Option<(CallId, Instant)>,
     /// The acknowledged updates that the agent may still be writing.
     heartbeats: Vec<Heartbeat>,
+    /// The last update of each check that was found on the disk, by check ID.
+    stored: BTreeMap<String, Heartbeat>,
+    /// The time of the wall clock's last step.
+    stepped_at: Instant,
     /// The number of file tasks that had found the host's disk full when the agent started.
     refused_tasks: u64,
 }
@@ -195,6 +200,11 @@ impl Checker for StoredStates {
         }
 
         known.failures.retain(|_, check| find(local, check).is_some_and(|it| !is_better(&it.status, &check.status)));
+        let stepped_at = world.hosts[host].reading.stepped_at;
+        if std::mem::replace(&mut known.stepped_at, stepped_at) != stepped_at {
+            let is_current = |beat: &Heartbeat| find(local, &beat.check) == Some(&beat.check);
+            known.heartbeats.extend(std::mem::take(&mut known.stored).into_values().filter(is_current));
+        }
         known.heartbeats.retain(|beat| find(local, &beat.check).is_some_and(|it| it.output == beat.check.output));
         Ok(())
     }
@@ -229,6 +239,7 @@ impl Checker for StoredStates {
                 found.status,
                 found.output
             );
+            known.stored.insert(check.id.clone(), Heartbeat { check, lasts_until });
         }
         Ok(())
     }

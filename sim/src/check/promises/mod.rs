@@ -7,6 +7,7 @@
 //! | `commits.rs` | commits of a follower |
 //! | `votes.rs` | votes, and the promise not to vote |
 //! | `reads.rs` | reads that are not stale, on servers and from a client agent's copies |
+//! | `waits.rs` | the wait time of forwarded blocking queries |
 //!
 //! [`power_cuts`](super::power_cuts) compares promises with the disk.
 
@@ -14,6 +15,7 @@ mod commits;
 mod leadership;
 mod reads;
 mod votes;
+mod waits;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +32,7 @@ use commits::Commits;
 use leadership::Leadership;
 use reads::Reads;
 use votes::Votes;
+use waits::Waits;
 
 /// The evidence about one host.
 #[derive(Debug, Default)]
@@ -39,6 +42,7 @@ struct Evidence {
     commits: Commits,
     votes: Votes,
     reads: Reads,
+    waits: Waits,
     /// The servers whose removal an operator has requested from the running agent.
     requested_removals: Vec<operator::Peer>,
 }
@@ -132,6 +136,7 @@ impl Checker for Promises {
         let evidence = self.evidence(host);
         evidence.leadership = None;
         evidence.reads = Reads::default();
+        evidence.waits = Waits::default();
         evidence.requested_removals.clear();
         evidence.commits = Commits::new(world, host);
         evidence.votes.check_restart(world, host)
@@ -176,6 +181,9 @@ impl Checker for Promises {
 
     fn handle_message(&mut self, world: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
         let host = world.host_of[server];
+        if let Body::Forward(forward) = &envelope.body {
+            self.evidence(host).waits.send(world, host, forward)?;
+        }
         let Body::Raft(message) = &envelope.body else { return self.evidence(host).reads.send(host, envelope) };
         if let MessageKind::HeartbeatReply { round, .. } = message.kind {
             self.note_answer(world, host, message.term, round);

@@ -60,6 +60,13 @@ impl Promise {
     /// Checks and records the end of the session. Every TTL restarts at `term_start`, when the current leader began
     /// to serve renewals.
     pub(super) fn end(&mut self, at: Instant, why: End, term_start: Instant) -> CheckOutcome {
+        require!(
+            why != End::Expired || !self.lifetime.is_zero(),
+            "session/no-early-expiry",
+            [Subject::session(self.id)],
+            "session {} expired, although it has no TTL",
+            self.id
+        );
         self.ended = Some((at, why));
         self.extend(term_start)
     }

@@ -16,8 +16,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, setsid, wait};
 use serde::{Deserialize, Serialize};
 
-use super::interrupt::on_signal;
 use super::tree::signal_descendants;
+use crate::interrupt::on_signal;
 
 /// The hidden subcommand that runs a guard.
 pub(super) const COMMAND: &str = "guard";

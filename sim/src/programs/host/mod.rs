@@ -1,10 +1,8 @@
-//! The interface to the real machine: the processes of the programs under test, the ports that they connect to, and
-//! signals.
+//! The interface to the real machine: the processes of the programs under test, and the ports that they connect to.
 
 pub(super) mod checks;
 pub(super) mod dns;
 pub(super) mod guard;
-pub(super) mod interrupt;
 mod lines;
 mod platform;
 pub(super) mod port;

@@ -15,9 +15,9 @@ use lictor_core::id::CallId;
 use tokio::sync::mpsc;
 
 use super::faults::{MAX_COPIES, MAX_SERVERS, Plan};
-use super::host::interrupt::{self, is_interrupted};
 use super::host::port::{self, Arrival, Responder, plain};
 use super::live::Live;
+use crate::interrupt::{self, is_interrupted};
 use crate::spelling::Spelling;
 use control::Control;
 use page::Addresses;

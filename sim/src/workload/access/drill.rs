@@ -408,6 +408,9 @@ impl Workload for Drill {
     }
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        if !world.runs_final_scripts() {
+            return Ok(());
+        }
         if self.script.is_none() {
             world.record.shared.lock::<Board>().converged.insert(world.datacenter_number());
             let is_calm = world.plan.datacenter.is_none() || world.record.shared.lock::<Board>().is_calm;

@@ -7,7 +7,7 @@ use lictor_core::api::acl::{Change, Request, Token, TokenSpec};
 use lictor_core::config::{self, Config};
 use lictor_core::id::CallId;
 use lictor_core::protocol::Protocol;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
 
 use super::Board;
 use super::tokens::{
@@ -129,7 +129,7 @@ impl Traffic for Issuer {
                 let local_to = rng.one_in(5).then(|| datacenter_name(rng.below(datacenters) as usize));
                 let mut token = TokenSpec { ttl, local_to, ..holder.spec(&name) };
                 if rng.one_in(3) {
-                    let time_of_day = Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO);
+                    let time_of_day = world.hosts[0].time_of_day(world.now());
                     token.expires = token.ttl.take().map(|ttl| time_of_day + ttl);
                 }
                 // The issuer can look up a generated accessor only if the primary datacenter stores the token.

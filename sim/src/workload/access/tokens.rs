@@ -140,6 +140,12 @@ pub(super) fn narrow_name(number: usize) -> String {
     format!("narrow-{number}")
 }
 
+/// Returns the secret of a permanent token with the policy [`TEAM`].
+pub(super) fn team_token() -> String {
+    let number = NARROW.iter().position(|holder| *holder == Holder::Policy(&TEAM));
+    secret(&narrow_name(number.expect("the team should have a token")))
+}
+
 /// Returns the name of the hostile client's short-lived token with this number. Each such token either expires or gets
 /// revoked.
 pub(super) fn short_lived_name(number: u64) -> String {

@@ -128,7 +128,7 @@ struct Administrators {
 }
 
 fn requests<'a>(rng: &'a mut Rng, world: &'a World) -> Requests<'a> {
-    let time_of_day = Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO);
+    let time_of_day = world.hosts[0].time_of_day(world.now());
     Requests::new(rng, &world.record.model.latest().acl, time_of_day)
 }
 

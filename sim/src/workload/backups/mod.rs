@@ -102,7 +102,7 @@ struct Backups {
 
 fn now_at(world: &World, host: usize) -> Now {
     let (host, now) = (&world.hosts[host], world.now());
-    Now { local: host.clock.local(now), wall: Duration::from_secs(host.wall_s) + now.since(Instant::ZERO) }
+    Now { local: host.clock.local(now), wall: host.time_of_day(now) }
 }
 
 fn size_of_tags(tags: &Tags) -> usize {

@@ -1,5 +1,5 @@
 //! Simulates the commands of remote execution. Each command writes text that the checker can predict, at a random pace,
-//! and then exits or hangs. Some commands ignore SIGTERM. No command outlives its agent.
+//! and then exits or hangs. Some commands ignore SIGTERM, and some handle it. No command outlives its agent.
 
 use bytes::Bytes;
 use lictor_core::exec::child::{Action, Ended, Event as ChildEvent, Signal};
@@ -7,20 +7,35 @@ use lictor_core::exec::layout::CommandSpec;
 use lictor_core::id::{RunId, SessionId};
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 
 use super::{Executors, Step};
 use crate::check::CheckOutcome;
 use crate::check::exec::deadline::Deadline;
-use crate::check::exec::intent::job_of;
+use crate::check::exec::intent::{Intent, job_of};
+use crate::check::exec::interference::may_be_denied;
+use crate::check::exec::reachability::is_served;
 use crate::check::exec::{Jobs, Run, text};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
+use crate::tally::exempts;
 use crate::{require, violation};
 
 /// The interval between checks of a command's deadline.
-const DEADLINE_INTERVAL: Duration = Duration::from_millis(250);
+const DEADLINE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time within which an agent notices that a job's session has ended. Its queries are at least a second apart.
+const ORPHAN_TIME: Duration = Duration::from_secs(2);
+
+/// A command's reaction to SIGTERM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reaction {
+    Dies,
+    Ignores,
+    /// The command writes a last line, and exits with this code.
+    Exits(i32),
+}
 
 /// A running command.
 #[derive(Debug)]
@@ -38,10 +53,13 @@ pub(super) struct Child {
     credit: u64,
     /// Whether the command's output is discarded.
     is_discarded: bool,
-    /// The exit code, or `None` if the command runs until it is killed.
+    /// The exit code, or `None` if a signal ends the command.
     code: Option<i32>,
-    /// Whether the command ignores SIGTERM.
-    ignores_terminate: bool,
+    /// Whether the command keeps running after its output.
+    hangs: bool,
+    reaction: Reaction,
+    /// The time since which the job's session is known to be gone.
+    orphaned_at: Option<Instant>,
     /// Whether the command's next step is scheduled.
     is_scheduled: bool,
     /// Whether the agent has reported that it abandons the job.
@@ -58,7 +76,7 @@ struct Start<'a> {
     id: RunId,
     order: &'a CommandSpec,
     credit: u64,
-    session: Option<SessionId>,
+    env: &'a [(String, String)],
 }
 
 /// Returns the session of a job, given the environment of its command.
@@ -67,26 +85,44 @@ fn session_of(env: &[(String, String)]) -> Option<SessionId> {
 }
 
 impl Child {
-    fn draw(rng: &mut Rng, run: Run, session: Option<SessionId>, credit: u64) -> Self {
-        let total = match rng.below(16) {
-            0 | 1 => 0,
-            2 | 3 => rng.between(20_000, 200_000),
-            4 => rng.between(200_000, 1_600_000),
-            _ => rng.between(1, 9_000),
+    /// Generates a command. `limit` is the agent's limit on its output.
+    fn draw(rng: &mut Rng, run: Run, start: Start<'_>, intent: &Intent, limit: u64) -> Self {
+        let total = match (intent.is_verbose, rng.below(8)) {
+            (true, 0..3) if limit <= 100_000 => (limit + rng.below(3)).saturating_sub(1),
+            (true, 0 | 3) => rng.between(270_000, 500_000),
+            (true, _) => rng.between(10_000, 120_000),
+            (false, 0 | 1) => 0,
+            (false, 2) => 4_096 * rng.between(1, 2) + rng.below(3) - 1,
+            (false, 3) => rng.between(1, 12_000),
+            (false, _) => rng.between(1, 300),
         };
-        // Commands with large outputs write faster.
-        let (burst, longest) = if total > 200_000 { (90_000, 20) } else { (20_000, 800) };
+        let hang_odds = match intent {
+            Intent { max_unhealthy: Some(_), .. } => 20,
+            Intent { timeout: Some(_), .. } | Intent { is_open_ended: true, .. } => 2,
+            _ => 60,
+        };
+        // Most commands of a rollout succeed, so that the rollout continues beyond its first nodes.
+        let fails = rng.one_in(if intent.max_unhealthy.is_some() { 10 } else { 4 });
+        let longest = *rng.pick(&[2, 30, 30, 300, 1_200]);
         Self {
             run,
-            session,
+            session: session_of(start.env),
             total,
             written: 0,
-            burst: rng.between(burst / 20, burst),
+            burst: total / rng.between(1, 6) + 1,
             pause: rng.duration(Duration::from_micros(100), Duration::from_millis(longest)),
-            credit,
+            credit: start.credit,
             is_discarded: false,
-            code: (!rng.one_in(8)).then(|| *rng.pick(&[0, 0, 0, 1, 2, 127])),
-            ignores_terminate: rng.one_in(4),
+            code: if fails { *rng.pick(&[Some(1), Some(2), Some(125), Some(255), None]) } else { Some(0) },
+            hangs: rng.one_in(hang_odds),
+            reaction: *rng.pick(&[
+                Reaction::Dies,
+                Reaction::Dies,
+                Reaction::Ignores,
+                Reaction::Exits(0),
+                Reaction::Exits(143),
+            ]),
+            orphaned_at: None,
             is_scheduled: false,
             is_abandoned: false,
             is_signalled: false,
@@ -94,10 +130,40 @@ impl Child {
         }
     }
 
-    /// Makes the simulated command succeed with little output, so that a rollout continues beyond its first nodes.
-    fn make_routine(&mut self) {
-        self.total = self.total.min(self.burst);
-        self.code = Some(0);
+    fn handle_signal(&mut self, signal: Signal) {
+        self.is_signalled = true;
+        match (signal, self.reaction) {
+            (Signal::Kill, _) | (_, Reaction::Dies) => self.is_ending = true,
+            (_, Reaction::Ignores) => {}
+            (_, Reaction::Exits(code)) => {
+                self.total = self.written + self.burst.min(40);
+                self.code = Some(code);
+                self.hangs = false;
+            }
+        }
+    }
+
+    /// Checks that the command does not outlive its job, and that it cannot block on its output once it is abandoned.
+    fn check_orphan(&mut self, world: &World, host: usize) -> CheckOutcome {
+        let is_alive = self.session.is_none_or(|session| world.record.model.sessions.is_alive(session));
+        self.orphaned_at = (!is_alive).then(|| self.orphaned_at.unwrap_or(world.now()));
+        let Some(orphaned_at) = self.orphaned_at else { return Ok(()) };
+
+        // The agent has watched the session since its acknowledgement, also while the command was queued.
+        let since = Jobs::lock(world).acknowledged_at(world, &self.run).unwrap_or_default();
+        let is_excused = || !is_served(world, host, since) || may_be_denied(world, host);
+        require!(
+            self.is_signalled && self.is_discarded
+                || world.now() < orphaned_at + ORPHAN_TIME
+                || exempts("exec/ends-with-session", is_excused()),
+            "exec/ends-with-session",
+            [Host(host)],
+            "{} has not abandoned the command of job {}, whose session ended {:?} ago",
+            name(host),
+            self.run.job,
+            world.now().since(orphaned_at)
+        );
+        Ok(())
     }
 }
 
@@ -109,9 +175,12 @@ impl Executors {
             // Another workload has submitted this job.
             Action::Start { order, env, .. }
                 if job_of(order).is_none()
-                    && session_of(env).is_some_and(|id| Jobs::lock(world).job_with(id).is_none()) => {}
+                    && session_of(env).is_some_and(|id| Jobs::lock(world).job_with(id).is_none()) =>
+            {
+                self.shared_hosts.insert(host);
+            }
             Action::Start { id, order, credit, env } => {
-                let start = Start { id: *id, order, credit: *credit as u64, session: session_of(env) };
+                let start = Start { id: *id, order, credit: *credit as u64, env };
                 return self.start_child(world, host, start);
             }
             Action::Read { id, bytes } => self.with_child(world, host, *id, |child| child.credit += *bytes as u64),
@@ -137,10 +206,12 @@ impl Executors {
     }
 
     fn signal_child(&mut self, world: &mut World, host: usize, id: RunId, signal: Signal) -> CheckOutcome {
-        let is_leaving = world.hosts[host].is_stopping();
+        let is_leaving = self.may_be_stopping(world, host);
+        let local = world.hosts[host].clock.local(world.now());
+        let may_kill = self.deadlines.get(&(host, id)).is_some_and(|deadline| deadline.may_kill(local));
         let mut has_expired = false;
         if let Some(deadline) = self.deadlines.get_mut(&(host, id))
-            && deadline.handle_signal(world.hosts[host].clock.local(world.now()), signal)
+            && deadline.handle_signal(local, signal)
         {
             has_expired = true;
             Jobs::lock(world).expired(deadline.run.clone(), is_leaving);
@@ -149,7 +220,7 @@ impl Executors {
         let Some(child) = self.children.get(&(host, id)) else { return Ok(()) };
         let has_reason = match signal {
             Signal::Terminate => !child.is_signalled && (has_expired || is_leaving || child.is_abandoned),
-            Signal::Kill => child.is_signalled,
+            Signal::Kill => may_kill,
         };
         require!(
             has_reason,
@@ -160,18 +231,26 @@ impl Executors {
             child.run.job
         );
 
-        self.with_child(world, host, id, |child| {
-            child.is_signalled = true;
-            child.is_ending |= signal == Signal::Kill || !child.ignores_terminate;
-        });
+        self.with_child(world, host, id, |child| child.handle_signal(signal));
         Ok(())
     }
 
-    /// Records that the agent on `host` has abandoned the job with this session.
-    pub(super) fn abandon_child(&mut self, host: usize, session: SessionId) {
-        for ((other, _), child) in &mut self.children {
-            child.is_abandoned |= *other == host && child.session == Some(session);
+    /// Records that the agent on `host` must terminate the command of an `abandoned` job, or else all of its commands.
+    pub(super) fn expect_termination(&mut self, world: &World, host: usize, abandoned: Option<SessionId>) {
+        for (key, child) in &mut self.children {
+            if key.0 == host
+                && (abandoned.is_none() || child.session == abandoned)
+                && let Some(deadline) = self.deadlines.get_mut(key)
+            {
+                child.is_abandoned |= abandoned.is_some();
+                deadline.expect_termination(world.hosts[host].clock.local(world.now()));
+            }
         }
+    }
+
+    /// Returns whether an agent runs fewer of the workload's commands than its limit allows.
+    pub(super) fn has_free_slot(&self, host: usize) -> bool {
+        self.running().filter(|(other, _)| *other == host).count() < self.plan.jobs
     }
 
     /// Checks that an agent has terminated its commands before it left the cluster.
@@ -187,9 +266,10 @@ impl Executors {
     }
 
     fn start_child(&mut self, world: &mut World, host: usize, start: Start<'_>) -> CheckOutcome {
-        let Start { id, order, credit, session } = start;
+        let Start { id, order, env, .. } = start;
+        require!(self.has_free_slot(host), "exec/command-limit", [Host(host)], "{} runs too many commands", name(host));
         require!(
-            world.hosts[host].config.exec.enabled,
+            self.widest_settings(world, host).enabled,
             "exec/stays-disabled",
             [Host(host)],
             "{} ran a command, although remote execution is disabled on that agent",
@@ -206,30 +286,38 @@ impl Executors {
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };
         let intent = Jobs::lock(world).intent(job).clone();
-        intent.check_start(&run, order, &world.hosts[host].config)?;
+        intent.check_start(&run, order, &world.hosts[host].config, self.widest_settings(world, host))?;
+        intent.check_environment(&run, env)?;
+        let has_id = session_of(env).is_some_and(|session| Jobs::lock(world).job_with(session) == Some(job));
+        require!(has_id, "exec/command-intact", [Host(host)], "the environment {env:?} lacks the ID of job {job}");
+
         Jobs::lock(world).started(&run, world.hosts[host].config.exec.output_bytes, &world.record.model)?;
         self.counts.started += 1;
         self.control_counts.named += u64::from(intent.name.is_some());
         self.rollout_counts.remote += u64::from(intent.is_remote);
-        self.maybe_leave(world, host, 40);
-        if self.rng.one_in(12) {
+
+        self.maybe_leave(world, host, 150);
+        let delay = self.rng.duration(Duration::ZERO, Duration::from_millis(300));
+        match self.rng.below(30) {
+            0 if self.controls.is_some() => self.timers.set(world, delay, Step::Restrict(host)),
+            1 => self.timers.set(world, delay, Step::Repeat(host)),
+            _ => {}
+        }
+
+        if self.rng.one_in(25) {
             let ended = Ended::Failed { reason: "no such file".to_owned() };
-            Jobs::lock(world).ended(&run, None);
+            Jobs::lock(world).ended(&run, &ended);
             world.feed(host, Input::Child { id, event: ChildEvent::Ended(ended) });
             return Ok(());
         }
-        let mut child = Child::draw(&mut self.rng, run.clone(), session, credit);
+        let child = Child::draw(&mut self.rng, run.clone(), start, &intent, self.plan.output_bytes);
         if let Some(allowed) = intent.max_unhealthy {
             self.outages.begin(world.now(), &run, host, allowed)?;
         }
-        if (intent.is_rollout || intent.max_unhealthy.is_some()) && !self.rng.one_in(6) {
-            child.make_routine();
-        }
-        if let Some(timeout) = intent.timeout {
-            let expires = world.hosts[host].clock.local(world.now()) + timeout;
-            self.deadlines.insert((host, id), Deadline::new(run, expires));
-            self.timers.set(world, timeout, Step::Deadline(host, generation, id));
-        }
+        let local = world.hosts[host].clock.local(world.now());
+        let expires = intent.timeout.map_or(Instant::NEVER, |timeout| local + timeout);
+        self.deadlines.insert((host, id), Deadline::new(run, expires));
+        self.timers.set(world, DEADLINE_INTERVAL, Step::Deadline(host, generation, id));
         self.children.insert((host, id), child);
         self.schedule_child(world, host, id);
         Ok(())
@@ -237,8 +325,10 @@ impl Executors {
 
     /// Checks a command's deadline, and schedules the next check while the command runs.
     pub(super) fn check_deadline(&mut self, world: &mut World, host: usize, id: RunId) -> CheckOutcome {
-        let deadline = self.deadlines.get_mut(&(host, id)).filter(|_| self.children.contains_key(&(host, id)));
-        let Some(deadline) = deadline else { return Ok(()) };
+        let Some(child) = self.children.get_mut(&(host, id)) else { return Ok(()) };
+        child.check_orphan(world, host)?;
+
+        let Some(deadline) = self.deadlines.get_mut(&(host, id)) else { return Ok(()) };
         let target = &world.hosts[host];
         deadline.check(host, target.clock.local(world.now()), target.work.steps)?;
         let step = Step::Deadline(host, target.generation, id);
@@ -263,12 +353,13 @@ impl Executors {
     fn schedule_child(&mut self, world: &mut World, host: usize, id: RunId) {
         let Some(child) = self.children.get_mut(&(host, id)).filter(|child| !child.is_scheduled) else { return };
         let writes = child.written < child.total && (child.credit > 0 || child.is_discarded);
-        let ends = child.written == child.total && child.code.is_some();
+        let ends = child.written == child.total && !child.hangs;
         if !writes && !ends && !child.is_ending {
             return;
         }
         child.is_scheduled = true;
-        let pause = child.pause;
+        // A command that a full pipe has blocked continues at once.
+        let pause = if writes && child.credit < child.burst { child.pause / 100 } else { child.pause };
         self.timers.set(world, pause, Step::Child(host, id));
     }
 
@@ -279,11 +370,13 @@ impl Executors {
         if child.is_ending || child.written == child.total {
             let code = child.code.filter(|_| !child.is_ending);
             let Some(child) = self.children.remove(&(host, id)) else { return Ok(()) };
-            Jobs::lock(world).ended(&child.run, code.map(|code| (code, child.total)));
+            Jobs::lock(world).ended(&child.run, &Ended::Exited { code });
             self.recover(world, &child.run);
             // After this exit, the agent waits for the service to become healthy.
-            if code == Some(0) && Jobs::lock(world).intent(child.run.job).max_unhealthy.is_some() {
-                self.maybe_leave(world, host, 20);
+            if code == Some(0) && !child.is_signalled && Jobs::lock(world).intent(child.run.job).max_unhealthy.is_some()
+            {
+                self.gates.insert(child.run.clone(), world.now());
+                self.maybe_leave(world, host, 30);
             }
             self.counts.killed += u64::from(child.is_ending);
             world.feed(host, Input::Child { id, event: ChildEvent::Ended(Ended::Exited { code }) });
@@ -291,6 +384,10 @@ impl Executors {
         }
         let wanted = child.burst.min(child.total - child.written);
         let bytes = if child.is_discarded { wanted } else { wanted.min(child.credit) };
+        if bytes == 0 {
+            return Ok(());
+        }
+
         let written = text(&child.run, child.written, bytes);
         child.written += bytes;
         if !child.is_discarded {

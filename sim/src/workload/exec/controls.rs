@@ -16,7 +16,7 @@ use super::Executors;
 use super::callers::Caller;
 use crate::check::CheckOutcome;
 use crate::check::exec::gated::SERVICE;
-use crate::check::exec::intent::{Intent, PARAMETER, ShellForm, TAGGED_SERVICE, args_of};
+use crate::check::exec::intent::{Intent, MODE, PARAMETER, ShellForm, TAGGED_SERVICE, UNIT, args_of};
 use crate::check::exec::{Jobs, Run};
 use crate::kernel::World;
 use crate::kernel::host::FROM_FILE;
@@ -30,10 +30,12 @@ pub(super) const RESTRICTED: &str = "restart-all";
 /// A command that no agent defines.
 const UNDEFINED: &str = "reboot";
 /// The timeout in the definition of [`RESTRICTED`].
-const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(3);
+const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The address of the service's health check.
 pub(super) const CHECK_ADDRESS: &str = "exec.app:80";
+/// The address of a further check, which always passes.
+pub(super) const STEADY_ADDRESS: &str = "exec.app:81";
 
 /// The agents' settings for named commands, timeouts and health-gated rollouts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,6 +46,15 @@ pub(super) struct Controls {
     without_commands: Vec<usize>,
     /// The hosts without an instance of `SERVICE`, the service restarted by rollouts.
     without_service: Vec<usize>,
+    /// The hosts whose instance has a second check, which always passes.
+    #[serde(default)]
+    second_check: Vec<usize>,
+    /// The hosts with a second instance, which commands do not disturb.
+    #[serde(default)]
+    second_instance: Vec<usize>,
+    /// The hosts with a further instance that has no check.
+    #[serde(default)]
+    unchecked_instance: Vec<usize>,
     /// The interval of the service's health check.
     check_interval_ms: u64,
 }
@@ -64,6 +75,8 @@ counts! {
         healthy: "healthy again",
         /// Nodes that did not become healthy in time.
         unhealthy: "unhealthy",
+        /// Reloads that disabled remote execution or withdrew all commands.
+        restrictions: "restricting reloads",
     }
 }
 
@@ -78,12 +91,15 @@ pub(super) struct Draft {
 
 impl Controls {
     pub(super) fn draw(rng: &mut Rng, agents: usize) -> Self {
-        let mut hosts = |share| (0..agents).filter(|_| rng.one_in(share)).collect();
+        let mut hosts = |share| (0..agents).filter(|_| rng.one_in(share)).take(agents.div_ceil(3)).collect();
         Self {
             only_named: hosts(8),
             without_commands: hosts(12),
-            without_service: hosts(6),
-            check_interval_ms: *rng.pick(&[1_000, 1_000, 3_000]),
+            without_service: hosts(10),
+            second_check: hosts(4),
+            second_instance: hosts(4),
+            unchecked_instance: hosts(14),
+            check_interval_ms: *rng.pick(&[1_000, 1_000, 1_000, 2_000]),
         }
     }
 
@@ -93,6 +109,9 @@ impl Controls {
             only_named: Vec::new(),
             without_commands: Vec::new(),
             without_service: Vec::new(),
+            second_check: Vec::new(),
+            second_instance: Vec::new(),
+            unchecked_instance: Vec::new(),
             check_interval_ms: 2_000,
         }
     }
@@ -112,22 +131,50 @@ impl Controls {
         if self.without_service.contains(&host) {
             return;
         }
-        let interval = Duration::from_millis(self.check_interval_ms);
-        config.local.definitions.services.push(ServiceDefinition {
-            id: format!("{FROM_FILE}app"),
-            name: SERVICE.to_owned(),
-            checks: vec![CheckDefinition { tcp: CHECK_ADDRESS.to_owned(), interval, ..CheckDefinition::default() }],
-            ..ServiceDefinition::default()
-        });
+
+        let check = |address: &&str| CheckDefinition {
+            tcp: (*address).to_owned(),
+            interval: self.check_interval(),
+            ..CheckDefinition::default()
+        };
+        let mut add_instance = |id: &str, addresses: &[&str]| {
+            config.local.definitions.services.push(ServiceDefinition {
+                id: format!("{FROM_FILE}{id}"),
+                name: SERVICE.to_owned(),
+                checks: addresses.iter().map(check).collect(),
+                ..ServiceDefinition::default()
+            });
+        };
+        add_instance(
+            "app",
+            if self.second_check.contains(&host) { &[STEADY_ADDRESS, CHECK_ADDRESS] } else { &[CHECK_ADDRESS] },
+        );
+        if self.second_instance.contains(&host) {
+            add_instance("another-app", &[STEADY_ADDRESS]);
+        }
+        if self.unchecked_instance.contains(&host) {
+            add_instance("unchecked-app", &[]);
+        }
+    }
+
+    pub(super) const fn check_interval(&self) -> Duration {
+        Duration::from_millis(self.check_interval_ms)
     }
 }
 
 fn definition(name: &str) -> NamedCommand {
     let mut parameter = Parameter::default();
     "[0-9]+".clone_into(&mut parameter.pattern);
+    let mut mode = Parameter::default();
+    mode.values = MODE.1.map(str::to_owned).into();
+    mode.default = Some(MODE.1[0].to_owned());
+    let mut unit = Parameter::default();
+    "[a-z {}-]+|[0-9]".clone_into(&mut unit.pattern);
+    unit.default = Some(UNIT.1.to_owned());
+
     let mut command = NamedCommand::default();
-    command.args = args_of(name, &format!("{{{{{PARAMETER}}}}}"));
-    command.params.insert(PARAMETER.to_owned(), parameter);
+    command.args = args_of(name, |parameter| format!("{{{{{parameter}}}}}"));
+    command.params = [(PARAMETER.to_owned(), parameter), (MODE.0.to_owned(), mode), (UNIT.0.to_owned(), unit)].into();
     command.timeout = (name == RESTRICTED).then_some(RESTRICTED_TIMEOUT);
     command
 }
@@ -142,10 +189,10 @@ impl Draft {
     fn shell(rng: &mut Rng, job: u64) -> Self {
         let options = Options {
             node: if rng.one_in(4) { "n[1-3]".to_owned() } else { String::new() },
-            service: if rng.one_in(6) { "service-0".to_owned() } else { String::new() },
-            wait: Duration::from_millis(*rng.pick(&[500, 2_000, 5_000])),
+            service: if rng.one_in(30) { "service-0".to_owned() } else { String::new() },
+            wait: Duration::from_millis(*rng.pick(&[500, 1_000, 2_000, 5_000])),
             wait_repl: Duration::from_millis(*rng.pick(&[0, 1, 50, 200])),
-            stale: rng.one_in(8),
+            stale: rng.one_in(5),
             max_parallel: rng.one_in(6).then(|| rng.between(1, 3) as usize),
             ..Options::default()
         };
@@ -160,16 +207,15 @@ impl Draft {
         intent.is_remote = intent.datacenter != here;
         intent.node_filter.clone_from(&options.node);
         intent.tag = (options.service == TAGGED_SERVICE).then(|| options.tag.clone());
-        intent.is_rollout = options.max_parallel.is_some() || options.canary.is_some();
     }
 
     /// Randomly adds a timeout, a health gate and a named command to a job.
-    fn add_controls(&mut self, rng: &mut Rng, job: u64, has_access_control: bool) {
+    fn add_controls(&mut self, rng: &mut Rng, job: u64, has_access_control: bool, gate_odds: u64) {
         if rng.one_in(3) {
-            self.options.timeout = Some(Duration::from_millis(*rng.pick(&[300, 1_500, 6_000])));
+            self.options.timeout = Some(Duration::from_millis(*rng.pick(&[50, 300, 700, 2_000])));
             self.intent.timeout = self.options.timeout;
         }
-        if rng.one_in(3) {
+        if rng.one_in(gate_odds) {
             self.add_gate(rng);
         }
         if rng.one_in(2) {
@@ -181,25 +227,38 @@ impl Draft {
         let options = &mut self.options;
         options.service.clear();
         SERVICE.clone_into(&mut options.service_name);
-        options.wait_healthy = Some(Duration::from_secs(*rng.pick(&[4, 8])));
+        options.wait_healthy = Some(Duration::from_secs(*rng.pick(&[2, 4, 6])));
+        self.intent.health_timeout = options.wait_healthy.unwrap_or_default();
         options.max_parallel = *rng.pick(&[None, Some(1), Some(2)]);
         options.max_failures = *rng.pick(&[0, 0, 1, 2]);
-        self.min_healthy_time = Duration::from_millis(*rng.pick(&[0, 0, 0, 1_500]));
+        self.min_healthy_time = Duration::from_millis(*rng.pick(&[0, 0, 700, 1_500]));
         self.intent.max_unhealthy = Some(options.max_parallel.unwrap_or(1) + options.max_failures);
     }
 
     fn make_named(&mut self, rng: &mut Rng, job: u64, has_access_control: bool) {
-        let name = *rng.pick(&[GRANTED, GRANTED, GRANTED, GRANTED, RESTRICTED, RESTRICTED, UNDEFINED]);
+        let name = *rng.pick(&[GRANTED, RESTRICTED]);
+        let name = if rng.one_in(12) { UNDEFINED } else { name };
         self.intent.name = Some(name);
         self.command = named(name, job);
         if name == RESTRICTED {
-            self.intent.timeout = self.intent.timeout.into_iter().chain([RESTRICTED_TIMEOUT]).min();
+            // The command has a limit of its own, and independent draws would seldom make the two limits compete.
+            if self.options.wait_healthy.is_none() && !rng.one_in(3) {
+                self.options.timeout = Some(*rng.pick(&[RESTRICTED_TIMEOUT / 10, RESTRICTED_TIMEOUT * 3]));
+            }
+            self.intent.timeout = self.options.timeout.into_iter().chain([RESTRICTED_TIMEOUT]).min();
         }
-        if let CommandSpec::Named { params, .. } = &mut self.command
-            && rng.one_in(8)
-        {
-            self.intent.has_invalid_params = true;
-            invalidate(rng, params);
+        if let CommandSpec::Named { params, .. } = &mut self.command {
+            if rng.one_in(3) {
+                params.insert(MODE.0.to_owned(), (*rng.pick(&MODE.1)).to_owned());
+            }
+            if rng.one_in(3) {
+                params.insert(UNIT.0.to_owned(), (*rng.pick(&["db -x", "{{job}}", "7"])).to_owned());
+            }
+            self.intent.has_invalid_params = self.options.wait_healthy.is_none() && rng.one_in(3);
+            if self.intent.has_invalid_params {
+                invalidate(rng, params);
+            }
+            self.intent.params.clone_from(params);
         }
         if has_access_control && !rng.one_in(3) {
             let caller = *rng.pick(&[Caller::Operator, Caller::Operator, Caller::Forger]);
@@ -212,6 +271,8 @@ impl Draft {
 impl Executors {
     /// Generates the command and all options of a job.
     pub(super) fn draw_job(&mut self, world: &World, job: u64) -> Draft {
+        // Only one rollout of the service can run at a time.
+        let gate_odds = if self.has_gated_job() { 10 } else { 2 };
         let rng = &mut self.rng;
         let has_access_control = world.plan.has_access_control();
         let mut draft = Draft::shell(rng, job);
@@ -221,7 +282,7 @@ impl Executors {
             // Almost every option makes the coordinator name its targets, so jobs without them need their own share.
             let is_plain = self.rollouts.is_some() && rng.one_in(4);
             if self.controls.is_some() && !is_plain {
-                draft.add_controls(rng, job, has_access_control);
+                draft.add_controls(rng, job, has_access_control, gate_odds);
             }
             if self.rollouts.is_some() {
                 draft.add_rollout_options(rng, world, job, is_plain);
@@ -254,10 +315,13 @@ impl Executors {
 }
 
 fn invalidate(rng: &mut Rng, params: &mut BTreeMap<String, String>) {
-    match rng.below(4) {
-        0 => params.clear(),
-        1 => drop(params.insert("unknown".to_owned(), "1".to_owned())),
-        2 => params.values_mut().for_each(|value| value.push_str("; reboot")),
-        _ => params.values_mut().for_each(|value| value.insert(0, '+')),
-    }
+    let (name, value) = match rng.below(7) {
+        0 => return params.clear(),
+        1 => ("unknown", "1"),
+        2 => (MODE.0, "safer"),
+        3 => (UNIT.0, "web; reboot"),
+        4 => (UNIT.0, "+7"),
+        _ => (UNIT.0, "-rf"),
+    };
+    params.insert(name.to_owned(), value.to_owned());
 }

@@ -3,24 +3,27 @@
 //!
 //! One job may combine named commands, timeouts and health gates (`controls.rs`, `service.rs`) with canaries, filters and
 //! other datacenters (`rollouts.rs`). With access control, some users have narrowly scoped tokens (`callers.rs`), and one
-//! of them forges jobs (`forgery.rs`).
+//! of them forges jobs (`forgery.rs`). Some users have an unreliable `connection.rs`, and an operator restricts busy
+//! agents (`reloads.rs`).
 
 mod callers;
 mod children;
+mod connection;
 mod controls;
 mod forgery;
 mod late_renewals;
+mod notices;
+mod reloads;
 mod rollouts;
 mod service;
 mod settings;
 mod users;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::Request;
 use lictor_core::check_run::CheckKind;
 use lictor_core::config::{self, Config};
-use lictor_core::exec::JobEvent;
 use lictor_core::exec::child::Action;
 use lictor_core::exec::coordinator::RequestId;
 use lictor_core::id::{CallId, CheckRunId, RunId};
@@ -30,12 +33,13 @@ use lictor_core::time::{Duration, Instant};
 
 use super::timers::Timers;
 use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
-use crate::check::exec::Jobs;
 use crate::check::exec::buffers::Collected;
 use crate::check::exec::deadline::Deadline;
 use crate::check::exec::gated::GatedRollouts;
 use crate::check::exec::interference::check_keys_removed;
 use crate::check::exec::outages::Outages;
+use crate::check::exec::reachability::DelayObserver;
+use crate::check::exec::{Jobs, Run};
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::members::Return;
@@ -45,6 +49,7 @@ use crate::{require, violation};
 use children::Child;
 use controls::{ControlCounts, Controls};
 use late_renewals::LateRenewals;
+use reloads::Restriction;
 use rollouts::{RolloutCounts, Rollouts};
 pub use settings::ExecPlan;
 pub(super) use settings::may_cause_leaves;
@@ -108,6 +113,7 @@ counts! {
 pub struct Executors {
     plan: ExecPlan,
     rng: Rng,
+    is_stopped: bool,
     /// The running jobs, keyed by job number.
     open: BTreeMap<u64, User>,
     /// The open calls, each with its job and the coordinator's request ID.
@@ -124,6 +130,13 @@ pub struct Executors {
     /// The time until which each host's instance is down for a reason other than a command.
     crashes: BTreeMap<usize, Instant>,
     gated: GatedRollouts,
+    /// The time at which each successful command of a health-gated rollout exited.
+    gates: BTreeMap<Run, Instant>,
+    /// The time since which all checks of each host's instance have passed.
+    passing_since: BTreeMap<usize, Instant>,
+    restrictions: BTreeMap<usize, Restriction>,
+    /// The hosts on which the job of another workload may occupy a slot.
+    shared_hosts: BTreeSet<usize>,
     rollouts: Option<Rollouts>,
     rollout_counts: RolloutCounts,
 }
@@ -139,6 +152,14 @@ enum Step {
     Resume(u64),
     /// The user disconnects without cleaning up.
     Disconnect(u64),
+    /// Checks that a job advances on all of its targets.
+    Inspect(u64),
+    /// The events of the open jobs are fired again through this host.
+    Repeat(usize),
+    /// The operator restricts remote execution on a host.
+    Restrict(usize),
+    /// The operator reloads a restricted host.
+    Reload(usize),
     /// An agent leaves the cluster, and returns.
     Leave(usize),
     /// A command runs its next step.
@@ -179,14 +200,11 @@ impl Workload for Executors {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(Collected), Box::new(LateRenewals::default())]
+        vec![Box::new(Collected), Box::new(LateRenewals::default()), Box::new(DelayObserver::default())]
     }
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("exec", 0);
-        for host in &world.hosts {
-            Jobs::lock(world).agent_started(&host.config);
-        }
         if self.controls.is_some() && world.plan.has_access_control() {
             self.timers.set(world, TOKEN_INTERVAL, Step::CreateTokens);
         }
@@ -202,6 +220,19 @@ impl Workload for Executors {
             Step::Resume(job) => self.resume_user(world, job),
             Step::Disconnect(job) => {
                 self.disconnect(world, job);
+                Ok(())
+            }
+            Step::Inspect(job) => self.inspect(world, job),
+            Step::Repeat(host) => {
+                self.repeat_events(world, host);
+                Ok(())
+            }
+            Step::Restrict(host) => {
+                self.restrict(world, host);
+                Ok(())
+            }
+            Step::Reload(host) => {
+                self.reload(world, host);
                 Ok(())
             }
             Step::Leave(host) => {
@@ -238,23 +269,27 @@ impl Workload for Executors {
 
     fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
         match change {
-            HostChange::Started => Jobs::lock(world).agent_started(&world.hosts[host].config),
+            HostChange::Started if !self.open.is_empty() => {
+                let delay = self.rng.duration(Duration::from_millis(50), Duration::from_secs(1));
+                self.timers.set(world, delay, Step::Repeat(host));
+            }
             HostChange::Stopped => self.end_children(world, host),
-            HostChange::Wiped => {}
+            HostChange::Started | HostChange::Wiped => {}
         }
         Ok(())
     }
 
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
         if let CheckRunEvent::Started(run) = event
-            && matches!(&run.question, CheckKind::Tcp { address } if address == controls::CHECK_ADDRESS)
+            && let CheckKind::Tcp { address } = &run.question
         {
-            self.probe(world, host, run);
+            self.probe(world, host, run.id, address);
         }
         Ok(())
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, open: OpenCall, answer: Answer) -> CheckOutcome {
+        self.answer_reload(world, open.host, id, &answer);
         self.answer_job(world, id, &open, answer)
     }
 
@@ -264,13 +299,7 @@ impl Workload for Executors {
 
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         match notice {
-            Notice::Exec(event) => {
-                self.counts.turned_back += u64::from(matches!(event, JobEvent::Uncollected { .. }));
-                if let JobEvent::Lost { place, .. } = event {
-                    self.abandon_child(host, place.session());
-                }
-                Jobs::lock(world).check_notice(world, host, event)
-            }
+            Notice::Exec(event) => self.check_notice(world, host, event),
             Notice::Left => self.check_left(host),
             _ => Ok(()),
         }
@@ -278,6 +307,7 @@ impl Workload for Executors {
 
     /// Schedules the interruption of all open jobs.
     fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        self.is_stopped = true;
         for job in self.open.keys() {
             self.timers.set(world, TIMEOUT, Step::Input(*job, JobInput::Interrupt));
         }
@@ -329,6 +359,7 @@ impl Executors {
         Ok(Self {
             plan,
             rng: Rng::seeded(0),
+            is_stopped: false,
             open: BTreeMap::new(),
             asked: BTreeMap::new(),
             timers: Timers::default(),
@@ -340,6 +371,10 @@ impl Executors {
             outages: Outages::default(),
             crashes: BTreeMap::new(),
             gated: GatedRollouts::default(),
+            gates: BTreeMap::new(),
+            passing_since: BTreeMap::new(),
+            restrictions: BTreeMap::new(),
+            shared_hosts: BTreeSet::new(),
             rollouts,
             rollout_counts: RolloutCounts::default(),
         })

@@ -67,7 +67,11 @@ impl RolloutCounts {
 
 impl Rollouts {
     pub(super) fn draw(rng: &mut Rng, agents: usize) -> Self {
-        Self { tags: (0..agents).map(|_| rng.pick(&[None, Some("blue"), Some("green")]).map(str::to_owned)).collect() }
+        Self {
+            tags: (0..agents)
+                .map(|_| rng.pick(&[None, Some("blue"), Some("blue"), Some("green")]).map(str::to_owned))
+                .collect(),
+        }
     }
 
     pub(super) fn configure(&self, host: usize, config: &mut Config) {
@@ -99,12 +103,12 @@ impl Draft {
             self.command = self.intent.form.command(job);
             self.options.prefix = (*rng.pick(&PREFIXES)).to_owned();
         }
-        if rng.one_in(5) {
+        if rng.one_in(8) {
             self.options.node = (*rng.pick(&[".", "^n[124]$", "^n1$", "^none$"])).to_owned();
         }
         self.options.canary = match rng.below(6) {
             _ if is_plain => None,
-            0 => Some(Canary::Nodes(rng.between(1, 6) as usize)),
+            0 => Some(Canary::Nodes(*rng.pick(&[1, 1, 2, 6]))),
             1 => Some(Canary::Percent(*rng.pick(&[1, 34, 50, 100]))),
             _ => None,
         };
@@ -131,8 +135,8 @@ impl Draft {
     }
 
     fn add_limits(&mut self, rng: &mut Rng) {
-        if rng.one_in(4) {
-            self.options.max_parallel = Some(rng.between(1, 3) as usize);
+        if rng.one_in(3) {
+            self.options.max_parallel = Some(*rng.pick(&[1, 1, 2, 3]));
         }
         if self.options.max_parallel.is_some() || self.options.canary.is_some() {
             self.options.max_failures = *rng.pick(&[0, 0, 1, 2]);
@@ -152,7 +156,11 @@ impl Draft {
                 SERVICE_NAME.clone_into(&mut options.service_name);
                 options.tag = tag;
             }
-            3 => r#"Node != "n2""#.clone_into(&mut options.filter),
+            3 => {
+                r#"Node != "n2""#.clone_into(&mut options.filter);
+                self.intent.excluded = Some("n2");
+            }
+            4 if rng.one_in(3) => options.node_meta = [("rack".to_owned(), "1".to_owned())].into(),
             _ => {}
         }
     }

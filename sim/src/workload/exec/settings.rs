@@ -33,8 +33,8 @@ impl Settings {
     pub(super) fn draw(rng: &mut Rng, agents: usize) -> Self {
         Self {
             plan: ExecPlan::draw(rng, agents),
-            controls: (!rng.one_in(5)).then(|| Controls::draw(rng, agents)),
-            rollouts: (!rng.one_in(4)).then(|| Rollouts::draw(rng, agents)),
+            controls: Some(Controls::draw(rng, agents)),
+            rollouts: (!rng.one_in(10)).then(|| Rollouts::draw(rng, agents)),
         }
     }
 
@@ -80,7 +80,7 @@ impl From<RolloutSettings> for Settings {
         let usual = lictor_core::config::Exec::default();
         let stream = settings.stream.as_ref();
         let plan = ExecPlan {
-            pause_ms: (100, 2_000),
+            pause_ms: (10, 1_000),
             output_bytes: 100_000,
             direct_after: stream.map_or(usual.direct_after, |stream| stream.direct_after),
             direct_rate: usual.direct_rate,
@@ -121,13 +121,13 @@ pub struct ExecPlan {
 impl ExecPlan {
     fn draw(rng: &mut Rng, agents: usize) -> Self {
         Self {
-            pause_ms: (200, rng.between(500, 6_000)),
-            output_bytes: *rng.pick(&[10_000, 1 << 20, 64 << 20]),
-            direct_after: *rng.pick(&[0, 4_096, 64 << 10, 64 << 10, u64::MAX]),
+            pause_ms: (10, rng.between(300, 700)),
+            output_bytes: *rng.pick(&[10_000, 100_000, 1 << 20, 1 << 20, 64 << 20]),
+            direct_after: *rng.pick(&[0, 0, 1_000, 4_096, 4_096, 64 << 10, 64 << 10, u64::MAX]),
             direct_rate: *rng.pick(&[1 << 20, 8 << 20]),
             inbox_bytes: *rng.pick(&[64 << 10, 256 << 10, 4 << 20]),
-            jobs: rng.between(1, 4) as usize,
-            disabled: (0..agents).filter(|_| rng.one_in(8)).collect(),
+            jobs: *rng.pick(&[1, 2, 3, 3, 4, 32]),
+            disabled: (0..agents).filter(|_| rng.one_in(10)).take(agents / 3).collect(),
         }
     }
 }

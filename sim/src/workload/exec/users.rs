@@ -3,24 +3,33 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use lictor_core::api::{Call, Error, Request, Response, event};
-use lictor_core::error::Busy;
+use lictor_api::response::is_transient;
+use lictor_core::api::{Call, Request, Response, event};
 use lictor_core::exec::coordinator::{self, Coordinator, CoordinatorEvent, Outcome, Output, RequestError, RequestId};
 use lictor_core::id::CallId;
 use lictor_core::time::{Duration, Instant};
 
+use super::connection::Connection;
 use super::controls::Draft;
 use super::{Executors, Step};
 use crate::check::CheckOutcome;
 use crate::check::exec::Jobs;
 use crate::check::exec::coordinator::CoordinatorCheck;
+use crate::check::exec::intent::Intent;
+use crate::check::exec::progress::Progress;
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::violation;
 
 /// The maximum number of concurrent jobs per datacenter.
-const MAX_JOBS: usize = 3;
+const MAX_JOBS: usize = 10;
+
+/// The time for which users keep starting jobs after the faults. Few jobs get far during a storm.
+const CALM_TIME: Duration = Duration::from_secs(8);
+
+/// The interval between checks of a job's progress.
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A user who is running a job.
 #[derive(Debug)]
@@ -28,6 +37,10 @@ pub(super) struct User {
     host: usize,
     coordinator: Coordinator,
     check: CoordinatorCheck,
+    progress: Progress,
+    connection: Connection,
+    /// The latest request that has announced the job in the user's datacenter.
+    announcement: Option<Call>,
     /// The time of the next scheduled wake-up.
     armed: Instant,
     /// The number of requests that remain until the user interrupts the job.
@@ -67,7 +80,7 @@ impl User {
             return Ok(());
         }
 
-        self.check.check(|judge| judge.check_time(now))?;
+        self.check.check_time(now)?;
         match input {
             JobInput::Wake => {
                 self.armed = Instant::NEVER;
@@ -76,15 +89,15 @@ impl User {
                 }
             }
             JobInput::Answer(id, answer) => {
-                self.check.judge.handle_answer(now, id, &answer);
+                self.check.handle_answer(now, id, &answer);
                 self.coordinator.handle_answer(now, id, *answer);
             }
             JobInput::Told => {
-                self.check.judge.handle_told();
+                self.check.handle_told(now);
                 self.coordinator.told(now);
             }
             JobInput::Interrupt => {
-                self.check.judge.handle_interrupt(now);
+                self.check.handle_interrupt(now);
                 self.coordinator.interrupt(now);
             }
         }
@@ -95,7 +108,9 @@ impl User {
 impl Executors {
     /// Starts a job if there is room for one, and schedules the next attempt.
     pub(super) fn begin_job(&mut self, world: &mut World) -> CheckOutcome {
-        if world.phase() != Phase::Faults {
+        let has_faults = world.phase() == Phase::Faults;
+        let is_recovering = matches!(world.phase(), Phase::Liveness { since } if world.now() < since + CALM_TIME);
+        if self.is_stopped || !(has_faults || is_recovering) {
             return Ok(());
         }
 
@@ -107,7 +122,11 @@ impl Executors {
         }
 
         let job = Jobs::lock(world).create();
-        let Draft { command, options, min_healthy_time, intent } = self.draw_job(world, job);
+        let Draft { command, options, min_healthy_time, mut intent } = self.draw_job(world, job);
+        let is_gated = options.wait_healthy.is_some();
+        intent.is_open_ended = !is_gated && self.rng.one_in(5);
+        intent.is_verbose = !is_gated && self.rng.one_in(7);
+        let Intent { is_open_ended, is_verbose, .. } = intent;
         log_event!(
             world,
             event_log::Kind::Client,
@@ -125,28 +144,78 @@ impl Executors {
         let mut user = User {
             host,
             coordinator,
-            check: CoordinatorCheck::new(world, job, host, command, options),
+            check: CoordinatorCheck::new(world, job, host, command, options, min_healthy_time),
+            progress: Progress::default(),
+            connection: Connection::draw(&mut self.rng, world.now()),
+            announcement: None,
             armed: Instant::NEVER,
             interrupt_after: None,
-            is_slow: self.rng.one_in(4),
+            is_slow: self.rng.one_in(if is_verbose { 2 } else { 6 }),
             undelivered: VecDeque::new(),
             has_ended: false,
         };
+        user.check.is_unreliable = !user.connection.is_reliable();
 
-        let patience = self.rng.duration(Duration::from_millis(10), Duration::from_secs(8));
-        match self.rng.below(9) {
-            0 => self.timers.set(world, patience, Step::Input(job, JobInput::Interrupt)),
-            1 => self.timers.set(world, patience, Step::Disconnect(job)),
-            2 => user.interrupt_after = Some(self.rng.below(12)),
+        // Every user gives up eventually, so that hanging commands do not keep the other jobs from running.
+        let soon = self.rng.duration(Duration::from_millis(10), Duration::from_secs(3));
+        let mut patience = Duration::from_secs(if is_gated || self.rng.one_in(6) { 45 } else { 12 });
+        match (is_open_ended, self.rng.below(12)) {
+            (true, 0) if has_faults => self.timers.set(world, soon, Step::Disconnect(job)),
+            (true, 1..10) => patience = soon,
+            (false, 0) => user.interrupt_after = Some(self.rng.below(12)),
             _ => {}
         }
+        self.timers.set(world, patience, Step::Input(job, JobInput::Interrupt));
+        self.timers.set(world, INSPECTION_INTERVAL, Step::Inspect(job));
         self.open.insert(job, user);
         self.advance(world, job, JobInput::Wake)
     }
 
+    pub(super) fn has_gated_job(&self) -> bool {
+        self.open.values().any(|user| user.check.judge.options().wait_healthy.is_some())
+    }
+
+    /// Returns the checker of a running local job, if its user has a reliable connection and has read all events.
+    pub(super) fn attentive_job(&self, job: u64) -> Option<&CoordinatorCheck> {
+        let user = self.open.get(&job).filter(|user| user.connection.is_reliable() && user.undelivered.is_empty())?;
+        Some(&user.check).filter(|check| !check.has_ended() && !check.is_remote())
+    }
+
+    /// Checks that a job advances on all of its targets, and schedules the next check.
+    pub(super) fn inspect(&mut self, world: &mut World, job: u64) -> CheckOutcome {
+        let is_attentive = self.attentive_job(job).is_some();
+        let has_slot = |host| self.has_free_slot(host) && !self.shared_hosts.contains(&host);
+        let slots: Vec<bool> = (0..world.host_count()).map(has_slot).collect();
+        let Some(user) = self.open.get_mut(&job) else { return Ok(()) };
+        self.timers.set(world, INSPECTION_INTERVAL, Step::Inspect(job));
+        if !is_attentive {
+            user.progress = Progress::default();
+            return Ok(());
+        }
+
+        slots
+            .into_iter()
+            .enumerate()
+            .try_for_each(|(host, has_slot)| user.progress.check(world, &user.check, host, has_slot))
+    }
+
+    /// Announces the open jobs again, if the agent on `host` has already acknowledged them.
+    pub(super) fn repeat_events(&self, world: &mut World, host: usize) {
+        for (job, user) in &self.open {
+            if let (Some(call), Some(path)) = (&user.announcement, user.check.judge.path())
+                && world.record.model.row(&path.ack(&world.hosts[host].config.name)).is_some()
+            {
+                Jobs::lock(world).repeat(*job);
+                world.ask(host, Ask::new(call.request.clone()).within(crate::workload::client::TIMEOUT));
+            }
+        }
+    }
+
     /// Passes an input to a job's coordinator, and carries out the coordinator's outputs.
     pub(super) fn advance(&mut self, world: &mut World, job: u64, input: JobInput) -> CheckOutcome {
+        let was_restricted = self.open.get(&job).is_some_and(|user| self.was_restricted(user.host, user.check.began));
         let Some(user) = self.open.get_mut(&job) else { return Ok(()) };
+        user.check.was_restricted = was_restricted;
         user.handle(world.now(), input)?;
 
         while let Some(output) = self.open.get_mut(&job).and_then(|user| user.coordinator.poll_output()) {
@@ -158,7 +227,7 @@ impl Executors {
         }
 
         let Some(user) = self.open.get_mut(&job) else { return Ok(()) };
-        user.check.check(|judge| judge.check_idle())?;
+        user.check.check_idle(world.now())?;
         let Some(outcome) = user.coordinator.outcome() else {
             let due = user.coordinator.poll_timeout().max(world.now());
             if due < user.armed {
@@ -189,7 +258,7 @@ impl Executors {
     fn send_request(&mut self, world: &mut World, job: u64, id: RequestId, mut call: Call) -> CheckOutcome {
         let Some(user) = self.open.get_mut(&job) else { return Ok(()) };
         let host = user.host;
-        user.check.check(|judge| judge.check_request(world.now(), id, &call))?;
+        user.check.check_request(world.now(), id, &call)?;
         if let Request::Event(event::Request::Fire(event)) = &call.request
             && let Some(batch) = user.check.judge.batch_of(event)
         {
@@ -202,6 +271,10 @@ impl Executors {
             self.timers.set(world, Duration::ZERO, Step::Input(job, JobInput::Interrupt));
         }
         user.interrupt_after = user.interrupt_after.and_then(|count| count.checked_sub(1));
+        if user.connection.loses(&mut self.rng, world.now()) {
+            self.timers.set(world, Duration::from_millis(5), Step::Input(job, JobInput::refused(id)));
+            return Ok(());
+        }
         if !user.check.is_remote() {
             self.intercept(world, job, &mut call.request);
         }
@@ -217,7 +290,7 @@ impl Executors {
 
     fn cancel_request(&mut self, world: &mut World, job: u64, id: RequestId) {
         if let Some(user) = self.open.get_mut(&job) {
-            user.check.judge.handle_cancel(id);
+            user.check.handle_cancel(id);
         }
 
         let Some((&call, _)) = self.asked.iter().find(|(_, asked)| **asked == (job, id)) else { return };
@@ -234,13 +307,15 @@ impl Executors {
         answer: Answer,
     ) -> CheckOutcome {
         let Some((job, request)) = self.asked.remove(&id) else { return Ok(()) };
-        let Answer::Reply(reply) = answer else {
+        let Some(user) = self.open.get_mut(&job) else { return Ok(()) };
+        let (Answer::Reply(reply), false) = (answer, user.connection.loses(&mut self.rng, world.now())) else {
             self.timers.set(world, Duration::from_millis(1), Step::Input(job, JobInput::refused(request)));
             return Ok(());
         };
 
         self.gated.handle_reply(job, &open.call.request, &reply);
         match &reply {
+            Ok(Response::Fired(_)) if !user.check.is_remote() => user.announcement = Some(open.call.clone()),
             Ok(Response::Collected(pieces)) => {
                 self.counts.collected += pieces.iter().map(|piece| piece.output.len() as u64).sum::<u64>();
             }
@@ -251,7 +326,10 @@ impl Executors {
         }
 
         let reply = reply.map_err(|error| RequestError { is_transient: is_transient(&error), text: error.to_string() });
-        self.advance(world, job, JobInput::Answer(request, Box::new(reply)))
+        let input = JobInput::Answer(request, Box::new(reply));
+        let Some(delay) = user.connection.delay(&mut self.rng) else { return self.advance(world, job, input) };
+        self.timers.set(world, delay, Step::Input(job, input));
+        Ok(())
     }
 
     /// Delivers an event to a job's user, or queues it until the user resumes reading.
@@ -265,9 +343,10 @@ impl Executors {
         }
 
         let is_behind = !user.undelivered.is_empty();
-        let takes_break = !is_behind && user.is_slow && self.rng.one_in(30);
+        let takes_break = !is_behind && user.is_slow && self.rng.one_in(15);
         if takes_break {
-            let pause = self.rng.duration(Duration::from_millis(10), Duration::from_secs(15));
+            let longest = Duration::from_secs(*self.rng.pick(&[1, 3, 3, 6, 30]));
+            let pause = self.rng.duration(Duration::from_millis(10), longest);
             self.timers.set(world, pause, Step::Resume(job));
         }
         if is_behind || takes_break {
@@ -303,22 +382,4 @@ impl Executors {
         let outcome = Jobs::lock(world).handle_event(world, job, event);
         outcome.map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"))
     }
-}
-
-/// Returns whether an error is worth retrying. The HTTP API signals this through the status code.
-fn is_transient(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::NoLeader
-            | Error::LeadershipLost
-            | Error::LeaderUnreachable
-            | Error::DatacenterUnreachable(_)
-            | Error::NoServers
-            | Error::DiskFull
-            | Error::CannotCommit { .. }
-            | Error::NoAnswer
-            | Error::ShuttingDown
-            | Error::Leaving
-            | Error::Busy { what: Busy::OpenCalls | Busy::BlockedQueries | Busy::UncommittedBytes, .. }
-    )
 }

@@ -12,7 +12,7 @@ use lictor_core::id::CallId;
 use lictor_core::io::{Fetch, Input};
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, Clients, Step, Traffic, Turn};
@@ -157,7 +157,7 @@ impl Traffic for Logins {
 }
 
 fn draw_attempt(rng: &mut Rng, world: &World, method: &str) -> Attempt {
-    let time_of_day = Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO);
+    let time_of_day = world.hosts[0].time_of_day(world.now());
     // If a JWT is close to its expiry, its validity depends on clock jumps.
     let expires = match rng.below(12) {
         0 => Duration::from_secs(2),
@@ -238,6 +238,9 @@ impl Workload for Logins {
     }
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        if !world.runs_final_scripts() {
+            return Ok(());
+        }
         // A secondary datacenter has auth methods only if it replicates tokens.
         let Some(access) = self.access.as_ref().filter(|access| world.is_primary() || access.replicates) else {
             return Ok(());

@@ -13,6 +13,7 @@ use lictor_core::time::Duration;
 use super::{Kind, Workload, json, read};
 use crate::guest::{self, GuestFault, Invariant, RuntimeKind, Supervisor};
 use crate::kernel::{Answer, CheckOutcome, OpenCall, World};
+use crate::plan::MIXED;
 use crate::stats::Counts;
 pub(crate) use judge::RECOVERY;
 use judge::{Finding, Judge};
@@ -79,6 +80,11 @@ impl Workload for Recipes {
     }
 
     fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
+        // Only the guests need the end of the liveness phase. Other clients would spend most of the run's time on it.
+        let shared_time = Duration::from_millis(world.plan.liveness_ms).checked_sub(RECOVERY);
+        if let Some(after) = shared_time.filter(|_| world.plan.scenario.name == MIXED) {
+            world.stop_other_workloads(after);
+        }
         self.guests.handle_heal(world)
     }
 

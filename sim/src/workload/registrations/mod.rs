@@ -262,7 +262,9 @@ impl Workload for RegistrationClients {
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         self.last_events_reach_all(world)?;
-        self.changed_tags_persist(world)?;
+        if world.runs_final_scripts() {
+            self.changed_tags_persist(world)?;
+        }
         for (host, agent) in world.agents() {
             self.registries[host].check_definitions(agent.local()).map_err(|why| blame(host, &why))?;
         }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Clients, Habits, Step, Traffic, Turn};
 use super::{Kind, Workload, json, read};
-use crate::check::access::{self, Ledger, is_refusal, secret_of};
+use crate::check::access::{self, Judges, Ledger, is_refusal, secret_of};
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::history::{concerns, value_of};
 use crate::kernel::rng::RngExt as _;
@@ -378,7 +378,7 @@ impl Workload for TokenClients {
             );
         }
 
-        let expired = tables.tokens.values().find(|token| ledger.has_expired(token, world.now()));
+        let expired = tables.tokens.values().find(|token| ledger.has_expired(token, Judges::Leaders, world.now()));
         require!(expired.is_none(), "token/expired-removed", [], "an expired token has not been deleted: {expired:?}");
         Ok(())
     }

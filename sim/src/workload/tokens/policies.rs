@@ -5,7 +5,7 @@ use lictor_core::api::acl::{
 };
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
 use lictor_model::acl::Tables;
 use lictor_model::acl::validation::DATACENTER;
 use uuid::Uuid;
@@ -28,7 +28,7 @@ pub(super) fn draw_change(rng: &mut Rng, world: &World, secret: &str, number: u6
         description: if rng.one_in(8) { String::new() } else { format!("of {number}") },
         rng,
         tables: &world.record.model.latest().acl,
-        time_of_day: Duration::from_secs(world.hosts[0].wall_s) + world.now().since(Instant::ZERO),
+        time_of_day: world.hosts[0].time_of_day(world.now()),
         may_limit: !has_old_agent && world.plan.datacenter.is_none(),
     };
     draw.change(secret)

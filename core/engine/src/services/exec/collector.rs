@@ -312,6 +312,7 @@ impl JobInbox {
         if self.nodes.len() >= self.limit / MIN_WINDOW {
             return false;
         }
+        lictor_base::reached!("an inbox admits the output of a target");
         let (run, first) = (source.run, source.first);
         let node = Node { peer, address, run, acknowledged: first, received: first, pieces: BTreeMap::new(), bytes: 0 };
         self.nodes.insert(source.node.clone(), node);

@@ -247,6 +247,7 @@ impl Job {
                 Err(why) => context.notify(JobEvent::Malformed { place: path, why }),
             },
             Ok(None) | Err(_) if !consistent => {
+                lictor_base::reached!("a target asks the leader for a job that its server lacks");
                 self.stage = JobStage::Reading { consistent: true };
                 self.send(get(self.path.job(), Consistency::Consistent), context);
             }
@@ -332,6 +333,7 @@ impl Job {
         });
         self.output_sender = Some(OutputSender::new(context.now, context.options, wait, inbox));
         self.stage = JobStage::Running;
+        lictor_base::reached!("a target has acknowledged a job");
         self.waiting = Some(order);
         if self.extensions.health.is_some() {
             self.process = ProcessState::CheckingService;
@@ -355,6 +357,7 @@ impl Job {
         if context.now.since(since) >= UNREACHABLE_TIMEOUT {
             return self.abandon(Loss::ServersUnreachable(error), context);
         }
+        lictor_base::reached!("a target retries a write of its job");
         self.failing = Some((since, (pause * 2).min(MAX_RETRY_INTERVAL)));
         self.work = PendingWork::RetryAt(request, context.now + pause);
     }
@@ -368,6 +371,7 @@ impl Job {
         {
             let next = output_sender.next_delivery(context.now, ended);
             if output_sender.take_fallback() {
+                lictor_base::reached!("a command's output falls back to the store");
                 context.notify(JobEvent::Uncollected { place: self.path.clone() });
             }
             let more = output_sender.grant();
@@ -384,6 +388,7 @@ impl Job {
                 }
                 (None, ProcessState::Ended(code)) if output_sender.is_empty() => {
                     self.stage = JobStage::WritingExit(code);
+                    lictor_base::reached!("a target writes an exit code");
                     self.put(self.path.exit(context.node), self.exit_value(code), context);
                 }
                 (None, _) => return,
@@ -485,6 +490,7 @@ impl Job {
 
     fn terminate(&mut self, context: &mut JobContext<'_>) {
         if self.process == ProcessState::Running && !self.is_terminating {
+            lictor_base::reached!("a target terminates a command");
             self.is_terminating = true;
             self.kill_at = Some(context.now + GRACE);
             context.child(child::Action::Signal { id: self.id, signal: child::Signal::Terminate });

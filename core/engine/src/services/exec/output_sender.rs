@@ -172,6 +172,7 @@ impl OutputSender {
                     && passed >= self.options.direct_after
                     && let Some((to, source)) = inbox.take()
                 {
+                    lictor_base::reached!("a command's output switches to the direct stream");
                     let source = OutputSource { first: self.next, ..source };
                     self.route = Route::Direct(OutputStream::new(now, to, source, self.wait));
                 }

@@ -140,6 +140,7 @@ impl OutputStream {
             return Vec::new();
         }
         self.resend_at = now + self.resend_interval();
+        lictor_base::reached!("a target repeats a message of the direct stream");
         let missing = self.unacknowledged.iter().filter(|(number, _)| *number >= self.received);
         let chunks: Vec<ExecMessage> = missing
             .map(|(number, bytes)| ExecMessage::Piece {

@@ -19,7 +19,7 @@ use lictor_core::time::Duration;
 
 use super::Board;
 use super::tenant::LOCAL_TIMEOUT;
-use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name};
+use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name, team_token};
 use super::{AccessPlan, DownPolicy};
 use crate::check::access::{Ledger, is_about_agent, is_refusal};
 use crate::check::window::Window;
@@ -109,7 +109,8 @@ impl Hostile {
     }
 
     fn attack(&mut self, world: &World, Turn { rng, client, host }: Turn<'_>) -> Option<Step> {
-        let token = Self::draw_token(rng, world);
+        let is_near_miss = rng.one_in(8);
+        let token = if is_near_miss { team_token() } else { Self::draw_token(rng, world) };
         let config = &world.hosts[host].config;
         // With the down policy `allow`, every request succeeds during an outage, so avoid requests that would break the
         // other workloads.
@@ -121,7 +122,13 @@ impl Hostile {
         let agents = world.hosts.iter().map(|host| host.config.name.clone()).collect();
         let mut targets = Targets { rng, store, agents, config, mark, token: &token, spares_cluster, spares_agent };
         let is_extension = targets.rng.one_in(if store.history.prefixes().next().is_some() { 3 } else { 20 });
-        let request = if is_extension { targets.extension() } else { targets.request() };
+        let request = if is_near_miss {
+            targets.near_miss()
+        } else if is_extension {
+            targets.extension()
+        } else {
+            targets.request()
+        };
         let request = if rng.one_in(4) { refine(rng, request) } else { request };
         self.step(world, client, host, &token, request)
     }

@@ -49,8 +49,25 @@ impl Targets<'_> {
         }
     }
 
+    /// Generates one operation on keys that the team's policy allows, except for a single denied key among them. Only the
+    /// most specific rule decides such a request, whereas most random requests are denied for several reasons.
+    pub(super) fn near_miss(&mut self) -> Request {
+        let key = self.one_of(&["shop/secret", "shop/secret", "shop/secrets"]).into();
+        let prefix = self.one_of(&["shop/", "shop/s", "shop/secret/"]).into();
+        if self.rng.one_in(3) {
+            return self.kv_on(key, prefix).into();
+        }
+        let op = self.kv_op_on(key, prefix);
+        self.txn_with(vec![op.into()]).into()
+    }
+
     fn kv(&mut self) -> kv::Request {
-        let (key, prefix, read) = (self.key(), self.prefix(), self.read());
+        let (key, prefix) = (self.key(), self.prefix());
+        self.kv_on(key, prefix)
+    }
+
+    fn kv_on(&mut self, key: Bytes, prefix: Bytes) -> kv::Request {
+        let read = self.read();
         match self.rng.below(9) {
             0 => kv::Request::Get { key, read },
             1 => kv::Request::List { prefix, read },
@@ -71,6 +88,11 @@ impl Targets<'_> {
     }
 
     fn kv_op(&mut self) -> KvOp {
+        let (key, prefix) = (self.key(), self.prefix());
+        self.kv_op_on(key, prefix)
+    }
+
+    fn kv_op_on(&mut self, key: Bytes, prefix: Bytes) -> KvOp {
         use Verb::{
             Cas, CheckIndex, CheckNotExists, CheckSession, Delete, DeleteCas, DeleteTree, Get, GetTree, Lock, Set,
             Unlock,
@@ -91,16 +113,20 @@ impl Targets<'_> {
             DeleteCas,
         ];
         let verb = self.rng.pick(&verbs).clone();
-        let key = if matches!(verb, GetTree | DeleteTree) { self.prefix() } else { self.key() };
+        let key = if matches!(verb, GetTree | DeleteTree) { prefix } else { key };
         let (value, index) = (self.mark.clone().into(), Index(self.rng.below(2)));
         KvOp { verb, key, value, flags: 0, index, session: self.session(false) }
     }
 
     fn txn(&mut self) -> txn::Request {
         let count = *self.rng.pick(&[1, 1, 1, 2, 2, 3]);
-        let mut ops: Vec<Op> = (0..count)
+        let ops = (0..count)
             .map(|_| if self.rng.one_in(4) { self.kv_op().into() } else { self.catalog_op().into() })
             .collect();
+        self.txn_with(ops)
+    }
+
+    fn txn_with(&mut self, mut ops: Vec<Op>) -> txn::Request {
         // A key deletion cannot carry the request's marker, so add a tree listing that carries the marker. Listing a
         // tree needs no permission.
         if ops.iter().all(|op| op.on_key().is_some()) {

@@ -94,6 +94,7 @@ impl Job {
             child::Ended::Exited { code: Some(0) }
                 if self.extensions.health.is_some() && matches!(self.stage, JobStage::Running) =>
             {
+                lictor_base::reached!("a target waits for its service to become healthy");
                 self.process = ProcessState::AwaitingHealth(context.now);
                 if self.is_terminating {
                     self.stop_awaiting_health(context);

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
+use super::network::Cut;
+use super::{Kind, Needs, Target};
 use crate::event_log::name;
-use crate::fault::network::Cut;
-use crate::fault::{Kind, Needs, Target};
 use crate::plan::{self, Plan};
 
 /// The faults that require the cluster to tolerate the loss of the target server. Such a fault is skipped if the
 /// remaining servers would not form a quorum.
-const NEED_SPARE_SERVER: [&str; 8] =
+pub(super) const NEED_SPARE_SERVER: [&str; 8] =
     ["wipe", "rot", "lost_files", "zeroed_log", "lying_syncs", "move", "leave", "impostor"];
 
 /// The faults that affect the raft log or the raft configuration, and so apply only to servers.
@@ -26,7 +26,7 @@ const NETWORK_FAULTS: [&str; 7] = ["partition", "backlog", "weather", "slow_link
 
 /// Checks that the cluster can recover from this kind of fault. If the plan lacks a feature needed for the recovery,
 /// the error says how to enable it.
-pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
+pub(crate) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
     let remedy = match kind.needs {
         needs if needs.are_met(&plan.available()) => return Ok(()),
         Needs::Nothing => return Ok(()),
@@ -40,7 +40,7 @@ pub(super) fn check_needs(kind: &Kind, plan: &Plan) -> Result<(), String> {
 }
 
 /// Checks that a fault with the given settings can have an effect. If it cannot, the error explains why.
-pub(super) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> Result<(), String> {
+pub(crate) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> Result<(), String> {
     let (key, servers, hosts) = (kind.key, plan.servers(), plan.hosts.len());
     let number = |field: &str| settings.get(field).and_then(Value::as_i64);
     let all_zero = |fields: &[&str]| fields.iter().all(|field| number(field) == Some(0));
@@ -106,7 +106,7 @@ fn check_cut(cut: &Cut, servers: usize, hosts: usize) -> Result<(), String> {
 }
 
 /// Checks that a partition between two datacenters can have an effect. `count` is the number of datacenters.
-pub(super) fn of_wan_cut(cut: &plan::Cut, count: usize) -> Result<(), String> {
+pub(crate) fn of_wan_cut(cut: &plan::Cut, count: usize) -> Result<(), String> {
     if cut.ms == 0 {
         return Err("the fault can never fire: its duration is zero".to_owned());
     }

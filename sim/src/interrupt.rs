@@ -1,4 +1,4 @@
-//! Turns Ctrl-C and similar signals into a flag, so that a command can stop its programs before it exits.
+//! Handles Ctrl-C and similar signals, so that a command can stop its programs or print its totals before it exits.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,12 +8,12 @@ use tokio::signal::unix::{SignalKind, signal};
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Installs the handlers for SIGINT and SIGTERM.
-pub(in crate::programs) fn listen() -> io::Result<()> {
+pub(crate) fn listen() -> io::Result<()> {
     on_signal(|| INTERRUPTED.store(true, Ordering::Relaxed))
 }
 
 /// Runs `action` on a new thread when the first SIGINT or SIGTERM arrives.
-pub(super) fn on_signal(action: fn()) -> io::Result<()> {
+pub(crate) fn on_signal(action: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate) = {
         let _context = runtime.enter();
@@ -29,6 +29,6 @@ pub(super) fn on_signal(action: fn()) -> io::Result<()> {
 }
 
 /// Returns whether a signal has arrived.
-pub(in crate::programs) fn is_interrupted() -> bool {
+pub(crate) fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }

@@ -1,0 +1,66 @@
+//! The output of `run --json` and `swarm --json`. docs/reference/plans.md lists the fields.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lictor_core::time::Instant;
+use lictor_sim::run::Failure;
+use lictor_sim::stats::Stats;
+use serde_json::{Value, json};
+
+use crate::{out, summary};
+
+/// Whether standard output is reserved for the JSON object.
+static IS_SELECTED: AtomicBool = AtomicBool::new(false);
+
+/// Prints a line for people: on standard output, or with `--json` on standard error.
+macro_rules! tell {
+    ($($words:tt)*) => { $crate::json_output::print_text(format_args!("{}\n", format_args!($($words)*))) };
+}
+
+/// Sets whether the command prints JSON.
+pub(crate) fn select(is_selected: bool) {
+    IS_SELECTED.store(is_selected, Ordering::Relaxed);
+}
+
+pub(crate) fn print_text(text: fmt::Arguments<'_>) {
+    if IS_SELECTED.load(Ordering::Relaxed) { out::print_error(text) } else { out::print(text) }
+}
+
+/// Prints the command's result, if JSON is selected.
+pub(crate) fn print(result: &Value) {
+    if IS_SELECTED.load(Ordering::Relaxed) {
+        say!("{result:#}");
+    }
+}
+
+pub(crate) fn seconds(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1e6
+}
+
+/// Returns the fields that a run and a swarm share.
+pub(crate) fn totals(stats: &Stats) -> Value {
+    let impact = stats.impact();
+    let outage = impact.longest_outage.as_ref().map(|outage| {
+        json!({
+            "seconds": seconds(outage.length),
+            "from_seconds": seconds(outage.start.since(Instant::ZERO)),
+            "datacenter": outage.datacenter.as_deref().unwrap_or("dc1"),
+        })
+    });
+    json!({
+        "simulated_seconds": seconds(stats.simulated),
+        "faults": summary::fired_faults(stats),
+        "skipped_faults": stats.damage.skipped,
+        "longest_outage": outage,
+        "requests": impact.requests,
+        "failed_requests": impact.failed_requests,
+        "lost_locks": impact.lost_locks,
+    })
+}
+
+/// Describes a failure. `rule` is in the spelling of the output, and `replay` is the command that repeats the run.
+pub(crate) fn failure(seed: u64, failure: &Failure, rule: &str, replay: &str) -> Value {
+    json!({ "seed": seed, "rule": rule, "message": failure.violation().text, "replay": replay })
+}

@@ -1,0 +1,150 @@
+//! Collects the results of a swarm while it runs, so that they can be printed at its end or after Ctrl-C.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use lictor_sim::Report;
+use lictor_sim::stats::{Stats, span};
+use serde_json::{Value, json};
+
+use crate::{interrupt, json_output, summary};
+
+/// The exit status of a swarm that is interrupted before any failure.
+const INTERRUPTED: i32 = 130;
+
+/// The finished runs of one scenario or plan file.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    name: String,
+    /// The command-line options that select the scenario or file.
+    options: String,
+    is_file: bool,
+    stats: Stats,
+    /// The longest outage of each run that had writes, with the run's seed.
+    outages: Vec<(Duration, u64)>,
+    /// The failures in their JSON form, by seed.
+    failures: BTreeMap<u64, Value>,
+    /// The progress bar, until the totals have been printed.
+    pub(crate) bar: Option<ProgressBar>,
+}
+
+impl Batch {
+    pub(crate) fn new(name: String, options: String, is_file: bool, bar: ProgressBar) -> Self {
+        Self { name, options, is_file, bar: Some(bar), ..Self::default() }
+    }
+
+    pub(crate) fn add(&mut self, report: &Report, failure: Option<Value>) {
+        self.stats += &report.stats;
+        self.outages.extend(report.stats.impact().longest_outage.as_ref().map(|outage| (outage.length, report.seed)));
+        self.failures.extend(failure.map(|failure| (report.seed, failure)));
+    }
+
+    fn median_outage(&self) -> Option<Duration> {
+        let mut lengths: Vec<Duration> = self.outages.iter().map(|(length, _)| *length).collect();
+        lengths.sort_unstable();
+        let upper = *lengths.get(lengths.len() / 2)?;
+        Some((lengths[(lengths.len() - 1) / 2] + upper) / 2)
+    }
+
+    /// Returns the longest outage, and the lowest seed that had it.
+    fn worst(&self) -> Option<(Duration, u64)> {
+        self.outages.iter().copied().max_by_key(|(length, seed)| (*length, Reverse(*seed)))
+    }
+
+    /// Prints the impact of a plan file's faults. The seeds of a scenario differ too much for a comparison.
+    pub(crate) fn print_impact(&self) {
+        if !self.is_file || self.stats.runs == 0 {
+            return;
+        }
+        complain!("clients: {}", summary::losses(&self.stats));
+        let Some((median, (length, seed))) = self.median_outage().zip(self.worst()) else {
+            return complain!("outage:  {}", summary::NO_WRITES);
+        };
+        complain!("outage:  {}: median {}, worst {} (seed {seed})", summary::OUTAGE, span(median), span(length));
+        complain!("worst:   lictor-sim explain {} --seed {seed}", self.options);
+    }
+
+    fn to_json(&self) -> Value {
+        let mut fields = json_output::totals(&self.stats);
+        fields["name"] = json!(self.name);
+        fields["seeds"] = json!(self.stats.runs);
+        fields["median_outage_seconds"] = json!(self.median_outage().map(json_output::seconds));
+        fields["worst_seed"] = json!(self.worst().map(|(_, seed)| seed));
+        fields["failures"] = self.failures.values().cloned().collect();
+        fields
+    }
+}
+
+/// The results of the whole command.
+#[derive(Debug, Default)]
+pub(crate) struct Results {
+    pub(crate) batches: Vec<Batch>,
+    /// The reasons why the finished batches have failed.
+    pub(crate) problems: Vec<String>,
+    is_finished: bool,
+}
+
+impl Results {
+    pub(crate) fn current(&mut self) -> &mut Batch {
+        self.batches.last_mut().expect("a batch should have started")
+    }
+
+    /// Prints the JSON result, if it is selected. Returns whether nothing has failed.
+    pub(crate) fn finish(&mut self, is_interrupted: bool) -> bool {
+        self.is_finished = true;
+        let is_clean = self.problems.is_empty() && self.batches.iter().all(|batch| batch.failures.is_empty());
+        let verdict = match (is_clean, is_interrupted) {
+            (false, _) => "failed",
+            (true, true) => "interrupted",
+            (true, false) => "passed",
+        };
+        let swarms: Vec<Value> = self.batches.iter().map(Batch::to_json).collect();
+        json_output::print(&json!({ "verdict": verdict, "problems": self.problems, "swarms": swarms }));
+        is_clean
+    }
+
+    /// Prints the totals of the finished runs, and exits without waiting for the others.
+    fn interrupt(&mut self) {
+        if self.is_finished {
+            return;
+        }
+        let running = self.batches.last().filter(|batch| batch.bar.is_some());
+        running.iter().flat_map(|batch| &batch.bar).for_each(ProgressBar::finish_and_clear);
+        tell!("interrupted");
+        if let Some(batch) = running {
+            complain!(
+                "{}: {}, {}",
+                batch.name,
+                summary::count(batch.stats.runs, "seed"),
+                summary::totals(&batch.stats)
+            );
+            batch.print_impact();
+            for seed in batch.failures.keys() {
+                complain!("failed:  lictor-sim run {} --seed {seed}", batch.options);
+            }
+        }
+        std::process::exit(if self.finish(true) { INTERRUPTED } else { 1 });
+    }
+}
+
+/// The results, as the workers and the signal handler share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedResults(Arc<Mutex<Results>>);
+
+impl SharedResults {
+    /// Creates empty results, which SIGINT or SIGTERM prints before it ends the process.
+    pub(crate) fn printed_on_signal() -> Result<Self, String> {
+        let results = Self::default();
+        let shared = results.clone();
+        interrupt::on_signal(move || shared.lock().interrupt())
+            .map_err(|why| format!("cannot handle signals: {why}"))?;
+        Ok(results)
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Results> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
