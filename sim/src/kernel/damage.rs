@@ -321,6 +321,11 @@ impl World {
             self.skip_fault("renumber", "the servers disagree on the raft configuration");
             return Ok(());
         };
+        // With `peers.json`, such a server would belong to the cluster, and nobody could correct a wrong snapshot.
+        if self.hosts.iter_mut().any(|host| host.disk.contents(recovery::bootstrap::FILE).is_some()) {
+            self.skip_fault("renumber", "a server has not used its bootstrap snapshot yet");
+            return Ok(());
+        }
         for host in 0..self.hosts.len() {
             self.stop_host(host, false)?;
             self.hosts[host].change_address(host);
