@@ -204,6 +204,7 @@ impl Plan {
         let client_agents = match preset.client_agents {
             ClientAgents::None => 0,
             ClientAgents::Few => size.agents.filter(|_| is_pooled).map_or(rng.below(3), |count| count as u64),
+            ClientAgents::AtLeastOne => size.agents.map_or(rng.between(1, 2), |count| count as u64),
             ClientAgents::Many => {
                 let drawn = if rng.one_in(30) { rng.between(7, 30) } else { rng.below(7) };
                 size.agents.map_or(drawn, |count| count as u64)
@@ -293,10 +294,13 @@ impl Plan {
         if name.name == mixed::NAME && is_pooled && (!is_large || rng.one_in(2)) {
             plan.workloads.insert(cleanup::KIND.key.to_owned(), (cleanup::KIND.draw)(&mut rng, cluster));
         }
+        if let Some(incident) = preset.incident {
+            incident.schedule(&mut rng, &mut plan);
+        }
         if preset.has_long_fault {
             fault::neighbours::append(&mut rng, frame, &mut plan);
         }
-        if name.name == mixed::NAME {
+        if name.name == mixed::NAME && preset.incident.is_none() {
             fault::rare_choices::add(&mut rng, &mut plan.faults);
         }
         if plan.has(bootstrap::KIND.key) {

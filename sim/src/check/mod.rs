@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod bootstrap;
 pub(crate) mod budget;
 pub(crate) mod bystanders;
+pub(crate) mod casualties;
 pub(crate) mod catalog;
 pub(crate) mod catch_up;
 pub(crate) mod changes;
@@ -58,10 +59,21 @@ pub(crate) use crate::kernel::ensure;
 pub(crate) use crate::kernel::oracle::{lock, model, raft, session};
 use crate::plan::Plan;
 
+/// The longest latency at which the rules about health apply. Only a hand-written plan has a slower network.
+const LAN_LATENCY_US: u64 = 50_000;
+
+/// Returns whether a plan can have services or sessions whose health depends on gossip in a LAN.
+fn judges_health(plan: &Plan) -> bool {
+    let Some(pool) = &plan.pool else { return false };
+    let has_more_than_keys =
+        pool.services > 0 || plan.workload_keys().any(|key| key != "cleanup") || crate::fault::fleet::is_planned(plan);
+    has_more_than_keys && plan.network.latency_us.1 + plan.network.jitter_us <= LAN_LATENCY_US
+}
+
 /// Returns the checkers used in every run. The [kernel](crate::kernel) checks raft's safety properties before these
 /// checkers run.
 pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
-    vec![
+    let mut checkers: Vec<Box<dyn Checker>> = vec![
         Box::new(stores::Stores::default()),
         Box::new(power_cuts::PowerCuts::new(plan)),
         Box::new(promises::Promises::default()),
@@ -95,5 +107,12 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(leader_timers::LeaderTimers::default()),
         Box::new(gossip::protocol::Protocol::default()),
         Box::new(events::once::EventsOnce::default()),
-    ]
+    ];
+    if judges_health(plan) || plan.has("bystanders") {
+        checkers.push(Box::new(bystanders::Bystanders::default()));
+    }
+    if judges_health(plan) {
+        checkers.push(Box::new(casualties::Casualties::default()));
+    }
+    checkers
 }

@@ -234,7 +234,7 @@ impl Checker for Propagation {
 }
 
 /// Returns whether an agent has IDs that differ only in case. The catalog has a single row for such IDs.
-fn has_twins(agent: &Agent) -> bool {
+pub(super) fn has_twins(agent: &Agent) -> bool {
     let services = agent.local().services().map(|service| (true, service.id.to_lowercase()));
     let checks = agent.local().checks().map(|check| (false, check.id.to_lowercase()));
     let mut seen = BTreeSet::new();

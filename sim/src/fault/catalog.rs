@@ -11,7 +11,7 @@ use crate::event_log::text::wrap;
 use crate::kernel::aims::Trigger;
 
 /// The possible values of each enum-typed field, with their meanings. A test checks this table against the types.
-const CHOICES: [(&str, &[(&str, &str)]); 13] = [
+const CHOICES: [(&str, &[(&str, &str)]); 14] = [
     (
         "Target",
         &[
@@ -144,6 +144,13 @@ const CHOICES: [(&str, &[(&str, &str)]); 13] = [
             (r#""spurious_wake""#, "a server evaluates a blocked query although nothing has changed"),
             (r#""small_batch""#, "a change stream gets small batches"),
             (r#""chunk_reply""#, "a small reply travels in chunks"),
+        ],
+    ),
+    (
+        "Port",
+        &[
+            (r#""gossip""#, "the host receives no gossip, but still sends it"),
+            (r#""server""#, "the host neither sends nor receives Raft messages and calls"),
         ],
     ),
     (

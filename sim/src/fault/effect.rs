@@ -22,7 +22,8 @@ pub(super) const NEED_SPARE_SERVER: [&str; 8] =
 const ONLY_SERVERS: [&str; 5] = ["rot", "lost_files", "zeroed_log", "dismissal", "handover"];
 
 /// The faults that affect the links between the hosts of a datacenter.
-const NETWORK_FAULTS: [&str; 7] = ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo", "intercept"];
+const NETWORK_FAULTS: [&str; 8] =
+    ["partition", "backlog", "weather", "slow_link", "narrow_link", "echo", "intercept", "blocked_port"];
 
 /// Checks that the cluster can recover from this kind of fault. If the plan lacks a feature needed for the recovery,
 /// the error says how to enable it.
@@ -55,7 +56,9 @@ pub(crate) fn check(kind: &Kind, settings: &Map<String, Value>, plan: &Plan) -> 
         _ if all_zero(&["ms"]) => "its duration is zero".to_owned(),
         _ if hosts == 1 && NETWORK_FAULTS.contains(&key) => "a single host sends no messages".to_owned(),
         _ if hosts == 1 && target == Some(Target::Follower) => "a single host has no follower".to_owned(),
-        _ if servers < 3 && (key == "replacement" || hits_server && NEED_SPARE_SERVER.contains(&key)) => {
+        _ if servers < 3
+            && (matches!(key, "replacement" | "successor") || hits_server && NEED_SPARE_SERVER.contains(&key)) =>
+        {
             format!("`{key}` is skipped if the cluster could lose its quorum, so it needs at least 3 servers")
         }
         "lost_ends" if servers == 1 => "`lost_ends` needs at least 2 servers".to_owned(),

@@ -13,7 +13,9 @@ mod draw;
 pub(crate) mod effect;
 mod episodes;
 pub(crate) mod feasible;
+pub(crate) mod fleet;
 pub mod impostors;
+pub(crate) mod incidents;
 pub mod machines;
 pub mod members;
 mod messages;
@@ -221,7 +223,7 @@ pub fn kinds() -> impl Iterator<Item = &'static Kind> {
         &rare_choices::RareChoice::KIND,
     ];
     let later = [&runaway::Runaway::KIND, &upkeep::GracefulRestart::KIND];
-    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed).chain(later)
+    KINDS.into_iter().chain(connections::KINDS).chain(mistakes::KINDS).chain(aimed).chain(later).chain(fleet::KINDS)
 }
 
 /// The fault types of version 0.3.0. The length is part of the type, so only [`kinds`] includes later ones.

@@ -9,6 +9,7 @@ use super::connections::{CutFromServers, Reset};
 use super::disks::{FullDisk, SlowDisk, SlowFileTasks, Wipe};
 use super::draw::draw_target;
 use super::feasible::can_fire;
+use super::fleet::{Blackout, BlockedPort, Successor};
 use super::machines::{Crash, Pause, PowerCut, PowerLoss, Stall};
 use super::members::{Leave, Move};
 use super::messages::Intercept;
@@ -24,7 +25,7 @@ const RECOVERY_MS: u64 = 7_000;
 const RECONNECT_MS: u64 = 30_000;
 
 /// The kinds of fault that can last. The most common ones in production are listed twice.
-const LASTING: [&Kind; 22] = [
+const LASTING: [&Kind; 25] = [
     &Crash::KIND,
     &Crash::KIND,
     &PowerCut::KIND,
@@ -47,6 +48,9 @@ const LASTING: [&Kind; 22] = [
     &Leave::KIND,
     &Move::KIND,
     &Wipe::KIND,
+    &Successor::KIND,
+    &Blackout::KIND,
+    &BlockedPort::KIND,
 ];
 
 /// Extends the fault phase with a long fault, and makes the network reliable otherwise.

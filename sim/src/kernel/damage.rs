@@ -69,7 +69,7 @@ impl World {
         let is_sound = |(number, host): (usize, &Host)| {
             self.is_fine(host)
                 && !self.is_gone(host.server, &members)
-                && (0..count).all(|to| self.net.is_open(number, to))
+                && (0..count).all(|to| self.net.is_open(number, to) && !self.net.is_server_port_blocked(number, to))
         };
         count >= 3 && self.servers().all(is_sound)
     }

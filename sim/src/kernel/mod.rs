@@ -20,6 +20,7 @@ pub(crate) mod disturbances;
 pub(crate) mod effect;
 pub(crate) mod fault;
 mod final_scripts;
+mod fleet;
 pub(crate) mod held_queries;
 pub(crate) mod history;
 mod holders;
@@ -219,6 +220,7 @@ pub struct World {
     /// removal can take effect.
     pub(crate) removing: BTreeMap<usize, Instant>,
     pub(crate) mistakes: mistakes::Mistakes,
+    pub(crate) fleet: fleet::Fleet,
     pub(crate) border: neighbor::Border,
     pub(crate) record: Record,
     /// The name of the checker or workload that ended the run by finding a violation.
@@ -281,6 +283,7 @@ impl World {
             had_old_build: false,
             removing: BTreeMap::new(),
             mistakes: mistakes::Mistakes::default(),
+            fleet: fleet::Fleet::default(),
             border: neighbor::Border::default(),
             record: Record::new(plan),
             finder: None,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
+use super::disturbances::Channel;
 use super::messages::{Filter, MessageType, Treatment};
 use super::plan::NetworkPlan;
 use super::rng::RngExt as _;
@@ -30,6 +31,8 @@ pub(crate) struct Net {
     /// The hosts with limited inbound bandwidth. Each entry holds the rate in bytes per second, and the time at which
     /// the last queued frame finishes transmitting.
     throttled: BTreeMap<usize, (u64, Instant)>,
+    /// The hosts with a blocked port, each with the traffic of that port.
+    blocked_ports: Vec<(usize, Channel)>,
     filters: Vec<Filter>,
     /// The time until which messages of former filters may still arrive.
     filtered_until: Instant,
@@ -98,6 +101,7 @@ impl Net {
             narrow: Vec::new(),
             duplications: Vec::new(),
             throttled: BTreeMap::new(),
+            blocked_ports: Vec::new(),
             filters: Vec::new(),
             filtered_until: Instant::ZERO,
         }
@@ -157,6 +161,7 @@ impl Net {
             && self.lossy_phases.is_empty()
             && self.narrow.is_empty()
             && self.throttled.is_empty()
+            && self.blocked_ports.is_empty()
             && self.filters.is_empty()
             && is_old(self.filtered_until)
             && self.links.iter().all(is_clear)
@@ -170,6 +175,7 @@ impl Net {
                 && link.extra.is_zero()
                 && link.held_until <= now
                 && !self.throttled.contains_key(&to)
+                && self.blocked_ports.iter().all(|(host, _)| *host != to)
                 && self.narrow.iter().all(|narrow| narrow.from != from)
         };
         let is_reliable = self.plan.loss_ppm + self.plan.damage_ppm == 0
@@ -205,8 +211,17 @@ impl Net {
         Fate { arrivals: [first, second], damaged: self.rng.chance_ppm(self.plan.damage_ppm) }
     }
 
-    /// Applies the filters for a type of message to the fate of one such message.
+    /// Applies the blocked ports and the filters for a type of message to the fate of one such message.
     pub(crate) fn filter(&mut self, message: MessageType, from: usize, to: usize, mut fate: Fate) -> Fate {
+        // A host can still send datagrams, but a connection needs both directions.
+        let is_blocked = match message {
+            MessageType::Gossip => self.is_port_blocked(to, Channel::Gossip),
+            _ => self.is_server_port_blocked(from, to),
+        };
+        if is_blocked {
+            return Fate::default();
+        }
+
         for filter in &self.filters {
             if !filter.matches(message, from, to) || !self.rng.chance_ppm(filter.share_ppm) {
                 continue;
@@ -219,6 +234,25 @@ impl Net {
             };
         }
         fate
+    }
+
+    pub(crate) fn block_port(&mut self, host: usize, channel: Channel) {
+        self.blocked_ports.push((host, channel));
+    }
+
+    pub(crate) fn unblock_port(&mut self, host: usize, channel: Channel) {
+        if let Some(at) = self.blocked_ports.iter().position(|port| *port == (host, channel)) {
+            self.blocked_ports.remove(at);
+        }
+    }
+
+    pub(crate) fn is_port_blocked(&self, host: usize, channel: Channel) -> bool {
+        self.blocked_ports.contains(&(host, channel))
+    }
+
+    /// Returns whether a blocked port stops Raft and calls between two hosts.
+    pub(crate) fn is_server_port_blocked(&self, one: usize, other: usize) -> bool {
+        one != other && (self.is_port_blocked(one, Channel::Rpc) || self.is_port_blocked(other, Channel::Rpc))
     }
 
     pub(crate) fn add_filter(&mut self, filter: Filter) {
@@ -320,9 +354,9 @@ impl Net {
         }
     }
 
-    /// Returns whether any link is blocked.
+    /// Returns whether any link or port is blocked.
     pub(crate) fn is_cut(&self) -> bool {
-        self.links.iter().any(|link| link.blocked > 0)
+        self.links.iter().any(|link| link.blocked > 0) || !self.blocked_ports.is_empty()
     }
 
     /// Ends all network faults, including the plan's baseline loss and corruption.
@@ -336,6 +370,7 @@ impl Net {
         self.narrow.clear();
         self.duplications.clear();
         self.throttled.clear();
+        self.blocked_ports.clear();
         self.filters.clear();
         self.plan.loss_ppm = 0;
         self.plan.damage_ppm = 0;

@@ -169,6 +169,11 @@ impl World {
     /// Cuts power to all machines simultaneously. Each machine restarts after a random delay of at most `down`.
     pub fn lose_all_power(&mut self, down: Duration) -> CheckOutcome {
         log_fault!(self, [], 0, "all hosts lose power and restart within {}", span(down));
+        self.cut_all_power(down, None)
+    }
+
+    /// Cuts power to all machines. Each restarts within `down`, except that the host in `late` has its own downtime.
+    pub(crate) fn cut_all_power(&mut self, down: Duration, late: Option<(usize, Duration)>) -> CheckOutcome {
         (0..self.hosts.len()).try_for_each(|host| self.check_log_mark(host))?;
         // Cut power everywhere before running the checks, so that data held only in memory does not count as durable.
         for target in &mut self.hosts {
@@ -197,8 +202,11 @@ impl World {
             if was_up {
                 self.went_down(host)?;
             }
-            let wait = self.fault_rng.below(down.as_millis() as u64 + 1);
-            self.start_after(Duration::from_millis(wait), host);
+            let wait = match late {
+                Some((straggler, wait)) if straggler == host => wait,
+                _ => Duration::from_millis(self.fault_rng.below(down.as_millis() as u64 + 1)),
+            };
+            self.start_after(wait, host);
         }
         Ok(())
     }

@@ -6,7 +6,8 @@
 use lictor_core::rng::Rng;
 
 use super::pairs::{BLOCK, Pairs, Set};
-use super::preset::{BASE, Preset, Scale};
+use super::preset::{BASE, ClientAgents, Preset, Scale};
+use crate::fault::incidents::Incident;
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 
 /// The scenario's name.
@@ -19,6 +20,8 @@ enum Slot {
     BareStorm,
     /// A small world about one of these subjects. Successive rounds take turns.
     Small(&'static [Subject]),
+    /// A small world with one [`Incident`] and at most one further workload. Successive rounds take turns.
+    Fleet,
     /// A world with five to ten features of any kind. It has a storm in every other round.
     Large,
 }
@@ -35,7 +38,7 @@ const ROUND: [Slot; 11] = [
     Slot::BareStorm,
     Slot::Large,
     Slot::BareStorm,
-    Slot::BareStorm,
+    Slot::Fleet,
 ];
 
 const ROUND_SEEDS: u64 = ROUND.len() as u64;
@@ -87,9 +90,16 @@ fn subject(seed: u64) -> Option<Subject> {
     Some(subjects[(seed / ROUND_SEEDS % subjects.len() as u64) as usize])
 }
 
+/// Returns the incident of a seed that draws a fleet.
+fn incident(seed: u64) -> Option<Incident> {
+    (slot(seed) == Slot::Fleet).then(|| Incident::ALL[(seed / ROUND_SEEDS % Incident::ALL.len() as u64) as usize])
+}
+
 /// Returns whether a seed has access control, if the user does not ask for it.
 pub(super) fn draws_access_control(seed: u64) -> bool {
-    subject(seed) == Some(ACCESS) || slot(seed) != Slot::BareStorm && super::draws_access_control(seed)
+    subject(seed) == Some(ACCESS)
+        || incident(seed) == Some(Incident::Rotation)
+        || slot(seed) != Slot::BareStorm && super::draws_access_control(seed)
 }
 
 /// The features of large worlds, each with the percentage of worlds that have it regardless of the [pairs](Pairs). All
@@ -186,6 +196,9 @@ impl Features {
         let rng = &mut stream(seed, Stream::Workload(NAME, 0));
         let (base, mut set) = if let Some(subject) = subject(seed) {
             (*rng.pick(&[SMALL_STORM, SMALL_STORM, SMALL, SMALL, LONG_FAULT]), subject.draw(rng) | only("pool"))
+        } else if slot(seed) == Slot::Fleet {
+            let further = *rng.pick(&["pool", "pool", "bystanders", "bystanders", "registrar", "lockers"]);
+            (Preset { incident: incident(seed), ..FLEET }, only(further) | only("pool"))
         } else if slot(seed) == Slot::BareStorm {
             (BARE_STORM, only("pool"))
         } else {
@@ -266,6 +279,10 @@ const SMALL_STORM: Preset<'static> =
 
 /// The settings of a small world whose only fault is a long one.
 const LONG_FAULT: Preset<'static> = Preset { servers: &[3], multipliers: &[5], has_long_fault: true, ..SMALL };
+
+/// The settings of a world with an incident.
+const FLEET: Preset<'static> =
+    Preset { servers: &[3, 3, 3, 5], client_agents: ClientAgents::AtLeastOne, multipliers: &[5], ..SMALL };
 
 /// The settings of a bare storm.
 const BARE_STORM: Preset<'static> = Preset { multipliers: &[1], scale: Scale::Bare, ..STORM };
@@ -354,6 +371,7 @@ mod tests {
                     workloads == 0 && !plan.has_access_control() && plan.faults.len() > 8 && plan.snapshots.is_some()
                 }
                 Slot::Small(_) => (2..=4).contains(&workloads) && plan.servers() <= 3,
+                Slot::Fleet => workloads <= 1 && fault::fleet::is_planned(&plan),
                 Slot::Large => workloads > 0,
             };
             assert!(has_size && plan.check().is_ok(), "{}", plan.summary());

@@ -1,5 +1,7 @@
 //! The choices from which a seed draws a plan.
 
+use crate::fault::incidents::Incident;
+
 /// A selection of features, and the ranges of the cluster's settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Preset<'a> {
@@ -37,6 +39,8 @@ pub(super) struct Preset<'a> {
     pub(super) is_storm: bool,
     /// Whether the fault phase ends with a [long fault](crate::fault::neighbours).
     pub(super) has_long_fault: bool,
+    /// The incident that replaces all other faults.
+    pub(super) incident: Option<Incident>,
     pub(super) scale: Scale,
 }
 
@@ -58,6 +62,8 @@ pub(super) enum ClientAgents {
     None,
     /// Up to two client agents.
     Few,
+    /// One or two client agents.
+    AtLeastOne,
     /// Usually up to six client agents, and occasionally up to 30.
     Many,
 }
@@ -80,5 +86,6 @@ pub(super) const BASE: Preset<'static> = Preset {
     has_mistakes: false,
     is_storm: false,
     has_long_fault: false,
+    incident: None,
     scale: Scale::Large,
 };

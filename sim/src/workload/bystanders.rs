@@ -1,4 +1,4 @@
-//! Gives each agent a service that is always healthy. The checker [`Bystanders`] verifies that the faults of other
+//! Gives each agent a service that is always healthy. A [checker](crate::check::bystanders) verifies that the faults of other
 //! machines do not take it out of discovery.
 
 use std::collections::VecDeque;
@@ -13,8 +13,8 @@ use lictor_core::time::Duration;
 
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{CheckRunEvent, Kind, Workload};
-use crate::check::bystanders::{Bystanders, CHECK, SERVICE};
-use crate::check::{CheckOutcome, Checker};
+use crate::check::CheckOutcome;
+use crate::check::bystanders::{CHECK, SERVICE};
 use crate::kernel::World;
 
 const KEY: &str = "bystanders";
@@ -72,10 +72,6 @@ impl Workload for HealthyServices {
     /// Shortens the time for which members gossip to a failed one, so that a partition of affordable length outlasts it.
     fn configure(&self, _host: usize, config: &mut Config) {
         config.gossip.options.gossip_to_dead = Duration::from_secs(3);
-    }
-
-    fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(Bystanders::default())]
     }
 
     fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {

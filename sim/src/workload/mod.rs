@@ -25,6 +25,7 @@ pub mod exec;
 mod existing;
 mod expiry;
 pub mod filters;
+mod fleet;
 mod history;
 mod imports;
 pub mod keyring;
@@ -149,6 +150,7 @@ pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);
     }
     workloads.extend(access::AccessPlan::of(plan)?.iter().flat_map(access::workloads));
+    workloads.extend(fleet::of(plan));
     workloads.extend(runaway::of(plan));
     // Sort the login workload last: its end-of-run test partitions datacenters, so it must follow the revocation test
     // of access control.

@@ -6,6 +6,7 @@
 //! - No entry that is proposed while an agent is a bystander fails or removes its node or its healthy service, unless a
 //!   client has written to that node. By the model, nothing else invalidates the node's sessions, and
 //!   [`session_log`](super::session_log) checks that renewed sessions do not expire.
+//! - A machine that boots up to 30 s late after a blackout keeps its node, unless another fault interferes.
 //! - A server that is a bystander does not understate its staleness. It is exempt if it has reconnected while the log had
 //!   no ID, until it has caught up.
 //! - A client agent that is a bystander leaves a stale server.
@@ -127,6 +128,9 @@ impl Bystanders {
             if !matches!(command, None | Some(Command::Kv(_))) {
                 bystanders.into_iter().flatten().try_for_each(|host| self.check_entry(world, host))?;
             }
+            if let Some(straggler) = self.connections.straggler(world) {
+                self.check_late_boot(world, straggler)?;
+            }
         }
         Ok(())
     }
@@ -164,6 +168,24 @@ impl Bystanders {
                 name(host)
             );
         }
+        Ok(())
+    }
+
+    /// Checks that the last committed entry has spared a machine that is still in time after a blackout.
+    fn check_late_boot(&self, world: &World, host: usize) -> CheckOutcome {
+        let model = &world.record.model;
+        let index = self.checked;
+        let node = &world.hosts[host].config.name;
+        let has_failed = model.at(index).check(node, SERF_CHECK_ID).is_some_and(|check| check.output == SERF_FAILED);
+        require!(
+            !has_failed
+                || !is_passing(model.at(index.prev()), node, SERF_CHECK_ID)
+                || model.restores().contains(&index),
+            "bystander/late-boot",
+            [Host(host), Entry(index)],
+            "entry {index} fails {}, which may boot up to 30 s late after a blackout",
+            name(host)
+        );
         Ok(())
     }
 

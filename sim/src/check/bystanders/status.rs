@@ -5,11 +5,15 @@ use std::net::SocketAddr;
 use lictor_core::id::PeerId;
 use lictor_core::time::{Duration, Instant};
 
+use crate::fault::fleet::Blackout;
 use crate::kernel::World;
 use crate::kernel::host::Host;
 
 /// The longest downtime of a restart that keeps an agent's status.
 const QUICK_RESTART: Duration = Duration::from_millis(500);
+
+/// The longest downtime after a blackout that costs a machine nothing.
+const LATE_BOOT: Duration = Duration::from_secs(30);
 
 /// The connectivity of one host.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,6 +30,8 @@ struct Connection {
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     hosts: Vec<Connection>,
+    /// The time by which the last host must be connected after a blackout, if that was the only fault.
+    boots_until: Option<Instant>,
 }
 
 impl Connections {
@@ -33,6 +39,10 @@ impl Connections {
     pub(super) fn sample(&mut self, world: &World, leader: Option<usize>) {
         self.hosts.resize(world.hosts.len(), Connection::default());
         let now = world.now();
+        if world.sole_fault(Blackout::KIND.name).is_some_and(|since| now.since(since) <= LATE_BOOT) {
+            self.boots_until = Some(now + QUICK_RESTART * 2);
+        }
+
         let has_quorum = leader.is_none_or(|leader| reaches_quorum(world, leader));
         for (host, connection) in self.hosts.iter_mut().enumerate() {
             let target = &world.hosts[host];
@@ -54,6 +64,12 @@ impl Connections {
                 && leader.is_none_or(|leader| world.net.is_loss_free(now, host, leader));
             connection.since = is_connected.then(|| connection.since.unwrap_or(now));
         }
+    }
+
+    /// Returns the host that boots late after a blackout, if it still has time or has been connected ever since.
+    pub(super) fn straggler(&self, world: &World) -> Option<usize> {
+        let until = self.boots_until?;
+        world.fleet.straggler.filter(|host| self.hosts[*host].since.unwrap_or(world.now()) <= until)
     }
 
     /// Returns how long a host has been connected to a quorum and to the leader.

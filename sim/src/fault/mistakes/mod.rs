@@ -52,7 +52,7 @@ pub(crate) fn add(rng: &mut Rng, frame: Frame, plan: &mut Plan) {
 }
 
 /// Makes a mistake as soon as the cluster can survive it.
-fn when_healthy<M: Fault + 'static>(
+pub(super) fn when_healthy<M: Fault + 'static>(
     world: &mut World,
     mistake: M,
     make: fn(M, &mut World) -> CheckOutcome,

@@ -274,7 +274,9 @@ impl World {
     /// Returns whether two hosts run, and no partition separates them.
     fn is_linked(&self, one: usize, other: usize) -> bool {
         let runs = |host: usize| self.hosts[host].agent.is_some() && self.hosts[host].runs_at(self.now) == self.now;
-        let is_open = self.net.delivers(self.now, one, other) && self.net.delivers(self.now, other, one);
+        let is_open = self.net.delivers(self.now, one, other)
+            && self.net.delivers(self.now, other, one)
+            && !self.net.is_server_port_blocked(one, other);
         runs(one) && runs(other) && (one == other || is_open)
     }
 }

@@ -31,6 +31,7 @@ use super::{Workload, json, resolvers};
 pub use crate::check::access::{AccessPlan, DownPolicy};
 use crate::check::access::{EXTERNAL, TENANT};
 
+use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
 
@@ -93,6 +94,19 @@ pub(super) fn workloads(plan: &AccessPlan) -> [Box<dyn Workload>; 5] {
         Clients::boxed(routers::Routers::default(), routers::CLIENTS, (20, 400)),
         Box::new(drill::Drill::new(plan.clone())),
     ]
+}
+
+/// Asks the issuer for the token that a service has after this many `rotations`, and revokes the earlier ones. Returns
+/// the current secret.
+pub(super) fn rotate_service_token(world: &World, service: &'static str, rotations: u32) -> String {
+    let name = |number: u32| format!("{service} {number} of datacenter {}", world.datacenter_number());
+    let mut board = world.record.shared.lock::<Board>();
+    for earlier in (0..rotations).map(name) {
+        board.wanted.remove(&earlier);
+        board.revoked.insert(earlier);
+    }
+    board.wanted.insert(name(rotations), Holder::Service(service));
+    tokens::secret(&name(rotations))
 }
 
 /// The state that the access control workloads of all datacenters share.

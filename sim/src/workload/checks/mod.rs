@@ -286,7 +286,7 @@ impl Workload for Checks {
         if matches!(run.question.plain(), CheckKind::Tcp { address } if address.starts_with("exec.")) {
             return Ok(());
         }
-        if super::bystanders::owns(run) {
+        if super::bystanders::owns(run) || super::fleet::owns(run) {
             return Ok(());
         }
         self.calls.runs += 1;

@@ -5,6 +5,7 @@ mod acl_effects;
 mod backups;
 mod bootstrap;
 mod cached;
+mod casualties;
 mod client_agents;
 mod commits;
 mod copies;

@@ -1,0 +1,183 @@
+//! Checks that the catalog follows the health of the services on running agents.
+//!
+//! The simulator knows the real health of [`SERVICE`]. For other services, the agent's own status stands in, which
+//! [`health_checks`](crate::check::health_checks) compares with the results of the runs.
+
+use std::collections::BTreeMap;
+
+use lictor_core::agent::Agent;
+use lictor_core::api::catalog::Check;
+use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID, SERVER_SERVICE};
+use lictor_core::protocol::Protocol;
+use lictor_core::time::{Duration, Instant};
+
+use super::quorum::is_linked;
+use super::{CHECK, CHECK_INTERVAL, SERVICE, Sample, WRITES_WITHIN};
+use crate::check::propagation::has_twins;
+use crate::event_log::name;
+use crate::event_log::text::span;
+use crate::kernel::disturbances::{Cause, Channel};
+use crate::kernel::{CheckOutcome, World};
+use crate::require;
+use crate::tally::exempts;
+
+const LEAVES: &str = "casualty/service-leaves";
+const RETURNS: &str = "casualty/service-returns";
+
+/// The time in which a write fails, and the agent repeats it.
+const RETRIES_WITHIN: Duration = Duration::from_secs(45);
+
+/// The warning about an agent that cannot update the catalog.
+const WARNING: &str = "catalog-sync";
+
+/// The state of one agent's reports to the catalog.
+#[derive(Debug, Default)]
+struct Reporter {
+    /// The last time at which the agent or its links to the working voters were disturbed.
+    disturbed: Instant,
+    /// Whether the agent has been in sync since any of its requests may have failed. It then waits for no retry.
+    is_settled: bool,
+    /// The last time at which the servers refused one of the agent's writes.
+    refused: Instant,
+    /// The last time at which the agent had no obstacle to advertise, or could not advertise it.
+    unobstructed: Instant,
+    /// The time since which the catalog has been wrong about each service, by rule and service ID.
+    wrong: BTreeMap<(&'static str, String), Instant>,
+}
+
+/// The reports of all agents.
+#[derive(Debug, Default)]
+pub(super) struct Instances {
+    reporters: Vec<Reporter>,
+}
+
+impl Instances {
+    /// Records an event that can fail the request of any agent, such as a closed connection of a forwarding server.
+    pub(super) fn note_possible_failure(&mut self) {
+        self.reporters.iter_mut().for_each(|reporter| reporter.is_settled = false);
+    }
+
+    pub(super) fn check(&mut self, sample: &Sample<'_>) -> CheckOutcome {
+        let world = sample.world;
+        self.reporters.resize_with(world.hosts.len(), Reporter::default);
+        for (host, agent) in world.agents() {
+            if !world.hosts[host].config.local.sync_interval.is_zero() {
+                self.reporters[host].observe(sample, host, agent);
+                self.reporters[host].check(sample, host, agent)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Reporter {
+    fn observe(&mut self, sample: &Sample<'_>, host: usize, agent: &Agent) {
+        let Sample { world, quorum, previous, .. } = *sample;
+        let now = world.now();
+        let is_client = world.hosts[host].plan.client;
+        let is_present = quorum.since < now
+            && !world.is_host_disturbed(host, Cause::PROCESS, previous)
+            && world.belongs_to_cluster(host, quorum.leader)
+            && !world.may_miss_primary_since(previous)
+            && world.overloaded_until.is_none_or(|until| until < previous);
+        let reaches = |voter: &usize| is_linked(world, host, *voter, Channel::Rpc, previous);
+        let has_path = if is_client { quorum.voters.iter().all(reaches) } else { quorum.voters.contains(&host) };
+        if !is_present || !has_path {
+            self.disturbed = now;
+        }
+
+        // A client agent may first try a server outside the quorum.
+        let may_fail = self.disturbed == now
+            || is_client && quorum.voters.len() < world.plan.servers()
+            || sample.leader.raft().is_transferring();
+        self.is_settled = !may_fail && (self.is_settled || agent.local().is_in_sync());
+
+        let is_refused = agent.local().sync_failure().is_some();
+        if is_refused {
+            self.refused = now;
+        }
+        let is_obstructed = is_refused && has_path || is_client && world.net.is_port_blocked(host, Channel::Rpc);
+        if !(is_obstructed && is_present && is_linked(world, host, quorum.leader, Channel::Gossip, previous)) {
+            self.unobstructed = now;
+        }
+    }
+
+    fn check(&mut self, sample: &Sample<'_>, host: usize, agent: &Agent) -> CheckOutcome {
+        let world = sample.world;
+        let config = &world.hosts[host].config;
+        let earlier = std::mem::take(&mut self.wrong);
+        if !sample.is_listed_alive(&config.name) {
+            return Ok(());
+        }
+
+        for key in wrong_instances(world, host, agent) {
+            let began = earlier.get(&key).copied().unwrap_or(world.now());
+            let (rule, service) = (key.0, key.1.as_str());
+            sample.check_named(host, began.max(self.unobstructed), WARNING)?;
+
+            let is_controlled = service == SERVICE && is_controlled(world, host, agent);
+            let promptly = if is_controlled { CHECK_INTERVAL + WRITES_WITHIN } else { WRITES_WITHIN };
+            let refused = if is_controlled && may_report_status(world, host) { Instant::ZERO } else { self.refused };
+            // The agent finds the changes of others at its next comparison.
+            let repaired = sample.overwritten_at(&config.name).map(|at| at + config.local.sync_interval * 9 / 4);
+            let since = began.max(self.disturbed).max(refused).max(repaired.unwrap_or_default());
+            let limit = if self.is_settled && refused < began { promptly } else { RETRIES_WITHIN };
+            require!(
+                !sample.is_overdue(began, promptly)
+                    || exempts(rule, !sample.is_overdue(since, limit) || has_twins(agent)),
+                rule,
+                [Host(host), Subject::name(service)],
+                "the service {service} on {} has been {} for {}, but the catalog says the opposite, although the agent \
+                 reaches a working quorum",
+                name(host),
+                if rule == LEAVES { "dead" } else { "healthy" },
+                span(world.now().since(began))
+            );
+            self.wrong.insert(key, began);
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the check of [`SERVICE`] is registered and runs on time. Those of `checks` can occupy every slot.
+fn is_controlled(world: &World, host: usize, agent: &Agent) -> bool {
+    !world.plan.has("checks")
+        && agent.local().check(CHECK).is_some()
+        && world.record.model.latest().check(&world.hosts[host].config.name, CHECK).is_some()
+}
+
+/// Returns whether the servers accept the status of an existing check with the agent's own token.
+fn may_report_status(world: &World, host: usize) -> bool {
+    let state = world.record.model.latest();
+    let config = &world.hosts[host].config;
+    state.protocol.min(config.protocol) >= Protocol::V13
+        && config.acl.agent_token.as_ref().is_some_and(|token| state.acl.token(token).is_some())
+}
+
+/// Returns the services of a host whose health the catalog misstates, each with the rule that this may break.
+fn wrong_instances(world: &World, host: usize, agent: &Agent) -> Vec<(&'static str, String)> {
+    let state = world.record.model.latest();
+    let node = &world.hosts[host].config.name;
+    let local = agent.local();
+    let is_critical = |check: &&Check| check.status == CRITICAL && check.id != SERF_CHECK_ID;
+    let listed: Vec<&Check> = state.checks_of(node).map(|check| &**check).filter(is_critical).collect();
+    // After a start, a check is critical until it has a result or has inherited a status.
+    let actual: Vec<&Check> = local.checks().filter(is_critical).filter(|check| !check.output.is_empty()).collect();
+
+    let mut wrong = Vec::new();
+    for service in state.services_of(node).filter(|service| service.id != SERVER_SERVICE) {
+        let concerns =
+            |check: &&Check| check.service_id.is_empty() || check.service_id.eq_ignore_ascii_case(&service.id);
+        let is_controlled = service.id == SERVICE && is_controlled(world, host, agent);
+        let is_dead = is_controlled && world.is_service_down(host)
+            || local.service(&service.id).is_none()
+            || actual.iter().any(concerns);
+
+        if is_dead && !listed.iter().any(concerns) {
+            wrong.push((LEAVES, service.id.clone()));
+        } else if is_controlled && !is_dead && listed.iter().any(|check| check.id == CHECK) {
+            wrong.push((RETURNS, service.id.clone()));
+        }
+    }
+    wrong
+}

@@ -1,0 +1,55 @@
+//! Tests the incidents of a fleet with hand-written plans. The simulator's rules for casualties and bystanders judge them.
+
+use lictor_sim::{Plan, Simulation};
+
+/// Runs three servers and the client agent n4 under these faults, and asserts that `rule` was checked without an exemption.
+fn passes(scenario: &str, duration: &str, faults: &str, rule: &str) {
+    let plan = format!(
+        r#"{{ "scenario": "{scenario}", "client_agents": 1, "clients": 1, "raft_multiplier": 5,
+              "duration": "{duration}", "recovery": "2s", "faults": [{faults}] }}"#
+    );
+    let report = Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")).run();
+
+    assert_eq!(report.failure, None);
+    assert_eq!(report.stats.damage.skipped, 0);
+    let count = report.stats.rules.get(rule).copied().unwrap_or_default();
+    assert!(count.checked > 0 && count.exempted == 0, "{rule}: {count:?}");
+}
+
+#[test]
+fn replaced_machine_loses_its_sessions() {
+    for moves in [false, true] {
+        let faults = format!(r#"{{ "at": "10s", "successor": "n4", "for": "100ms", "moves": {moves} }}"#);
+        passes("mixed", "25s", &faults, "casualty/session-ends");
+    }
+}
+
+#[test]
+fn machine_that_stays_down_after_a_blackout_fails() {
+    passes("mixed", "63s", r#"{ "at": "10s", "blackout": "n4", "for": "53s" }"#, "casualty/node-fails");
+}
+
+#[test]
+fn machine_that_boots_late_after_a_blackout_loses_nothing() {
+    passes("mixed", "50s", r#"{ "at": "10s", "blackout": "n4", "for": "30s" }"#, "bystander/late-boot");
+}
+
+#[test]
+fn dead_machine_fails_although_the_leader_is_deaf() {
+    let faults = r#"{ "at": "10s", "blocked_port": "leader", "for": "53s" },
+                    { "at": "12s", "power_cut": "n4", "for": "51s" }"#;
+    passes("mixed", "63s", faults, "casualty/node-fails");
+}
+
+#[test]
+fn service_with_a_deleted_token_leaves_discovery_and_returns() {
+    let faults = r#"{ "at": "10s", "rotated_token": true, "for": "15s" }, { "at": "12s", "dead_service": "n4" }"#;
+    passes("mixed+acl", "25s", faults, "casualty/service-leaves");
+}
+
+#[test]
+fn status_names_a_client_agent_behind_a_blocked_server_port() {
+    let faults = r#"{ "at": "10s", "blocked_port": "n4", "port": "server", "for": "66s" },
+                    { "at": "11s", "dead_service": "n4", "for": "65s" }"#;
+    passes("mixed", "76s", faults, "casualty/agent-named");
+}
