@@ -38,6 +38,7 @@ mod options;
 mod retries;
 mod semaphore;
 mod tenure;
+mod wait_limit;
 
 pub use error::{LockError, LockKind};
 pub use guard::{Guard, Sequencer};

@@ -10,10 +10,10 @@ use super::guard::{Guard, Holdable, Sequencer};
 use super::options::{LockOptions, PAUSE, lock_client, while_holding, while_waiting};
 use super::retries::Retries;
 use super::tenure::Tenure;
+use super::wait_limit::WaitLimit;
 use crate::client::Client;
 use crate::endpoints::kv::Put;
 use crate::error::Error;
-use crate::race::race;
 
 /// The flags that mark a key as a lock.
 pub const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
@@ -65,14 +65,28 @@ impl Lock {
         Ok(self.acquire_until(pending()).await?.expect("a wait without a deadline cannot time out"))
     }
 
-    /// Waits until the lock is acquired. Returns `None` after `timeout`.
+    /// Waits until the lock is acquired. Returns `None` if another holder or a lock delay still blocks it after
+    /// `timeout`.
+    ///
+    /// The first attempt completes even with a zero timeout. It fails with an error if it takes longer than both
+    /// `timeout` and ten seconds. These times count from the creation of the session.
     pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<Guard>, LockError> {
-        self.acquire_until(self.client.sleep(timeout)).await
+        self.acquire_within_or_until(timeout, pending()).await
     }
 
     /// Waits until the lock is acquired. Returns `None` if `cancelled` completes first.
     pub async fn acquire_until(&self, cancelled: impl Future<Output = ()>) -> Result<Option<Guard>, LockError> {
-        let wait = |session: String| async move { self.wait(&session, cancelled).await };
+        self.acquire_within_or_until(Duration::MAX, cancelled).await
+    }
+
+    /// Like [`acquire_within`](Self::acquire_within), but also returns `None` if `cancelled` completes, even during the
+    /// first attempt.
+    pub async fn acquire_within_or_until(
+        &self,
+        timeout: Duration,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Option<Guard>, LockError> {
+        let wait = |session: String| async move { self.wait_within(&session, timeout, cancelled).await };
         let held = Tenure::begin(&self.client, &self.options, wait).await?;
         Ok(held.map(|(tenure, token)| Guard::spawn(&self.client, self.clone(), tenure, self.key.clone(), Some(token))))
     }
@@ -84,26 +98,38 @@ impl Lock {
         session: &str,
         cancelled: impl Future<Output = ()>,
     ) -> Result<Option<Sequencer>, LockError> {
+        self.wait_within(session, Duration::MAX, cancelled).await
+    }
+
+    async fn wait_within(
+        &self,
+        session: &str,
+        timeout: Duration,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Option<Sequencer>, LockError> {
+        let limit = WaitLimit::new(timeout);
         let mut attempts = Attempts::default();
         let acquiring = async {
             let mut retries = Retries::new(&self.client, self.options.retries);
             loop {
                 match self.attempt(session, &mut attempts).await {
                     Ok(Some(sequencer)) => return Ok(Some(sequencer)),
-                    Ok(None) => retries.reset(),
+                    Ok(None) => {
+                        limit.note_busy();
+                        retries.reset();
+                    }
                     Err(error) => {
-                        (attempts.index, attempts.refused) = (0, false);
+                        attempts.index = 0;
+                        attempts.refused = false;
                         retries.after(error).await?;
                     }
                 }
             }
         };
-        let cancelled = async {
-            cancelled.await;
-            Ok(None)
-        };
-        let acquired = race(acquiring, cancelled).await;
-        if matches!(acquired, Ok(None)) && attempts.may_hold {
+
+        let acquired = limit.run(&self.client, acquiring, cancelled).await;
+        let is_abandoned = matches!(acquired, Ok(None) | Err(LockError::Write { error: Error::Timeout(_), .. }));
+        if is_abandoned && attempts.may_hold {
             // Release the lock explicitly. If it were released by ending the session, others would have to wait for the
             // lock delay.
             let _ = self.put().release(session).await;

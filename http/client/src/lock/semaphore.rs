@@ -12,10 +12,10 @@ use super::guard::{Guard, Holdable};
 use super::options::{LockOptions, lock_client, while_holding, while_waiting};
 use super::retries::Retries;
 use super::tenure::Tenure;
+use super::wait_limit::WaitLimit;
 use super::{KEY, below};
 use crate::client::Client;
 use crate::error::Error;
-use crate::race::race;
 
 /// The flags that mark a key as part of a semaphore.
 pub const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
@@ -74,15 +74,29 @@ impl Semaphore {
         Ok(self.acquire_until(pending()).await?.expect("a wait without a deadline cannot time out"))
     }
 
-    /// Waits until a slot is acquired. Returns `None` after `timeout`.
+    /// Waits until a slot is acquired. Returns `None` if all slots are still taken after
+    /// `timeout`.
+    ///
+    /// The first attempt completes even with a zero timeout. It fails with an error if it takes longer than both
+    /// `timeout` and ten seconds. These times count from the creation of the session.
     pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<Guard>, LockError> {
-        self.acquire_until(self.client.sleep(timeout)).await
+        self.acquire_within_or_until(timeout, pending()).await
     }
 
     /// Waits until a slot is acquired. Returns `None` if `cancelled` completes first.
     pub async fn acquire_until(&self, cancelled: impl Future<Output = ()>) -> Result<Option<Guard>, LockError> {
+        self.acquire_within_or_until(Duration::MAX, cancelled).await
+    }
+
+    /// Like [`acquire_within`](Self::acquire_within), but also returns `None` if `cancelled` completes, even during the
+    /// first attempt.
+    pub async fn acquire_within_or_until(
+        &self,
+        timeout: Duration,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Option<Guard>, LockError> {
         self.check_limit()?;
-        let wait = |session: String| async move { self.wait(&session, cancelled).await.map(|held| held.then_some(())) };
+        let wait = |session: String| async move { self.wait_within(&session, timeout, cancelled).await };
         let Some((tenure, ())) = Tenure::begin(&self.client, &self.options, wait).await? else { return Ok(None) };
         let key = self.key(tenure.session());
         Ok(Some(Guard::spawn(&self.client, self.clone(), tenure, key, None)))
@@ -92,6 +106,16 @@ impl Semaphore {
     /// completes first.
     pub async fn wait(&self, session: &str, cancelled: impl Future<Output = ()>) -> Result<bool, LockError> {
         self.check_limit()?;
+        Ok(self.wait_within(session, Duration::MAX, cancelled).await?.is_some())
+    }
+
+    async fn wait_within(
+        &self,
+        session: &str,
+        timeout: Duration,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Option<()>, LockError> {
+        let limit = WaitLimit::new(timeout);
         let mut is_contender = false;
         let acquiring = async {
             self.acquire_contender_key(session).await?;
@@ -99,8 +123,8 @@ impl Semaphore {
             let mut retries = Retries::new(&self.client, self.options.retries);
             let mut index = 0;
             loop {
-                match self.attempt(session, &mut index).await {
-                    Ok(true) => return Ok(true),
+                match self.attempt(session, &mut index, &limit).await {
+                    Ok(true) => return Ok(Some(())),
                     Ok(false) => retries.reset(),
                     Err(error) => {
                         index = 0;
@@ -109,12 +133,9 @@ impl Semaphore {
                 }
             }
         };
-        let cancelled = async {
-            cancelled.await;
-            Ok(false)
-        };
-        let acquired = race(acquiring, cancelled).await;
-        if is_contender && !matches!(acquired, Ok(true)) {
+
+        let acquired = limit.run(&self.client, acquiring, cancelled).await;
+        if is_contender && !matches!(acquired, Ok(Some(()))) {
             // Delete the contender's key, which would otherwise outlive its session. If that fails, only an unused key
             // is left behind.
             let _ = self.release(session).await;
@@ -220,7 +241,7 @@ impl Semaphore {
     ///
     /// The attempt starts with a blocking query that waits for a change after `index`. It updates `index` for the next
     /// attempt.
-    async fn attempt(&self, session: &str, index: &mut u64) -> Result<bool, LockError> {
+    async fn attempt(&self, session: &str, index: &mut u64, wait: &WaitLimit) -> Result<bool, LockError> {
         let (mut record, read_at) = self.read(*index).await?;
         if record.limit != self.limit {
             return Err(LockError::Limit { theirs: record.limit, ours: self.limit });
@@ -232,6 +253,8 @@ impl Semaphore {
         }
         if record.holders.len() as u64 >= record.limit {
             *index = read_at;
+            // A lost check-and-set does not count, because it may leave a slot free.
+            wait.note_busy();
             return Ok(false);
         }
         record.holders.insert(session.to_owned());

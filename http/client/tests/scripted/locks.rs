@@ -85,7 +85,8 @@ async fn an_acquisition_whose_response_was_lost_is_confirmed_by_a_quorum() {
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_wait_releases_a_lock_that_it_may_hold() {
     let (script, client) = Script::start([created(), held_by(None), ("release", ok(0, "true")), destroyed()]);
-    assert!(client.lock("l").acquire_within(Duration::from_secs(2)).await.unwrap().is_none());
+    assert!(client.lock("l").acquire_until(client.sleep(Duration::from_secs(2))).await.unwrap().is_none());
+    assert_eq!(client.now().as_secs(), 2);
     assert_eq!((script.log("release=me").len(), script.log("destroy").len()), (1, 1));
 }
 
@@ -148,4 +149,37 @@ async fn creation_of_the_session_is_retried_after_a_transient_status() {
         let (script, client) = Script::start(refusals.chain(acquired([held_by(Some("me"))])));
         assert_eq!((client.lock("l").acquire().await.is_ok(), script.log("create").len()), expected, "{code}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_timeout_lets_the_first_attempt_complete() {
+    let (_, client) = Script::start([("GET", Reply::Interrupted)].into_iter().chain(acquired([])));
+    assert!(client.lock("l").acquire_within(Duration::ZERO).await.unwrap().is_some());
+    assert_eq!(client.now().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_lock_is_awaited_for_exactly_the_timeout() {
+    for seconds in [0, 3] {
+        let (_, client) = Script::start([created(), held_by(Some("other")), destroyed()]);
+        assert!(client.lock("l").acquire_within(Duration::from_secs(seconds)).await.unwrap().is_none());
+        assert_eq!(client.now().as_secs(), seconds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_first_attempt_is_an_error() {
+    let (script, client) = Script::start([created(), held_by(None), ("release", ok(0, "true")), destroyed()]);
+    let error = client.lock("l").acquire_within(Duration::from_nanos(1)).await.unwrap_err();
+    assert_eq!(error.to_string(), "failed to acquire lock: the agent did not respond within 10s");
+    assert_eq!((client.now().as_secs(), script.log("release=me").len()), (10, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_race_for_a_free_slot_is_repeated_after_the_timeout() {
+    let empty = || ("GET", ok(7, "[]"));
+    let lost = [created(), ("acquire", ok(0, "true")), empty(), ("cas", ok(0, "false"))];
+    let won = [("GET", Reply::Interrupted), empty(), ("cas", ok(0, "true"))];
+    let (_, client) = Script::start(lost.into_iter().chain(won));
+    assert!(client.semaphore("s", 2).acquire_within(Duration::ZERO).await.unwrap().is_some());
 }

@@ -70,12 +70,20 @@ pub(super) struct Judge {
     /// The time of the last progress on each key. Progress means that a guest either held the key or failed to create a
     /// session.
     last_progress: BTreeMap<&'static str, Instant>,
+    /// The last log entry before each guest's latest call to `acquire`.
+    contending_since: BTreeMap<usize, Index>,
     counts: RecipeCounts,
 }
 
 impl Judge {
     pub(super) fn new(settings: Settings) -> Self {
-        Self { settings, watches: BTreeMap::new(), last_progress: BTreeMap::new(), counts: RecipeCounts::default() }
+        Self {
+            settings,
+            watches: BTreeMap::new(),
+            last_progress: BTreeMap::new(),
+            contending_since: BTreeMap::new(),
+            counts: RecipeCounts::default(),
+        }
     }
 
     /// Returns the workload's counters, or `None` if the plan runs none of its guest programs.
@@ -118,6 +126,8 @@ impl Judge {
                 return self.check_holding(world, guest, running_since, session, is_lost);
             }
             Report::Changed(entry) => return self.check_change(world, guest, entry.as_ref()),
+            Report::Contending => drop(self.contending_since.insert(guest, world.record.model.applied())),
+            Report::Busy => return self.check_busy(&world.record.model, guest),
             Report::NoSession => drop(self.last_progress.insert(self.key(guest), now)),
             Report::Lost { session } => {
                 self.counts.losses += 1;
@@ -130,6 +140,25 @@ impl Judge {
                 self.counts.watch_errors += 1;
                 self.watches.entry(guest).or_default().resumes_at = now + delay;
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that `acquire` times out only if the lock or all slots were taken during the call, or a lock delay may apply.
+    fn check_busy(&self, model: &Model, guest: usize) -> Result<(), Finding> {
+        let key = self.key(guest);
+        let since = self.contending_since.get(&guest).copied().unwrap_or_default();
+        let versions = model.versions(key.as_bytes());
+        let was_busy = versions.iter().enumerate().rev().any(|(place, version)| {
+            let Some(row) = &version.row else { return false };
+            let is_taken = row.holder.is_some() || holders(row).len() as u64 >= self.settings.slots;
+            let starts_delay = |end| row.holder.is_some_and(|holder| model.at(end).session(holder).is_none());
+            is_taken && versions.get(place + 1).is_none_or(|next| next.index > since || starts_delay(next.index))
+        });
+
+        checked("recipes/free-lock-taken");
+        if !was_busy {
+            return Err(self.finding(guest, "free-lock-taken", &format!("timed out, although {key:?} was free")));
         }
         Ok(())
     }

@@ -24,6 +24,10 @@ const STEP: Duration = Duration::from_secs(1);
 /// A result that a guest program has received from the client library.
 #[derive(Clone, Debug)]
 pub(super) enum Report {
+    /// The program calls `acquire`.
+    Contending,
+    /// `acquire` timed out.
+    Busy,
     /// `acquire` succeeded. `token` is the fencing token, which only locks have.
     Acquired { session: SessionId, token: Option<Index> },
     /// `acquire` failed because the agent refused to create a session.
@@ -95,8 +99,14 @@ impl Context {
     async fn contend(&self, guest: &Guest, role: Role) {
         let (client, options) = (guest.client(), || self.options.clone());
         for attempt in 0_u64.. {
-            // Every third attempt has a timeout, to exercise cancellation.
-            let timeout = if attempt % 3 == 2 { STEP * 4 } else { Duration::MAX };
+            // Some timeouts end a wait for another holder, and others end before the first response.
+            let timeout = match (attempt + self.number as u64) % 6 {
+                0 => Duration::from_nanos(1),
+                3 => Duration::from_millis(2),
+                5 => STEP * 4,
+                _ => Duration::MAX,
+            };
+            self.report(Report::Contending);
             let acquired = match role {
                 Role::Locker => client.lock(LOCK).with(options()).acquire_within(timeout).await,
                 _ => client.semaphore(SEMAPHORE, self.slots).with(options()).acquire_within(timeout).await,
@@ -111,7 +121,8 @@ impl Context {
                     }
                 }
                 Err(LockError::Session(_)) => self.report(Report::NoSession),
-                Ok(None) | Err(_) => {}
+                Ok(None) => self.report(Report::Busy),
+                Err(_) => {}
             }
             client.sleep(STEP).await;
         }
