@@ -3,6 +3,9 @@
 //! Each name has at most one lookup at a time, on a thread of its own. A silent name server therefore delays only the
 //! callers that need its names, and never occupies the blocking threads of tokio.
 //!
+//! A lookup has no timeout here, because only the system knows when it has tried all name servers. Callers have their own
+//! deadlines.
+//!
 //! IP addresses are parsed here by Go's rules, because the system resolver also accepts forms such as `127.1` and octal
 //! numbers.
 
@@ -10,18 +13,13 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::descriptors::concurrent_checks;
 
 /// The maximum number of names that are remembered as resolvable.
 const MAX_RESOLVED: usize = 65_536;
-
-/// The timeout for a lookup.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An IP address or host name, parsed from user input. IPv6 addresses are written without brackets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,9 +122,7 @@ impl Resolver {
 
     async fn look_up(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let mut lookup = self.join_or_start(name)?;
-        let Ok(outcome) = timeout(TIMEOUT, lookup.wait_for(Option::is_some)).await else {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out"));
-        };
+        let outcome = lookup.wait_for(Option::is_some).await;
         match outcome.as_deref() {
             Ok(Some(Ok(found))) if found.is_empty() => Err(io::Error::new(io::ErrorKind::NotFound, "no such host")),
             Ok(Some(Ok(found))) => Ok(found.clone()),
@@ -246,10 +242,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn callers_share_a_lookup_and_time_out() {
+    async fn callers_share_a_lookup_and_wait_for_the_system() {
         let resolver = with_silent_name_server(1);
         for _ in 0..3 {
-            assert_eq!(resolver.addresses("db.silent.test").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+            let lookup = tokio::time::timeout(std::time::Duration::from_secs(60), resolver.addresses("db.silent.test"));
+            assert!(lookup.await.is_err(), "the resolver must not give up before its caller");
         }
         assert_eq!(resolver.lookups().running.len(), 1);
     }

@@ -22,6 +22,7 @@ use crate::harness::{CheckOutcome, RngExt as _};
 const RULE: &str = "login/key-cache";
 
 const TIMEOUT: Duration = Duration::from_secs(4);
+const LATE_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(1);
 const RENEW_AFTER: Duration = Duration::from_secs(300);
 const MAX_AGE: Duration = Duration::from_secs(3600);
@@ -109,7 +110,7 @@ impl Story {
         let fetches = std::mem::take(&mut self.cluster.fetches);
         let found: Vec<_> =
             fetches.iter().map(|it| (&*it.url, &it.ca_pem, it.limit, it.timeout, self.ids.contains(&it.id))).collect();
-        let expected = vec![(url, &self.ca_pem, 1 << 20, TIMEOUT, false)];
+        let expected = vec![(url, &self.ca_pem, 1 << 20, LATE_TIMEOUT, false)];
         same!(RULE, found, expected, "the fetches for {what}");
         self.ids.push(fetches[0].id);
         self.quiet(what)

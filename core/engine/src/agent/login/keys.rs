@@ -1,7 +1,7 @@
 //! The cache of fetched public keys for auth methods.
 //!
 //! Anyone can attempt a login, so the cache limits how many fetches logins can trigger. Each URL has at most one fetch
-//! in progress, and at most one fetch starts per [`PAUSE`].
+//! that requests wait for, and at most one fetch starts per [`PAUSE`].
 //!
 //! Only the leader fetches keys. It shares them through the log, so that its successor can bridge an outage of the
 //! issuer and does not revive a withdrawn key.
@@ -17,8 +17,12 @@ use crate::rules::jwt::{Discovery, KeySet, MAX_DOCUMENT_BYTES};
 use crate::state::store::acl::{FetchedKeys, MAX_METHODS};
 use crate::time::{Duration, Instant};
 
-/// The timeout of a fetch, including the fetch of its discovery document.
+/// The time for which requests wait for a fetch, including the fetch of its discovery document.
 const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The time for which a fetch can still deliver keys for later requests. It covers two lookups that each wait five seconds
+/// for a silent name server.
+const LATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The longest wait of a request that arrives during a fetch and needs the next one. It is below the time after which a
 /// forwarding agent reports an unknown outcome.
@@ -59,7 +63,7 @@ impl Keys {
 }
 
 /// A fetch in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Attempt {
     id: u64,
     started: Instant,
@@ -80,6 +84,8 @@ struct Entry {
     /// The usable keys of the issuer's last key set, which may be none.
     keys: Option<Keys>,
     attempt: Option<Attempt>,
+    /// The fetches that have exceeded [`TIMEOUT`]. All of them are newer than `keys`, so none revives a withdrawn key.
+    late: Vec<Attempt>,
     last: Option<Outcome>,
 }
 
@@ -92,9 +98,15 @@ impl Entry {
         self.last.as_ref().is_some_and(|last| last.result.is_err())
     }
 
-    /// Replaces the keys with those of the fetch in progress. Returns the new keys if the other servers need them.
-    fn replace(&mut self, now: Instant, set: KeySet) -> Option<&Keys> {
-        let Attempt { started, issuer, .. } = self.attempt.as_ref()?;
+    fn attempt_mut(&mut self, id: u64) -> Option<&mut Attempt> {
+        self.attempt.iter_mut().chain(&mut self.late).find(|attempt| attempt.id == id)
+    }
+
+    /// Replaces the keys with those of a fetch. Returns the new keys if the other servers need them.
+    fn replace(&mut self, now: Instant, id: u64, set: KeySet) -> Option<&Keys> {
+        let Attempt { started, issuer, .. } = &self.attempt_mut(id)?.clone();
+        self.late.retain(|attempt| attempt.started > *started);
+
         let mut keys = Keys {
             set,
             issuer: issuer.clone(),
@@ -167,6 +179,8 @@ impl KeyCache {
         self.make_space_for(source);
         let entry = self.entries.entry(source.clone()).or_default();
         if entry.attempt.as_ref().is_some_and(|attempt| attempt.started + TIMEOUT <= cx.now) {
+            entry.late.extend(entry.attempt.clone());
+            entry.late.retain(|attempt| cx.now < attempt.started + LATE_TIMEOUT);
             entry.finish(cx, source, Err(format!("no response within {} s", TIMEOUT.as_secs())));
         }
         let has_waited = entry.last.as_ref().is_some_and(|last| last.finished > since);
@@ -192,9 +206,12 @@ impl KeyCache {
 
     /// Handles the answer to an [`Output::Fetch`]. Returns whether a fetch has completed.
     pub(in crate::agent) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
-        let is_open = |entry: &Entry| entry.attempt.as_ref().is_some_and(|attempt| attempt.id == id);
-        let Some((source, entry)) = self.entries.iter_mut().find(|(_, entry)| is_open(entry)) else { return false };
-        let discovering = entry.attempt.as_mut().filter(|attempt| source.is_discovery && attempt.issuer.is_none());
+        let is_awaited = |entry: &Entry| entry.attempt.as_ref().is_some_and(|attempt| attempt.id == id);
+        let is_late = |entry: &Entry| entry.late.iter().any(|it| it.id == id && cx.now < it.started + LATE_TIMEOUT);
+        let found = self.entries.iter_mut().find(|(_, entry)| is_awaited(entry) || is_late(entry));
+        let Some((source, entry)) = found else { return false };
+
+        let discovering = entry.attempt_mut(id).filter(|attempt| source.is_discovery && attempt.issuer.is_none());
         // The outer error is an outage, which keeps the cached keys. The inner error withdraws them.
         let answer = match (body, discovering) {
             // The issuer is up, and the cached keys may be missing from the part that was not read.
@@ -208,7 +225,8 @@ impl KeyCache {
                 Err(why) => Err(why.to_string()),
                 Ok(document) => {
                     self.last_id += 1;
-                    (attempt.id, attempt.issuer) = (self.last_id, Some(document.issuer));
+                    attempt.id = self.last_id;
+                    attempt.issuer = Some(document.issuer);
                     fetch(cx, self.last_id, document.jwks_uri, source);
                     return false;
                 }
@@ -218,10 +236,12 @@ impl KeyCache {
             let result = usable.as_ref().map(|_| ()).map_err(String::clone);
             let (set, document) = usable.unwrap_or_default();
             let shared = |keys: &Keys| FetchedKeys { source: source.clone(), issuer: keys.issuer.clone(), document };
-            self.unshared = entry.replace(cx.now, set).map(shared);
+            self.unshared = entry.replace(cx.now, id, set).map(shared);
             result
         });
-        entry.finish(cx, source, result);
+        if is_awaited(entry) {
+            entry.finish(cx, source, result);
+        }
         true
     }
 
@@ -245,14 +265,15 @@ impl KeyCache {
             issuer: shared.issuer.clone(),
             // A new leader always tries the issuer first, so wall clocks matter only during an outage.
             renew_at: cx.now,
-            expires: cx.now + MAX_AGE.saturating_sub(age).saturating_sub(TIMEOUT),
+            expires: cx.now + MAX_AGE.saturating_sub(age).saturating_sub(LATE_TIMEOUT),
             shared: None,
         };
         self.make_space_for(&shared.source);
-        let cached = &mut self.entries.entry(shared.source.clone()).or_default().keys;
+        let entry = self.entries.entry(shared.source.clone()).or_default();
         if !is_own {
-            *cached = Some(keys);
-        } else if let Some(own) = cached.as_mut().filter(|own| own.is_same(&keys)) {
+            entry.keys = Some(keys);
+            entry.late.clear();
+        } else if let Some(own) = entry.keys.as_mut().filter(|own| own.is_same(&keys)) {
             own.shared = Some(cx.now);
         }
     }
@@ -276,7 +297,7 @@ impl KeyCache {
 
 fn fetch(cx: &mut Context, id: u64, url: String, source: &KeyUrl) {
     let ca_pem = source.ca_pem.clone();
-    cx.output(Output::Fetch(Fetch { id, url, ca_pem, limit: MAX_DOCUMENT_BYTES, timeout: TIMEOUT }));
+    cx.output(Output::Fetch(Fetch { id, url, ca_pem, limit: MAX_DOCUMENT_BYTES, timeout: LATE_TIMEOUT }));
 }
 
 /// Appends a remedy to the error if the fetch failed because of the server's certificate. The remedy refers to the auth

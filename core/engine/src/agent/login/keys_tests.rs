@@ -71,7 +71,6 @@ fn old_keys_outlast_an_outage_of_the_issuer() {
     let unanswered = fetches(&mut cx)[0].id;
     cx.now = opened + TIMEOUT;
     assert_eq!(cache.renew(&mut cx, &source, opened), None);
-    assert!(!cache.handle_fetched(&mut cx, unanswered, Ok(JWKS.into())), "a late answer is ignored");
     let opened = cx.now + PAUSE;
     cx.now = opened;
     assert_eq!(cache.renew(&mut cx, &source, opened), None, "later logins do not wait");
@@ -80,6 +79,7 @@ fn old_keys_outlast_an_outage_of_the_issuer() {
     let opened = cx.now + OUTAGE;
     cx.now = opened;
     assert_eq!(cache.renew(&mut cx, &source, opened), Some(opened + TIMEOUT), "the issuer may have recovered");
+    assert!(!cache.handle_fetched(&mut cx, unanswered, Ok(JWKS.into())), "a very late answer is ignored");
     assert!(cache.get(Instant::ZERO + MAX_AGE, &source).is_none());
 }
 
@@ -129,5 +129,25 @@ fn untrusted_certificate_suggests_the_ca_setting() {
         let Refresh::Done(Err(why)) = cache.refresh(&mut cx, &source, Instant::ZERO) else { panic!("no failure") };
         assert!(why.contains("not trusted") && why.ends_with(key) && !why.contains("ca_file"), "{why}");
         assert_eq!(with_remedy("connection refused".to_owned(), &source), "connection refused");
+    }
+}
+
+#[test]
+fn late_keys_serve_later_logins_unless_newer_ones_have_arrived() {
+    for is_overtaken in [false, true] {
+        let (mut cx, mut cache, source) = start(false);
+        cache.refresh(&mut cx, &source, Instant::ZERO);
+        let slow = fetches(&mut cx)[0].id;
+
+        let opened = Instant::ZERO + TIMEOUT + PAUSE;
+        cx.now = opened;
+        cache.refresh(&mut cx, &source, opened);
+        if is_overtaken {
+            answer(&mut cx, &mut cache, r#"{"keys": []}"#);
+        }
+
+        cache.handle_fetched(&mut cx, slow, Ok(JWKS.into()));
+        let late = KeySet::from_jwks(JWKS.as_bytes()).unwrap();
+        assert_eq!(cache.get(cx.now, &source).unwrap().set.has_same_keys(&late), !is_overtaken);
     }
 }
