@@ -69,10 +69,9 @@ pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
 /// Returns a hint on how to retry the job. The hint contains a `-node` option that selects the nodes where the command
 /// has not succeeded yet.
 fn retry_hint(record: &Record) -> Option<String> {
-    let not_started = record
-        .skipped
-        .iter()
-        .filter(|skipped| matches!(skipped.reason, SkipReason::RolloutStopped | SkipReason::TooManyUnhealthy));
+    let not_started = record.skipped.iter().filter(|skipped| {
+        matches!(skipped.reason, SkipReason::RolloutStopped | SkipReason::TooManyUnhealthy | SkipReason::LastHealthy)
+    });
     let nodes: Vec<&String> =
         record.failures().map(|result| &result.node).chain(not_started.map(|skipped| &skipped.node)).collect();
     // Allow only shell-safe names: users paste the hint into a shell, and node names are untrusted.

@@ -21,7 +21,7 @@ mod rollout;
 mod summary;
 mod targets;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::api::event::Event;
 use lictor_core::api::{Call, Consistency, Request, Response, catalog, event, exec, health, kv, session};
@@ -86,10 +86,13 @@ impl Job {
         !service_name.is_empty() || !node_meta.is_empty() || !filter.is_empty()
     }
 
+    const fn is_rollout(&self) -> bool {
+        self.options.max_parallel.is_some() || self.options.canary.is_some() || self.is_gated()
+    }
+
     /// Returns whether the job's events list their targets by name.
     fn names_targets(&self) -> bool {
-        let is_rollout = self.options.max_parallel.is_some() || self.options.canary.is_some();
-        is_rollout || self.selects_in_catalog() || self.needs_new_agents()
+        self.is_rollout() || self.selects_in_catalog() || self.needs_new_agents()
     }
 
     /// Returns the normalized prefix of the job's keys.
@@ -127,6 +130,10 @@ pub struct Judge {
     /// The targets for which an event has been sent, in that order.
     started: Vec<String>,
     nodes: BTreeMap<String, Node>,
+    /// The members that have left, according to the lists that a rollout has read.
+    departed: BTreeSet<String>,
+    /// The time at which the latest of those reads ended.
+    members_read_at: Option<Instant>,
     is_stopped: bool,
     /// Whether a health-gated rollout has read that a node of its service is unhealthy or missing.
     has_seen_outage: bool,
@@ -164,6 +171,8 @@ impl Judge {
             skipped: BTreeMap::new(),
             started: Vec::new(),
             nodes: BTreeMap::new(),
+            departed: BTreeSet::new(),
+            members_read_at: None,
             is_stopped: false,
             has_seen_outage: false,
             path: None,
@@ -191,6 +200,12 @@ impl Judge {
     #[must_use]
     pub const fn path(&self) -> Option<&JobPath> {
         self.path.as_ref()
+    }
+
+    /// Returns the members that a rollout knows to have left.
+    #[must_use]
+    pub const fn departed(&self) -> &BTreeSet<String> {
+        &self.departed
     }
 
     /// Returns the nodes that one of the job's events starts, or `None` if the job's events do not name their targets.
@@ -225,6 +240,9 @@ impl Judge {
     /// Records the reply to a request. Ignores a request that has been cancelled.
     pub fn handle_answer(&mut self, now: Instant, id: RequestId, answer: &Answer) {
         let Some(request) = self.pending.remove(&id) else { return };
+        if self.path.is_some() && matches!(request, Request::Agent(_)) {
+            return self.handle_members(now, answer);
+        }
         self.lookup.handle_answer(&self.job, &request, answer);
 
         let Ok(response) = answer else {

@@ -1,8 +1,10 @@
 //! Checks when a job starts its targets, and why a rollout stops.
 
+use lictor_core::api::agent::MemberStatus;
 use lictor_core::api::event::Event;
 use lictor_core::api::health::{Instance, PASSING};
-use lictor_core::exec::coordinator::Canary;
+use lictor_core::api::{Request, Response};
+use lictor_core::exec::coordinator::{Answer, Canary};
 use lictor_core::time::Instant;
 
 use super::nodes::Node;
@@ -60,10 +62,14 @@ impl Judge {
     /// Checks that the job may start its command on one more node.
     fn check_start(&self, now: Instant, name: &String) -> Verdict {
         let options = &self.job.options;
+        let is_informed = self.members_read_at == Some(now) || !self.job.is_rollout() || self.lookup.is_remote;
+        require!(self, is_informed, "exec/skips-departed", "{name} starts without a current member list");
+        require!(self, !self.departed.contains(name), "exec/skips-departed", "{name} starts although it has left");
+
         // With a health gate, unhealthy nodes go first.
         let is_next = match self.job.is_gated() {
             true => self.targets.contains(name) && !self.started.contains(name),
-            false => self.targets.get(self.started.len()) == Some(name),
+            false => self.not_started().next() == Some(name),
         };
         require!(
             self,
@@ -93,20 +99,30 @@ impl Judge {
     /// Checks that no node waits while a slot is free. A health gate or a slow user may hold nodes back.
     pub(super) fn check_slots_used(&self) -> Verdict {
         let is_under_way = !self.started.is_empty() && !self.is_stopped && self.end.is_none();
-        if !is_under_way || self.job.is_gated() || self.unread > 0 {
+        let is_reading_members = self.pending.values().any(|request| matches!(request, Request::Agent(_)));
+        if !is_under_way || self.job.is_gated() || self.unread > 0 || is_reading_members {
             return Ok(());
         }
 
         let open = self.started_nodes().filter(|node| node.code.is_none()).count();
         require!(
             self,
-            self.started.len() >= self.admitted() || open >= self.parallelism(),
+            self.started.len() >= self.admitted() || open >= self.parallelism() || self.not_started().next().is_none(),
             "exec/slots-used",
             "only {:?} of {:?} have started, although just {open} nodes are running",
             self.started,
             self.targets
         );
         Ok(())
+    }
+
+    /// Records a read of the member list during a rollout. The rollout must continue if that read fails.
+    pub(super) fn handle_members(&mut self, now: Instant, answer: &Answer) {
+        self.members_read_at = Some(now);
+        let Ok(Response::Members(members)) = answer else { return };
+        self.departed.retain(|name| members.iter().all(|member| member.name != *name));
+        let left = members.iter().filter(|member| matches!(member.status, MemberStatus::Leaving | MemberStatus::Left));
+        self.departed.extend(left.map(|member| member.name.clone()));
     }
 
     /// Records the health of the service during a health-gated rollout.

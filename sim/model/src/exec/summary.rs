@@ -17,9 +17,20 @@ impl Judge {
         self.nodes.get(name).is_some_and(|node| node.is_acknowledged)
     }
 
-    /// Returns the targets that no event has started. A dry run reports none.
-    fn not_started(&self) -> impl Iterator<Item = &String> {
-        self.targets.iter().filter(|name| !self.job.options.dry_run && !self.started.contains(name))
+    /// Returns the targets that no event has started, and that have not left. A dry run reports none.
+    pub(super) fn not_started(&self) -> impl Iterator<Item = &String> {
+        let is_waiting = |name: &&String| !self.started.contains(name) && !self.departed.contains(*name);
+        self.targets.iter().filter(|_| !self.job.options.dry_run).filter(is_waiting)
+    }
+
+    /// Returns the targets that left before their turn.
+    fn left(&self) -> impl Iterator<Item = &String> {
+        self.targets.iter().filter(|name| !self.started.contains(name) && self.departed.contains(*name))
+    }
+
+    /// Returns whether a departure may have left the service with one healthy node.
+    fn may_spare_node(&self) -> bool {
+        self.job.is_gated() && !self.departed.is_empty() && self.not_started().count() == 1
     }
 
     /// Returns the started targets that have not acknowledged the job.
@@ -46,14 +57,16 @@ impl Judge {
 
         require!(
             self,
-            summary.not_started.is_empty() || self.is_stopped || self.has_seen_outage,
+            summary.not_started.is_empty() || self.is_stopped || self.has_seen_outage || self.may_spare_node(),
             "exec/stops-with-reason",
             "the rollout never starts {:?}, although no node has stopped it",
             summary.not_started
         );
 
         let have_all_succeeded = summary.results.iter().all(|result| result.status == NodeStatus::Succeeded);
-        Ok(if have_all_succeeded && summary.not_started.is_empty() { Outcome::Success } else { Outcome::Unsuccessful })
+        let ran_nowhere = self.left().next().is_some() && summary.results.is_empty();
+        let is_success = have_all_succeeded && summary.not_started.is_empty() && !ran_nowhere;
+        Ok(if is_success { Outcome::Success } else { Outcome::Unsuccessful })
     }
 
     fn check_totals(&self, summary: &Summary) -> Verdict {
@@ -84,12 +97,14 @@ impl Judge {
         let mut expected: BTreeMap<&String, Option<SkipReason>> = BTreeMap::new();
         expected.extend(self.skipped.iter().map(|(name, reason)| (name, Some(*reason))));
         expected.extend(self.not_started().map(|name| (name, Some(SkipReason::RolloutStopped))));
+        expected.extend(self.left().map(|name| (name, Some(SkipReason::Left))));
         expected.extend(self.silent().map(|name| (name, (!self.must_answer(name)).then_some(SkipReason::NoAnswer))));
         expected.extend(self.acknowledged().map(|(name, _)| (name, None)));
 
         let mut listed: Vec<_> = summary.results.iter().map(|result| (&result.node, None)).collect();
         for skipped in &summary.skipped {
-            let is_blocked = skipped.reason == SkipReason::TooManyUnhealthy && self.has_seen_outage;
+            let is_blocked = skipped.reason == SkipReason::TooManyUnhealthy && self.has_seen_outage
+                || skipped.reason == SkipReason::LastHealthy && self.may_spare_node();
             listed.push((&skipped.node, Some(if is_blocked { SkipReason::RolloutStopped } else { skipped.reason })));
         }
         listed.sort_by_key(|(name, _)| *name);

@@ -126,6 +126,9 @@ impl CoordinatorCheck {
             self.timeline.resume(since, now);
         }
         self.timeline.handle_answer(now, &request, answer);
+        if matches!(request, Request::Agent(_)) {
+            self.timeline.handle_members(now, self.judge.departed());
+        }
         self.has_lost_inbox |= answer.is_err() && matches!(request, Request::Exec(exec::Request::Collect { .. }));
     }
 

@@ -140,7 +140,7 @@ impl Requests {
     fn handle_error(&mut self, now: Instant, request: &Request, error: &RequestError) -> Consequence {
         let Some(kind) = Retried::from_request(request) else {
             return match request {
-                Request::Exec(_) => Consequence::Continues,
+                Request::Exec(_) | Request::Agent(_) => Consequence::Continues,
                 // Old servers deny the service's lock to a token that has only a `command` rule.
                 Request::Kv(kv::Request::Put { key, .. }) if key.ends_with(b"/lock") && !error.is_transient => {
                     Consequence::MayFail

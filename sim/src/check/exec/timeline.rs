@@ -96,7 +96,7 @@ impl Timeline {
     /// Checks that the job has not outlasted its idle timeout. Call this before each input.
     pub(super) fn check_time(&mut self, now: Instant, requests: &Requests) -> CheckOutcome {
         let suspends = |request: &Request| match request {
-            Request::Kv(kv::Request::Get { .. }) | Request::Event(event::Request::Fire(_)) => true,
+            Request::Kv(kv::Request::Get { .. }) | Request::Event(event::Request::Fire(_)) | Request::Agent(_) => true,
             Request::Health(_) => request.read_options().is_some_and(|read| read.index == Index(0)),
             _ => false,
         };
@@ -129,6 +129,7 @@ impl Timeline {
         match request {
             Request::Exec(exec::Request::Close { .. }) => self.is_inbox_failing = false,
             Request::Health(_) => self.health.handle_request(),
+            Request::Agent(_) => self.health.await_members(),
             _ => {}
         }
 

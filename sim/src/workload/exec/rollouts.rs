@@ -3,7 +3,7 @@
 
 use lictor_core::api::agent::ServiceDefinition;
 use lictor_core::config::Config;
-use lictor_core::exec::coordinator::{Canary, CoordinatorEvent, Outcome};
+use lictor_core::exec::coordinator::{Canary, CoordinatorEvent, Outcome, SkipReason};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,8 @@ counts! {
         interrupted: "interrupted",
         /// Rollouts that a node stopped.
         stopped: "stopped by a node",
+        /// Targets that left before their turn.
+        left: "targets left",
         /// Commands that agents started for a user in another datacenter.
         remote: "commands from other datacenters",
     }
@@ -53,6 +55,9 @@ counts! {
 impl RolloutCounts {
     pub(super) fn count_event(&mut self, event: &CoordinatorEvent) {
         self.stopped += u64::from(matches!(event, CoordinatorEvent::Stopped { .. }));
+        if let CoordinatorEvent::Finished(summary) = event {
+            self.left += summary.skipped.iter().filter(|skipped| skipped.reason == SkipReason::Left).count() as u64;
+        }
     }
 
     pub(super) const fn count_outcome(&mut self, outcome: Outcome) {

@@ -259,6 +259,9 @@ impl Executors {
         let Some(user) = self.open.get_mut(&job) else { return Ok(()) };
         let host = user.host;
         user.check.check_request(world.now(), id, &call)?;
+        let options = user.check.judge.options();
+        let is_rollout = options.max_parallel.is_some() || options.wait_healthy.is_some();
+        let starts_batch = is_rollout && matches!(call.request, Request::Event(_));
         if let Request::Event(event::Request::Fire(event)) = &call.request
             && let Some(batch) = user.check.judge.batch_of(event)
         {
@@ -277,6 +280,11 @@ impl Executors {
         }
         if !user.check.is_remote() {
             self.intercept(world, job, &mut call.request);
+        }
+
+        if starts_batch {
+            // This host is often a target that still waits for its turn.
+            self.maybe_leave(world, world.host_count() - 1, 6);
         }
 
         let token = call.token.clone();

@@ -20,9 +20,16 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 pub(super) struct Reads {
     /// Whether all checks passed in the latest read, by node.
     passes: BTreeMap<String, bool>,
-    /// The time of the latest read, unless a node has exited since that read was requested.
+    /// The nodes that any read has listed.
+    listed: BTreeSet<String>,
+    /// The targets and listed nodes that have left the cluster.
+    departed: BTreeSet<String>,
+    /// The time at which the latest read and the member list that follows it were complete, unless a node has exited since
+    /// that read was requested.
     read_at: Option<Instant>,
     is_request_outdated: bool,
+    /// Whether a current read lacks only its member list.
+    awaits_members: bool,
     /// The time of the first read, or of the latest exit.
     progressed_at: Option<Instant>,
 }
@@ -32,7 +39,12 @@ impl Reads {
         self.is_request_outdated = false;
     }
 
+    pub(super) const fn await_members(&mut self) {
+        self.awaits_members = self.read_at.take().is_some();
+    }
+
     pub(super) const fn handle_exit(&mut self, now: Instant) {
+        self.awaits_members = false;
         self.read_at = None;
         self.is_request_outdated = true;
         self.progressed_at = Some(now);
@@ -55,7 +67,22 @@ impl Timeline {
     }
 
     fn waiting(&self) -> impl Iterator<Item = &String> {
-        self.targets.iter().filter(|name| !self.started.contains(name))
+        self.targets.iter().filter(|name| !self.started.contains(name) && !self.health.departed.contains(*name))
+    }
+
+    /// Returns whether a node is the only healthy one, after another node has left.
+    fn is_last_healthy(&self, now: Instant, name: &String) -> bool {
+        let Reads { passes, departed, .. } = &self.health;
+        let unavailable = self.unavailable(now);
+        let healthy = passes.keys().filter(|node| !unavailable.contains(node) && !departed.contains(*node));
+        !departed.is_empty() && healthy.eq([name])
+    }
+
+    pub(in crate::check::exec) fn handle_members(&mut self, now: Instant, departed: &BTreeSet<String>) {
+        let health = &mut self.health;
+        health.read_at = std::mem::take(&mut health.awaits_members).then_some(now);
+        let has_service = |name: &&String| self.targets.contains(name) || health.listed.contains(*name);
+        health.departed = departed.iter().filter(has_service).cloned().collect();
     }
 
     /// Returns whether a node has succeeded, but must still prove that it stays healthy.
@@ -80,7 +107,7 @@ impl Timeline {
             self.health.passes.get(*name) != Some(&true)
                 || self.started.contains(name) && self.nodes.get(*name).is_some_and(is_disrupted)
         };
-        self.targets.iter().chain(self.health.passes.keys()).filter(is_unavailable).collect()
+        self.started.iter().chain(self.waiting()).chain(self.health.passes.keys()).filter(is_unavailable).collect()
     }
 
     fn slots(&self) -> usize {
@@ -94,6 +121,7 @@ impl Timeline {
         health.passes.clear();
         let mut broken = BTreeSet::new();
         for instance in instances {
+            health.listed.insert(instance.node.name.clone());
             let failing = || instance.checks.iter().filter(|check| check.status != PASSING);
             *health.passes.entry(instance.node.name.clone()).or_insert(true) &= failing().next().is_none();
             // A check of the node may have been failing since before the command.
@@ -125,6 +153,8 @@ impl Timeline {
             unavailable.insert(name);
             let is_within_bound = unavailable.len() <= self.slots() + self.options.max_failures;
             require!(is_within_bound, "exec/healthy-node-spared", [], "{name} leaves {unavailable:?} unavailable");
+            let is_last = self.is_last_healthy(now, name);
+            require!(!is_last, "exec/healthy-node-spared", [], "{name} has the last healthy instance");
         }
 
         let holds_slot = |node: &&Node| self.is_proving(now, node) || node.exit.is_none() && !node.is_overdue(now);
@@ -145,7 +175,8 @@ impl Timeline {
 
         let unavailable = self.unavailable(now);
         let has_spare = !self.health.passes.is_empty() && unavailable.len() < self.slots() + self.options.max_failures;
-        let ready = self.waiting().find(|name| has_spare || self.health.is_unhealthy(name));
+        let ready =
+            self.waiting().find(|name| has_spare && !self.is_last_healthy(now, name) || self.health.is_unhealthy(name));
         require!(ready.is_none(), "exec/slots-used", [], "{ready:?} waits, and only {unavailable:?} are unavailable");
         Ok(())
     }

@@ -48,21 +48,6 @@ impl Coordinator {
         self.refresh_health(now);
     }
 
-    /// Fills the free slots of a rollout. A health-gated rollout does so only when it has just read the service's health.
-    pub(super) fn start_next_nodes(&mut self, now: Instant) {
-        if let (Some(rollout), None) = (&mut self.rollout, &self.health) {
-            let batches = rollout.next_batches(now, |_| true);
-            self.start_batches(now, batches);
-        }
-    }
-
-    pub(super) fn start_batches(&mut self, now: Instant, batches: Vec<Vec<String>>) {
-        for nodes in batches {
-            self.quiet_since = now;
-            self.fire(nodes);
-        }
-    }
-
     /// Returns whether all expected nodes have finished.
     pub(super) fn have_all_ended(&self) -> bool {
         if let Some(rollout) = &self.rollout {
@@ -120,7 +105,13 @@ impl Coordinator {
     pub(super) fn finish(&mut self, now: Instant) {
         let silent = |node: &&String| !self.nodes.has_acknowledged(node);
         let not_started = self.rollout.as_ref().map(Rollout::not_started).unwrap_or_default();
-        let expected = self.expected.nodes.iter().filter(silent).filter(|node| !not_started.contains(node));
+        let left = self.rollout.as_ref().map(Rollout::left).unwrap_or_default();
+        let expected = self
+            .expected
+            .nodes
+            .iter()
+            .filter(silent)
+            .filter(|node| !not_started.contains(node) && !left.contains(node));
         let mut summary = Summary {
             completed: self.nodes.completed,
             acknowledged: self.nodes.acknowledged,
@@ -148,12 +139,14 @@ impl Coordinator {
         }
         let stopped = summary.not_started.iter().filter(silent);
         summary.skipped.extend(stopped.map(|node| Skipped::new(node, SkipReason::RolloutStopped)));
+        summary.skipped.extend(left.iter().filter(silent).map(|node| Skipped::new(node, SkipReason::Left)));
         if let Some(watch) = &self.health {
             watch.guard.amend(&mut summary);
         }
         summary.results.sort_by(|a, b| a.node.cmp(&b.node));
         summary.skipped.sort_by(|a, b| a.node.cmp(&b.node));
-        let success = summary.is_success() && summary.failures().next().is_none();
+        let ran_nowhere = self.rollout.is_some() && summary.results.is_empty();
+        let success = summary.is_success() && summary.failures().next().is_none() && !ran_nowhere;
         let outcome = if success { Outcome::Success } else { Outcome::Unsuccessful };
         self.notify(CoordinatorEvent::Finished(summary));
         self.start_cleanup(now, outcome);

@@ -3,6 +3,8 @@
 //! - Unhealthy nodes go first, and need only a free slot, so that a rollout can repair an outage.
 //! - A healthy node starts only if at most `max_parallel + max_failures` nodes are unavailable afterwards. A started
 //!   node is unavailable until it has succeeded, because the catalog shows an outage only after the next check.
+//! - A target that left before its turn is not unavailable. After any node of the service has left, a healthy node starts
+//!   only if another one remains.
 //! - A node keeps its slot until it has been healthy for the minimum time.
 //! - A node that reported success fails if it turns unhealthy before the rollout ends.
 //!
@@ -90,6 +92,8 @@ pub(super) struct HealthGuard {
     /// The nodes on which all checks have passed since the command ended. Node checks can fail only these nodes, because
     /// an agent reports success without waiting for its node checks.
     recovered: BTreeSet<String>,
+    /// The targets, and all nodes that have had the service during the rollout.
+    known: BTreeSet<String>,
     max_unavailable: usize,
     min_healthy_time: Duration,
     recovery_wait: Duration,
@@ -97,6 +101,8 @@ pub(super) struct HealthGuard {
     blocked_until: Option<Instant>,
     /// The unavailable nodes, if the bound has stopped the rollout.
     blockers: Vec<String>,
+    /// The node at which the rollout stopped, because it had the last healthy instance.
+    spared: Option<String>,
 }
 
 impl HealthGuard {
@@ -106,10 +112,12 @@ impl HealthGuard {
             recovery_wait: options.wait_healthy?.min(RECOVERY_WAIT),
             targets: targets.iter().map(|node| (node.clone(), Stage::Waiting)).collect(),
             recovered: BTreeSet::new(),
+            known: targets.iter().cloned().collect(),
             max_unavailable: options.parallelism().saturating_add(options.max_failures),
             min_healthy_time,
             blocked_until: None,
             blockers: Vec::new(),
+            spared: None,
         })
     }
 
@@ -135,6 +143,8 @@ impl HealthGuard {
     /// failure stops the rollout, if any.
     pub(super) fn review(&mut self, as_of: Instant, instances: &[Instance], rollout: &mut Rollout) -> Option<String> {
         let catalog = Catalog::new(instances);
+        self.known.extend(catalog.0.keys().map(|node| (*node).to_owned()));
+
         let mut stopped_by = None;
         for (node, stage) in &mut self.targets {
             if !matches!(stage, Stage::Proving(_) | Stage::Succeeded) {
@@ -160,6 +170,13 @@ impl HealthGuard {
     pub(super) fn admit(&mut self, now: Instant, instances: &[Instance], rollout: &mut Rollout) -> Vec<Vec<String>> {
         let catalog = Catalog::new(instances);
         let mut unavailable = self.unavailable(&catalog);
+        for node in rollout.left().iter().filter(|node| catalog.health(node) == Health::Unknown) {
+            unavailable.remove(node);
+        }
+
+        // The catalog may still list a node that has left as healthy.
+        let departed = rollout.departed() & &self.known;
+        let mut spared = None;
         rollout.prioritize(|node| catalog.health(node));
         let batches = rollout.next_batches(now, |node| {
             let others = unavailable.len() - usize::from(unavailable.contains(node));
@@ -168,6 +185,13 @@ impl HealthGuard {
                 // A token that has lost its permissions gets an empty list.
                 Health::Unknown | Health::Passing => others < self.max_unavailable && !instances.is_empty(),
             };
+            let is_spare = |other: &&str| *other != node && !unavailable.contains(*other) && !departed.contains(*other);
+            let needs_spare = !departed.is_empty() && catalog.health(node) == Health::Passing;
+            if may_start && needs_spare && !catalog.0.keys().any(is_spare) {
+                spared = Some(node.to_owned());
+                return false;
+            }
+
             if may_start {
                 unavailable.insert(node.to_owned());
                 self.targets.insert(node.to_owned(), Stage::Started);
@@ -177,6 +201,7 @@ impl HealthGuard {
         self.blocked_until = rollout.is_blocked().then(|| self.blocked_until.unwrap_or(now + self.recovery_wait));
         if self.blocked_until.take_if(|until| *until <= now).is_some() {
             self.blockers = unavailable.into_iter().collect();
+            self.spared = spared;
             rollout.stop();
         }
         batches
@@ -210,7 +235,9 @@ impl HealthGuard {
             }
         }
         for skipped in &mut summary.skipped {
-            if skipped.reason == SkipReason::RolloutStopped && !self.blockers.is_empty() {
+            if self.spared.as_ref() == Some(&skipped.node) {
+                skipped.reason = SkipReason::LastHealthy;
+            } else if skipped.reason == SkipReason::RolloutStopped && !self.blockers.is_empty() {
                 skipped.blame(&self.blockers);
             }
         }

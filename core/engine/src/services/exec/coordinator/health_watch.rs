@@ -27,6 +27,8 @@ pub(super) struct HealthWatch {
     is_refreshing: bool,
     /// Whether the previous refresh was slow.
     was_slow: bool,
+    /// The latest result, until the next nodes have been chosen.
+    instances: Vec<health::Instance>,
 }
 
 impl HealthWatch {
@@ -39,6 +41,7 @@ impl HealthWatch {
             failing_since: None,
             is_refreshing: false,
             was_slow: false,
+            instances: Vec::new(),
         }
     }
 
@@ -80,7 +83,9 @@ impl Coordinator {
         watch.is_refreshing = true;
         watch.index = Index(0);
         self.retries.retain(|(_, purpose)| *purpose != Purpose::ReadHealth);
-        for (id, _) in self.pending.extract_if(.., |_, purpose| *purpose == Purpose::ReadHealth) {
+        for (id, _) in
+            self.pending.extract_if(.., |_, purpose| matches!(purpose, Purpose::ReadHealth | Purpose::ReadMembers))
+        {
             self.outputs.push_back(Output::Cancel(id));
         }
         self.request_for(Purpose::ReadHealth);
@@ -92,19 +97,28 @@ impl Coordinator {
     }
 
     /// Judges the finished nodes, and starts the nodes that the service can spare.
-    pub(super) fn handle_health(&mut self, now: Instant, read: &Read<Vec<health::Instance>>) {
+    pub(super) fn handle_health(&mut self, now: Instant, read: Read<Vec<health::Instance>>) {
         let (Some(watch), Some(rollout)) = (&mut self.health, &mut self.rollout) else { return };
         if watch.handle_success(now, read.meta.index) {
             watch.guard.handle_outage_end(now);
         }
         let stopped_by = watch.guard.review(watch.refreshed_at, &read.value, rollout);
-        let batches = watch.guard.admit(now, &read.value, rollout);
-        watch.refresh_at = watch.guard.next_decision();
-        // The pause limits the cost of a service that changes constantly.
-        self.retries.push((now + RETRY_INTERVAL, Purpose::ReadHealth));
+        watch.instances = read.value;
+        // A refresh would discard this result while the member list is being read.
+        watch.refresh_at = Instant::NEVER;
         if let Some(node) = stopped_by {
             self.notify(CoordinatorEvent::Stopped { node });
         }
-        self.start_batches(now, batches);
+        self.take_turn(now);
+    }
+
+    /// Returns the batches of nodes that the service can spare, and schedules the next query.
+    pub(super) fn admit_by_health(&mut self, now: Instant) -> Vec<Vec<String>> {
+        let (Some(watch), Some(rollout)) = (&mut self.health, &mut self.rollout) else { return Vec::new() };
+        let batches = watch.guard.admit(now, &std::mem::take(&mut watch.instances), rollout);
+        watch.refresh_at = watch.guard.next_decision();
+        // The pause limits the cost of a service that changes constantly.
+        self.retries.push((now + RETRY_INTERVAL, Purpose::ReadHealth));
+        batches
     }
 }

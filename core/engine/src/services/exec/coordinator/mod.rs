@@ -26,6 +26,7 @@
 mod cleanup;
 mod collecting;
 mod completion;
+mod departures;
 mod event;
 mod expected;
 mod health_guard;
@@ -95,6 +96,8 @@ enum Purpose {
     Lock(LockScope),
     WriteJob,
     ReadHealth,
+    /// Looks for targets that have left.
+    ReadMembers,
     FireEvent(Vec<String>),
     ListKeys,
     /// Reads a key that appeared in a listing. Only a consistent read can prove that the key has been deleted.
@@ -333,6 +336,8 @@ impl Coordinator {
                 self.wants_details |= is_lictor;
             }
             (Purpose::Lookup(subject), response) => self.lookup.handle_answer(subject, Ok(response)),
+            (Purpose::ReadMembers, Response::Members(members)) => self.handle_members(now, &members),
+            (Purpose::ReadMembers, _) => self.handle_members(now, &[]),
             (Purpose::FindServer, Response::HealthOf(read)) => match read.value.first() {
                 Some(server) => {
                     let (node, datacenter) = (server.node.name.clone(), self.datacenter().to_owned());
@@ -350,7 +355,7 @@ impl Coordinator {
             },
             (Purpose::CreateSession, Response::SessionCreated(id)) => self.handle_session_created(now, id),
             (Purpose::Lock(scope), Response::Done(is_acquired)) => self.handle_lock(now, scope, is_acquired),
-            (Purpose::ReadHealth, Response::HealthOf(read)) => self.handle_health(now, &read),
+            (Purpose::ReadHealth, Response::HealthOf(read)) => self.handle_health(now, read),
             (Purpose::WriteJob, Response::Done(true)) => {
                 self.notify(CoordinatorEvent::JobWritten);
                 self.phase = Phase::Replicating(now + self.options.wait_repl);
@@ -392,6 +397,8 @@ impl Coordinator {
         }
         match purpose {
             Purpose::Lookup(subject) => return self.lookup.handle_answer(subject, Err(error.clone())),
+            // At worst, a target that has left counts as failed.
+            Purpose::ReadMembers => return self.handle_members(now, &[]),
             // The job works without the direct stream.
             Purpose::OpenInbox => return self.handle_inbox(now, None),
             Purpose::Lock(scope) if scope.tolerates(error) => return self.submit_job(),
@@ -410,6 +417,7 @@ impl Coordinator {
             Purpose::ReadKey(..) => "Failed to read results",
             Purpose::RenewSession => "Failed to renew session",
             Purpose::Lookup(_)
+            | Purpose::ReadMembers
             | Purpose::OpenInbox
             | Purpose::Collect
             | Purpose::CloseInbox
@@ -652,7 +660,10 @@ impl Coordinator {
             self.request_for(Purpose::ListKeys);
         }
         self.drop_silent_nodes(now);
-        self.start_next_nodes(now);
+        // A health-gated rollout starts nodes only when it has just read the service's health.
+        if self.health.is_none() {
+            self.take_turn(now);
+        }
         let all_ended = self.have_all_ended();
         self.settled_at = if all_ended { self.settled_at.or(Some(now + SETTLE.min(self.options.wait))) } else { None };
         let rolled_out = self.rollout.as_ref().is_none_or(Rollout::is_over);

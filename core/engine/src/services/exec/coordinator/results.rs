@@ -97,6 +97,10 @@ pub enum SkipReason {
     RolloutStopped,
     /// Starting the node would have exceeded the rollout's bound on unhealthy nodes.
     TooManyUnhealthy,
+    /// The member left the cluster before its turn in a rollout.
+    Left,
+    /// The node has the service's last healthy instance, after other nodes left during the rollout.
+    LastHealthy,
 }
 
 impl SkipReason {
@@ -112,6 +116,8 @@ impl SkipReason {
             Self::NoAnswer => "no answer",
             Self::RolloutStopped => "rollout stopped",
             Self::TooManyUnhealthy => "too many unhealthy",
+            Self::Left => "left",
+            Self::LastHealthy => "last healthy",
         }
     }
 }
@@ -127,6 +133,8 @@ impl fmt::Display for SkipReason {
             Self::NoAnswer => "the agent did not respond: it may have remote exec disabled, or may have no ACL token",
             Self::RolloutStopped => "the rollout stopped before it reached this node",
             Self::TooManyUnhealthy => "too many nodes of the service are unhealthy or have failed",
+            Self::Left => "the agent left the cluster before its turn",
+            Self::LastHealthy => "other nodes have left, and this one has the service's last healthy instance",
         })
     }
 }

@@ -14,6 +14,10 @@ const NAMES_BYTES: usize = 200;
 #[derive(Debug)]
 pub(super) struct Rollout {
     waiting: VecDeque<String>,
+    /// The members that have left. Such a target keeps waiting, because it may return before the rollout ends.
+    departed: BTreeSet<String>,
+    /// Whether a slot has been freed since `departed` was updated.
+    are_departures_outdated: bool,
     /// The nodes that have started but not finished, with their start times.
     running: BTreeMap<String, Instant>,
     /// The nodes that timed out and were counted as failed. Their commands may still be running.
@@ -44,6 +48,8 @@ impl Rollout {
             canaries,
             canaries_waiting: canaries,
             waiting,
+            departed: BTreeSet::new(),
+            are_departures_outdated: false,
             running: BTreeMap::new(),
             timed_out: BTreeSet::new(),
             held: BTreeSet::new(),
@@ -53,6 +59,37 @@ impl Rollout {
             stopped: false,
             max_name_bytes: NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len()),
         }
+    }
+
+    /// Records for each of these members whether it has left.
+    pub(super) fn update_departures<'a>(&mut self, members: impl Iterator<Item = (&'a str, bool)>) {
+        self.are_departures_outdated = false;
+        for (name, has_left) in members {
+            if has_left {
+                self.departed.insert(name.to_owned());
+            } else {
+                self.departed.remove(name);
+            }
+        }
+    }
+
+    pub(super) const fn departed(&self) -> &BTreeSet<String> {
+        &self.departed
+    }
+
+    /// Returns whether a waiting node is still a member, or may have returned.
+    fn has_candidate(&self) -> bool {
+        !self.stopped && self.waiting.iter().any(|name| self.are_departures_outdated || !self.departed.contains(name))
+    }
+
+    /// Returns how many more nodes may run now.
+    fn free_slots(&self) -> usize {
+        let free = self.parallel.saturating_sub(self.running.len() + self.held.len());
+        if self.canaries > 0 { free.min(self.canaries_waiting) } else { free }
+    }
+
+    pub(super) fn may_start_more(&self) -> bool {
+        self.free_slots() > 0 && self.has_candidate()
     }
 
     /// Orders the waiting nodes by `rank`, and then by name.
@@ -70,16 +107,16 @@ impl Rollout {
         if self.stopped {
             return Vec::new();
         }
-        let free = self.parallel.saturating_sub(self.running.len() + self.held.len());
-        let allowed = if self.canaries > 0 { free.min(self.canaries_waiting) } else { free };
+        let allowed = self.free_slots();
         let (mut names, mut bytes) = (Vec::new(), 0);
         while names.len() < allowed {
-            let Some(name) = self.waiting.front() else { break };
+            let Some(place) = self.waiting.iter().position(|name| !self.departed.contains(name)) else { break };
+            let name = &self.waiting[place];
             bytes += quoted(name).len() + 1;
             if (bytes > self.max_name_bytes && !names.is_empty()) || !admit(name) {
                 break;
             }
-            names.extend(self.waiting.pop_front());
+            names.extend(self.waiting.remove(place));
         }
         self.started_canaries.extend(names.iter().take(self.canaries_waiting).cloned());
         self.canaries_waiting = self.canaries_waiting.saturating_sub(names.len());
@@ -127,6 +164,7 @@ impl Rollout {
     pub(super) fn handle_end(&mut self, name: &str, success: bool) -> bool {
         let is_counted = self.timed_out.remove(name);
         let had_slot = self.running.remove(name).is_some() || self.held.remove(name);
+        self.are_departures_outdated |= had_slot;
         if !had_slot || is_counted {
             return false;
         }
@@ -168,12 +206,17 @@ impl Rollout {
 
     /// Returns whether no node is running and no more will start.
     pub(super) fn is_over(&self) -> bool {
-        self.is_idle() && (self.stopped || self.waiting.is_empty())
+        self.is_idle() && !self.has_candidate()
     }
 
-    /// Returns the nodes that have not been started.
+    /// Returns the nodes that have not been started, and have not left.
     pub(super) fn not_started(&self) -> Vec<String> {
-        self.waiting.iter().cloned().collect()
+        self.waiting.iter().filter(|name| !self.departed.contains(*name)).cloned().collect()
+    }
+
+    /// Returns the nodes that left before their turn.
+    pub(super) fn left(&self) -> Vec<String> {
+        self.waiting.iter().filter(|name| self.departed.contains(*name)).cloned().collect()
     }
 }
 

@@ -16,6 +16,7 @@ use crate::config::EXEC_TAG;
 use crate::services::event::{Audience, Target};
 use crate::services::exec::layout::encode_exit;
 
+mod departures;
 mod direct;
 mod expected;
 
@@ -36,6 +37,8 @@ struct World {
     /// Whether remote execution is enabled on each member, according to its gossip tag. Members without that tag have
     /// no entry.
     exec_tags: BTreeMap<&'static str, bool>,
+    /// The members whose status has changed.
+    statuses: BTreeMap<&'static str, MemberStatus>,
     /// The member count that the agent reports.
     counted: usize,
     /// The ACL datacenter, or an empty string if access control is disabled.
@@ -89,6 +92,7 @@ impl World {
             coordinator,
             members: vec!["a", "b"],
             exec_tags: BTreeMap::new(),
+            statuses: BTreeMap::new(),
             counted: 2,
             acl_datacenter: "",
             hidden: Vec::new(),
@@ -232,7 +236,11 @@ impl World {
         let response = match &call.request {
             Request::Agent(agent::Request::AgentInfo) => self.agent_info(),
             Request::Agent(agent::Request::Members { .. }) => {
-                Response::Members(self.members.iter().map(|name| member(name, self.exec_tags.get(name))).collect())
+                let members = self.members.iter().map(|name| {
+                    let member = member(name, self.exec_tags.get(name));
+                    Member { status: self.statuses.get(name).copied().unwrap_or(member.status), ..member }
+                });
+                Response::Members(members.collect())
             }
             Request::Catalog(catalog::Request::Node { name, .. }) => {
                 let node = catalog::Node { name: name.clone(), ..Default::default() };
