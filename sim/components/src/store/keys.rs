@@ -14,7 +14,8 @@ use crate::harness::{CheckOutcome, RngExt as _};
 
 /// Applies writes, TTLs, prefix deletions and session ends to a store that is rarely swept.
 pub(super) fn check_overlapping_changes(rng: &mut Rng) -> CheckOutcome {
-    let (mut tables, large_change) = (Tables::new(Protocol::NEWEST)?, rng.between(1, 3) as usize);
+    let mut tables = Tables::new(Protocol::NEWEST)?;
+    let large_change = rng.between(1, 3) as usize;
     tables.apply(&plain_node())?;
     let mut saved = None;
     for _ in 0..super::STEPS {

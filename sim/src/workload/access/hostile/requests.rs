@@ -62,7 +62,8 @@ impl Targets<'_> {
     }
 
     fn kv(&mut self) -> kv::Request {
-        let (key, prefix) = (self.key(), self.prefix());
+        let key = self.key();
+        let prefix = self.prefix();
         self.kv_on(key, prefix)
     }
 
@@ -88,7 +89,8 @@ impl Targets<'_> {
     }
 
     fn kv_op(&mut self) -> KvOp {
-        let (key, prefix) = (self.key(), self.prefix());
+        let key = self.key();
+        let prefix = self.prefix();
         self.kv_op_on(key, prefix)
     }
 
