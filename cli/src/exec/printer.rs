@@ -4,14 +4,15 @@
 //! parse it. The progress bar, the summary and hints go to standard error.
 //!
 //! If standard error is redirected and the job uses no Lictor-specific options, standard error lists only the
-//! unresponsive nodes and the commands that could not start. With `-verbose`, these notes are formatted as log lines.
+//! nodes that did not respond or have left, and the commands that could not start. With `-verbose`, these notes are
+//! formatted as log lines.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, NodeStatus, Outcome, Summary};
+use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, NodeStatus, Outcome, SkipReason, Summary};
 use lictor_http::exec::{EventWriter, outcome_json};
 
 use super::args::Args;
@@ -215,6 +216,10 @@ impl Printer {
                 // Only a rejected job has no run time. A program can also fail to start under Consul, so that reason is a
                 // log line, and the other lines still match Consul's.
                 if result.took.is_none() { self.format_notes(vec![note]) } else { vec![log_line("ERR", &note)] }
+            }
+            CoordinatorEvent::Finished(summary) if !self.summarizes => {
+                let left = summary.skipped.iter().filter(|skipped| skipped.reason == SkipReason::Left);
+                self.format_notes(left.map(|it| format!("skipped {}: {}", it.node, it.reason)).collect())
             }
             _ => Vec::new(),
         }
