@@ -50,6 +50,7 @@ pub(crate) mod slow_links;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod stores;
+pub(crate) mod visibility;
 pub(crate) mod wakes;
 pub(crate) mod watch;
 pub(crate) mod window;
@@ -94,6 +95,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(filters::copies::Copies),
         Box::new(names::Discovery::default()),
         Box::new(propagation::Propagation::new(plan)),
+        Box::new(visibility::Visibility::default()),
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
         Box::new(needless_failures::NeedlessFailures),

@@ -1,7 +1,7 @@
 //! Connects the agent's state machines: polls each one, performs its actions, and passes the results back to it.
 
 use super::action::{Action, InternalCall};
-use super::calls::Caller;
+use super::calls::{Arrival, Caller};
 use super::file_tasks::{Purpose, WhenDurable};
 use super::leadership::{self, Proposal};
 use super::raft_view::RaftView;
@@ -23,9 +23,13 @@ impl Agent {
             match action {
                 Action::Reply(ticket, reply) => self.calls.reply(ticket, reply),
                 Action::Call(purpose, call) => {
+                    let is_report = match purpose {
+                        InternalCall::Registrations(number) => self.services.registrations.is_report(number),
+                        _ => false,
+                    };
                     let id = self.calls.internal.begin(purpose);
                     self.open_batch = true;
-                    self.admit(Caller::Internal(id), call, None, None);
+                    self.admit(Caller::Internal(id), call, Arrival { is_report, ..Arrival::default() });
                 }
                 Action::Cancel(purpose) => self.cancel_internal_calls(|call| *call == purpose),
                 Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
@@ -85,6 +89,9 @@ impl Agent {
         self.services.registrations.set_silent(is_leaving || self.membership.gossip.is_contested());
         self.services.registrations.close_batch(now);
         self.services.poll_registrations(&mut self.cx);
+        for ticket in self.services.registrations.take_ended_waits(now) {
+            self.calls.end_catalog_wait(ticket);
+        }
         self.poll_tokens();
         self.membership.show_syncing(&mut self.cx, self.services.registrations.advertises_syncing());
         if let Some(call) = self.leadership.poll_replication(&mut self.cx, &self.store) {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::Agent;
 use super::calls::tracked::Tracked;
-use super::calls::{ANY_SERVER, Caller};
+use super::calls::{ANY_SERVER, Arrival, Caller};
 use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::api::Kind;
@@ -72,7 +72,7 @@ impl Agent {
                 }
             }
             Body::Forward(forward) => {
-                self.handle_forward((from, address), caller(forward.origin, forward.id), forward, notes);
+                self.handle_forward((from, address), caller(forward.origin, forward.id), forward, notes, signal);
             }
             Body::ForwardReply { origin, outcome, .. } if origin != self.calls.run_id => self.discard_answer(outcome),
             Body::ForwardReply { id, outcome, .. } => {
@@ -163,6 +163,7 @@ impl Agent {
         caller: Caller,
         mut forward: Forward,
         notes: Notes,
+        signal: Option<&Signal>,
     ) {
         // Ignore a retransmission of a call that is still open.
         if self.calls.by_caller(&caller).is_some() {
@@ -192,7 +193,9 @@ impl Agent {
                 self.calls.audited.entry(caller).or_default();
             }
             let is_write = matches!(forward.call.request.kind(), Kind::Write);
-            self.admit(caller, forward.call, term, notes.write.filter(|_| is_write).and_then(Tracked::received));
+            let write = notes.write.filter(|_| is_write).and_then(Tracked::received);
+            let is_report = matches!(signal, Some(Signal::CheckReport));
+            self.admit(caller, forward.call, Arrival { asked_in: term, write, is_report });
         }
     }
 

@@ -68,7 +68,7 @@ use activity_log::ActivityLog;
 use cache::ReadCache;
 use calls::shared::SharedResult;
 use calls::write::Lookahead;
-use calls::{Caller, Calls};
+use calls::{Arrival, Caller, Calls};
 use context::Context;
 use copies::Copies;
 use founding::InitialSnapshot;
@@ -331,7 +331,7 @@ impl Agent {
             input => matches!(input, Input::Call { .. }),
         };
         match input {
-            Input::Call { id, call } => self.admit(Caller::Client(id), call, None, None),
+            Input::Call { id, call } => self.admit(Caller::Client(id), call, Arrival::default()),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
             Input::Message(envelope) => self.handle_message(envelope, header),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),
@@ -504,6 +504,7 @@ impl Agent {
     pub fn has_unfinished(&self) -> bool {
         self.calls.awaits_writes()
             || self.services.registrations.has_unsaved_states()
+            || self.services.registrations.has_catalog_waits()
             || !self.services.runner.is_empty()
     }
 

@@ -39,7 +39,7 @@ pub(crate) enum Verdict {
     Unsupported,
 }
 
-/// The part of a message that maintains the link between an agent and a server.
+/// The part of a message that maintains the link between an agent and a server, or qualifies the message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Signal {
     /// Accompanies a leader query.
@@ -50,6 +50,8 @@ pub(crate) enum Signal {
     Chunk(Chunk),
     /// Requests chunks by number. It replaces a leader query.
     Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
+    /// Marks a forwarded registration as an agent's report of check results. It needs protocol 13.
+    CheckReport,
 }
 
 /// Asks a server whether it still has all calls that the sender is waiting for.

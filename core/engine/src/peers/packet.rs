@@ -6,6 +6,7 @@ use crate::api::audit::Attribution;
 use crate::identity::{Cluster, LogIdentity};
 use crate::peers::link::{Probe, Signal, WriteNote};
 use crate::peers::rpc::{Body, Envelope};
+use crate::protocol::Protocol;
 use crate::raft::Annotation;
 
 /// A message together with the data that protocol 11 adds to it. A driver routes a packet like its envelope, and
@@ -25,6 +26,13 @@ pub(crate) struct Header {
     pub(crate) annotation: Option<Annotation>,
     pub(crate) notes: Notes,
     pub(crate) signal: Option<Signal>,
+}
+
+impl Header {
+    /// Returns the oldest protocol version that can represent this header.
+    pub(crate) const fn needed(&self) -> Protocol {
+        if matches!(self.signal, Some(Signal::CheckReport)) { Protocol::V13 } else { Protocol::V11 }
+    }
 }
 
 /// The additions to a forwarded call or to its reply.

@@ -17,7 +17,7 @@ pub use lictor_base::codec::{decode, decode_prefix, encode, encode_into, size};
 
 use crate::id::Term;
 use crate::peers::layout::{self, Layout as _, Writer, Written};
-use crate::peers::packet::Packet;
+use crate::peers::packet::{Header, Packet};
 use crate::peers::rpc::Envelope;
 use crate::protocol::Protocol;
 
@@ -119,7 +119,7 @@ pub fn encode_frame(envelope: &Envelope) -> Bytes {
     }
 }
 
-/// Encodes a packet as a frame. Chooses the version like [`encode_frame`], but never one older than protocol 11.
+/// Encodes a packet as a frame. Chooses the version like [`encode_frame`], but never one older than its header needs.
 #[must_use]
 pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
     let Some(header) = header else { return encode_frame(envelope) };
@@ -132,13 +132,13 @@ pub fn encode_packet(Packet { envelope, header }: &Packet) -> Bytes {
         out.finish()
     };
 
-    let Written { bytes, lacks, is_broken } = write(Protocol::V11);
+    let Written { bytes, lacks, is_broken } = write(header.needed());
     let may_omit_fields = envelope.body.is_reply() && !is_broken;
     match lacks {
         Some(needed) if needed <= envelope.reads || !may_omit_fields => {
             seal(write(needed).bytes, PACKET, needed, envelope.knows)
         }
-        _ => seal(bytes, PACKET, Protocol::V11, envelope.knows),
+        _ => seal(bytes, PACKET, header.needed(), envelope.knows),
     }
 }
 
@@ -213,7 +213,11 @@ pub fn decode_content(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Conten
         ENVELOPE => (None, 0),
         GOSSIP => return Ok(Content::Gossip(Bytes::copy_from_slice(body))),
         PACKET if version >= Protocol::V11 => {
-            decode_prefix(body).map(|(header, used)| (Some(header), used)).map_err(|_| Malformed::Body)?
+            let (header, used): (Box<Header>, _) = decode_prefix(body).map_err(|_| Malformed::Body)?;
+            if header.needed() > version {
+                return Err(Malformed::Body);
+            }
+            (Some(header), used)
         }
         _ => return Err(Malformed::Body),
     };

@@ -87,6 +87,8 @@ pub(crate) enum Signal {
     Status { contact_ms: u64, applied: Index, report: Option<Report> },
     Chunk(Chunk),
     Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
+    /// An addition of protocol 13.
+    CheckReport,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

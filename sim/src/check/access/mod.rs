@@ -12,7 +12,7 @@
 //! A marker in each request identifies the call's log entry. A deletion cannot carry a marker, so the checker matches
 //! its entry by the command instead. This is possible only if no concurrent call requested the same deletion.
 //!
-//! Two more checkers need no markers, and judge the calls of every workload: `records.rs` and `decisions.rs`.
+//! Three more checkers need no markers, and judge every workload: `records.rs`, `decisions.rs` and `reports.rs`.
 
 mod clocks;
 mod decisions;
@@ -21,6 +21,7 @@ mod ledger;
 mod needs;
 mod records;
 mod replies;
+mod reports;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,11 @@ const RESOLVE_SLACK: Duration = Duration::from_secs(8);
 
 /// Returns the checkers for a cluster that has ACLs enabled. They must precede the checkers that read the [`Ledger`].
 pub(crate) fn checkers() -> Vec<Box<dyn Checker>> {
-    vec![Box::new(records::AclRecords::default()), Box::new(decisions::Decisions::default())]
+    vec![
+        Box::new(records::AclRecords::default()),
+        Box::new(decisions::Decisions::default()),
+        Box::new(reports::Reports::default()),
+    ]
 }
 
 /// Returns whether a call is for this datacenter.

@@ -3,8 +3,10 @@
 mod agent;
 mod guarded;
 mod permissions;
+mod reports;
 mod restarts;
 mod tokens;
+mod visibility;
 
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::time::Duration;

@@ -70,6 +70,7 @@ impl Calls {
                 | Stage::FailingOver(_)
                 | Stage::Copying
                 | Stage::Pending => false,
+                Stage::Syncing => !open.awaits_catalog,
                 Stage::Postponed => !joined.contains(ticket),
                 _ => true,
             };

@@ -56,7 +56,7 @@ pub(super) use limits::check_copies;
 pub(super) use limits::memory::{Charge, SMALL_READ_BYTES};
 pub(super) use limits::rate::{Class, Turn};
 pub(super) use limits::writes::WriteMemory;
-pub(super) use open::{Caller, NewCall, OpenCall, Stage};
+pub(super) use open::{Arrival, Caller, NewCall, OpenCall, Stage};
 use permissions::PermissionWatches;
 use resend::Attempt;
 use tokens::KnownTokens;
@@ -64,7 +64,7 @@ use tokens::KnownTokens;
 use super::action::Served;
 use crate::api::audit::Attribution;
 use crate::api::caveat::Caveat;
-use crate::api::{Error, ReadOptions, Reply};
+use crate::api::{Error, ReadOptions, Reply, Response};
 use crate::error::Busy;
 use crate::id::{Index, Round, Term, Ticket};
 use crate::peers::link::{Probe, Verdict, WriteId};
@@ -174,7 +174,8 @@ impl Calls {
 
     /// Opens a call in the stage `Held`.
     pub(super) fn open(&mut self, new: NewCall) -> Ticket {
-        let NewCall { caller, call, refinement, opened, leader_deadline, asked_in, write, rate_charge } = new;
+        let NewCall { caller, call, refinement, opened, leader_deadline, asked_in, write, is_report, rate_charge } =
+            new;
         let ticket = self.last.next();
         self.last = ticket;
         self.by_caller.insert(caller, ticket);
@@ -195,6 +196,8 @@ impl Calls {
             charge: None,
             rate_charge,
             write,
+            is_report,
+            awaits_catalog: false,
             settle_until: None,
             download: None,
             has_met_outdated: false,
@@ -538,6 +541,9 @@ impl Calls {
             write.note_withheld(reply);
             return self.enter(ticket, Stage::Unsettled, Some(Instant::ZERO));
         }
+        if open.awaits_catalog && reply.is_ok() {
+            return self.enter(ticket, Stage::Syncing, None);
+        }
         let caveat = Caveat::detach(&mut reply);
         if open.refinement.is_some() && self.refetch_if_too_stale(ticket, &mut reply) {
             return;
@@ -566,6 +572,15 @@ impl Calls {
                 }
             }
             self.replies.push(Answered { caller: open.caller, reply, verdict, source: open.source });
+        }
+    }
+
+    /// Ends a call's wait for the catalog. Answers the call, unless it still waits for the disk.
+    pub(super) fn end_catalog_wait(&mut self, ticket: Ticket) {
+        let Some(open) = self.get_mut(ticket) else { return };
+        open.awaits_catalog = false;
+        if open.stage == Stage::Syncing {
+            self.reply(ticket, Ok(Response::Done(true)));
         }
     }
 

@@ -86,6 +86,8 @@ pub(crate) enum Stage {
     FailingOver(Box<Failover>),
     /// Waiting for one of this agent's state machines to answer.
     Pending,
+    /// Waiting for anti-entropy to write a change that has succeeded on this agent.
+    Syncing,
     /// Waiting for a server to resolve the token with this ID.
     Authorizing(String),
     /// Waiting for the driver to read the ACL bootstrap reset file.
@@ -104,6 +106,14 @@ pub(crate) enum Stage {
     Postponed,
 }
 
+/// The data that accompanies a new call. [`OpenCall`] describes the fields.
+#[derive(Debug, Default)]
+pub(crate) struct Arrival {
+    pub(crate) asked_in: Option<Term>,
+    pub(crate) write: Option<Tracked>,
+    pub(crate) is_report: bool,
+}
+
 /// The values that a call starts with. [`OpenCall`] describes the fields.
 #[derive(Debug)]
 pub(crate) struct NewCall {
@@ -114,6 +124,7 @@ pub(crate) struct NewCall {
     pub(crate) leader_deadline: Instant,
     pub(crate) asked_in: Option<Term>,
     pub(crate) write: Option<Tracked>,
+    pub(crate) is_report: bool,
     pub(crate) rate_charge: Option<RateCharge>,
 }
 
@@ -152,6 +163,10 @@ pub(crate) struct OpenCall {
     /// The charge to a rate limit, which the reply corrects if it went to the wrong class of calls.
     pub(crate) rate_charge: Option<RateCharge>,
     pub(crate) write: Option<Tracked>,
+    /// Whether the call is an agent's report of check results (see `serving/check_reports.rs`).
+    pub(crate) is_report: bool,
+    /// Whether a successful reply is withheld, because the call's change is on its way to the catalog.
+    pub(crate) awaits_catalog: bool,
     /// The time after which this agent no longer settles a write. The first attempt with an ID sets it.
     pub(crate) settle_until: Option<Instant>,
     /// The chunks of the reply to the current attempt.

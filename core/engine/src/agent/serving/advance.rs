@@ -8,8 +8,7 @@ use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::resend::Attempt;
 use crate::agent::calls::target::Target;
-use crate::agent::calls::tracked::Tracked;
-use crate::agent::calls::{Caller, NewCall, OpenCall, Stage, Turn, check_copies};
+use crate::agent::calls::{Arrival, Caller, NewCall, OpenCall, Stage, Turn, check_copies};
 use crate::agent::membership::router::ServerRouter;
 use crate::agent::raft_view::RaftView;
 use crate::api::refined::Refinement;
@@ -74,15 +73,13 @@ impl Step {
 }
 
 impl Agent {
-    /// Accepts a new call and starts processing it. If the call was forwarded to the leader of a specific term,
-    /// `asked_in` is that term. `write` holds the ID that another agent has given to a write.
-    pub(in crate::agent) fn admit(
-        &mut self,
-        caller: Caller,
-        mut call: Call,
-        asked_in: Option<Term>,
-        write: Option<Tracked>,
-    ) {
+    /// Accepts a new call and starts processing it.
+    pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, arrival: Arrival) {
+        let Arrival { asked_in, write, is_report } = arrival;
+        if is_report && !self.is_genuine_report(caller, &call) {
+            return self.calls.reply_to(caller, Err(Error::PermissionDenied));
+        }
+
         if let Some(datacenter) = &mut call.datacenter {
             // Datacenter names are always lowercase in the configuration.
             datacenter.make_ascii_lowercase();
@@ -131,6 +128,7 @@ impl Agent {
             leader_deadline: self.leader_deadline(),
             asked_in,
             write,
+            is_report,
             rate_charge: turn.charge,
         });
         if self.calls.is_draining && self.calls.get(ticket).is_some_and(OpenCall::waits_in_stream) {
@@ -306,6 +304,9 @@ impl Agent {
         // 5. Is the call allowed? If so, it is answered, blocked or proposed.
         if let Some(inquiry) = self.inquiry_for(open) {
             return Step::Inquire(inquiry);
+        }
+        if open.is_report {
+            return Step::if_allowed(self.authorize_report(call), Step::Write);
         }
         let authorization = self
             .authorize(call)

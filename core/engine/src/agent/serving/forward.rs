@@ -9,7 +9,7 @@ use crate::agent::calls::{ANY_SERVER, Caller, OpenCall, Stage};
 use crate::agent::membership::key_operations;
 use crate::api::{Call, Error, Kind, Request, operator, prepared};
 use crate::id::{CallId, PeerId, Term, Ticket};
-use crate::peers::link::Verdict;
+use crate::peers::link::{Signal, Verdict};
 use crate::peers::packet::{Audit, Notes};
 use crate::peers::rpc::{Body, Forward, ForwardOutcome};
 use crate::peers::server_info::release_of;
@@ -85,6 +85,7 @@ impl Agent {
         let to = attempt.to;
         let supported = self.cx.reads(to);
         let write = open.write.as_ref().map(Tracked::note);
+        let is_report = open.is_report;
 
         let mut call = open.call.clone();
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
@@ -99,6 +100,7 @@ impl Agent {
 
         // Finding the needed version encodes the whole call.
         let needed = if supported >= Protocol::NEWEST { supported } else { layout::needed(&call) };
+        let needed = if is_report { needed.max(Protocol::V13) } else { needed };
         // Only a server can filter the list of services, so it must get the filter if it can read one.
         let needs_instances = open.refinement.as_ref().is_some_and(|refinement| refinement.needs_instances());
         let wanted = if needs_instances { needed.max(Protocol::V10) } else { needed };
@@ -152,6 +154,9 @@ impl Agent {
         let audit = (supported >= Protocol::V11 && self.calls.is_audited(ticket)).then_some(Audit::Requested);
         if audit.is_some() || write.is_some() {
             self.cx.amend(position, |header| header.notes = Notes { audit, write });
+        }
+        if is_report {
+            self.cx.amend(position, |header| header.signal = Some(Signal::CheckReport));
         }
 
         self.calls.links.note_call(to, address, timeout / 2, probe_at);

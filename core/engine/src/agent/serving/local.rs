@@ -72,12 +72,15 @@ impl Agent {
                 if !request.is_read() && !matches!(request, agent::Request::UpdateCheck { .. }) {
                     self.calls.wake_local();
                 }
-                self.services.serve_registrations(
-                    &mut self.cx,
-                    ticket,
-                    (&token.unwrap_or_default(), authority),
-                    request,
-                )
+                let before = self.services.registrations.rows_before(&request);
+                let token = token.unwrap_or_default();
+                let served = self.services.serve_registrations(&mut self.cx, ticket, (&token, authority), request);
+                if let Some(before) = before
+                    && let Some(open) = self.calls.current_mut(ticket)
+                {
+                    open.awaits_catalog = self.services.registrations.await_catalog(self.cx.now, ticket, before);
+                }
+                served
             }
             Request::Acl(acl::Request::Hold(permission)) => match authorize::permit(authority, permission) {
                 Ok(()) => return self.block_locally_until(ticket, Instant::NEVER),

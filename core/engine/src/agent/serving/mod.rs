@@ -19,6 +19,7 @@
 //! | `load.rs` | attributes calls to their sources, and reports the heaviest ones |
 //! | `changes.rs` | serves reads of change streams |
 //! | `write.rs` | validates and proposes writes |
+//! | `check_reports.rs` | validates the check results that an agent sends with its own token |
 //! | `quota.rs` | checks writes against the quota for stored data |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
 //! | `forward.rs` | forwards calls to other agents |
@@ -37,6 +38,7 @@ mod authorization;
 mod budget;
 mod cached;
 mod changes;
+mod check_reports;
 mod chunks;
 mod copied;
 mod drain;

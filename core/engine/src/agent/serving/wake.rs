@@ -263,7 +263,7 @@ impl Agent {
             (Stage::FailingOver(failover), _) => return self.fail_over(ticket, failover.clone()),
             (Stage::Authorizing(id), _) => return self.handle_token_timeout(&id.clone()),
             (Stage::ReadingReset, _) => return self.handle_reset_file(&[]),
-            (Stage::SteppingDown, _) => Ok(Response::Done(true)),
+            (Stage::SteppingDown | Stage::Syncing, _) => Ok(Response::Done(true)),
             (Stage::Pending, Request::Exec(request)) => Ok(self.services.end_collecting(ticket, request)),
             (Stage::Held, _) if self.cx.config.server && self.remote_datacenter(&open.call).is_some() => {
                 Err(self.unreached(&open.call))

@@ -10,7 +10,7 @@ use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, OpenCall, Stage, WriteMemory, write};
 use crate::agent::leadership::Leadership;
 use crate::agent::login::Stop;
-use crate::api::{Error, Request, Response, acl, coordinate, history, operator};
+use crate::api::{Call, Error, Request, Response, acl, coordinate, history, operator};
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
 use crate::peers::link::Verdict;
@@ -31,6 +31,7 @@ impl Agent {
             _ if open.write.is_some() && self.store.protocol() < Protocol::V11 => {
                 self.calls.conclude(ticket, Verdict::Unsupported, Err(Error::NoLeader));
             }
+            _ if open.is_report => self.propose_report(ticket, &open.call.clone(), authority),
             Request::Operator(operator::Request::AddPeer { id, address }) => self.add_peer(ticket, *id, *address),
             Request::Operator(operator::Request::RemovePeer(peer)) => self.remove_peer(ticket, peer.clone()),
             Request::Operator(operator::Request::TransferLeader { to }) => self.transfer_leadership(ticket, *to),
@@ -87,6 +88,21 @@ impl Agent {
         }
 
         self.propose(ticket, authority);
+    }
+
+    /// Proposes the check results in an agent's report.
+    fn propose_report(&mut self, ticket: Ticket, call: &Call, authority: &Authority) {
+        match self.validate_report(call) {
+            Ok(Validated::Propose(mut command)) => {
+                // A critical check can end a session, which changes keys.
+                if self.leadership.is_stamping() {
+                    command = self.stamp(command, Some(authority));
+                }
+                self.append(ticket, &command);
+            }
+            Ok(Validated::Answer(response)) => self.calls.reply(ticket, Ok(response)),
+            Err(error) => self.calls.reply(ticket, Err(error)),
+        }
     }
 
     /// Proposes the command for an authorized [`acl::AuthChange`]. If the auth method's keys must be fetched first,

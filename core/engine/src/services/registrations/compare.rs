@@ -67,13 +67,14 @@ impl Registrations {
         }
         let Some(mut write) = self.sync.finish_write(number) else { return };
         match reply {
+            Err(error) if is_transient(&error) => self.fail(now, error),
+            reply if write.is_report => self.handle_reported(now, &write, reply),
             Ok(_) => {
-                self.sync.handle_written(&write);
+                self.sync.handle_written(now, &write);
                 for (item, _) in &write.items {
                     self.notify(RegistrationEvent::Synced { what: describe(item), registered: write.registers });
                 }
             }
-            Err(error) if is_transient(&error) => self.fail(now, error),
             Err(error) if self.sync.try_fallback(&write, &error, self.tokens.default.is_some()) => {}
             // The write may combine a new check with the results of existing ones, which the quota accepts.
             Err(error) if error.is_over_quota() && matches!(write.items[..], [(Item::Check(_), _), _, ..]) => {
@@ -114,6 +115,11 @@ impl Registrations {
             let write = self.write(now, String::new(), Vec::new(), true);
             return Some((write, String::new(), self.registration(None, Vec::new())));
         }
+        // Reports go first, or the refused writes of a check that keeps changing would starve them.
+        if let Some((write, request)) = self.next_report(now) {
+            return Some((write, String::new(), request));
+        }
+
         let item = self.item_to_write()?;
         if let Some(deregistered) = self.sync.deregistered(&item) {
             let Deregistered { token, uses_own_token, service } = deregistered;
@@ -257,7 +263,7 @@ impl Registrations {
                 (item, revision)
             })
             .collect();
-        Write { service, items, registers, node: self.sync.node(), since }
+        Write { service, items, registers, is_report: false, node: self.sync.node(), since }
     }
 
     fn registration(&self, service: Option<Service>, checks: Vec<Check>) -> Request {
@@ -405,7 +411,7 @@ fn catalog_owners<'a>(
 
 /// Records whether an item's entry in the catalog is up to date.
 fn note_comparison(sync: &mut Sync, item: Item, same: bool) {
-    if same {
+    if same && !sync.uses_reports(&item) {
         sync.settle(&item);
     } else if !sync.is_dirty(&item) {
         sync.retry(item);

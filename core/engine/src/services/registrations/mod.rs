@@ -33,7 +33,9 @@
 //! | `alias.rs`, `other_nodes.rs` | alias checks, which mirror the health of a service or node |
 //! | `schedule.rs` | the times at which checks run and expire |
 //! | `check_status.rs` | conversion of a check result into a status and output |
-//! | `sync.rs`, `compare.rs` | anti-entropy |
+//! | `sync.rs`, `compare.rs`, `item.rs` | anti-entropy |
+//! | `reports.rs` | the results of checks whose token is refused |
+//! | `visibility.rs`, `waits.rs` | calls that wait until their changes are in the catalog |
 //! | `tokens.rs` | the choice of ACL token for a service or check |
 
 mod alias;
@@ -43,6 +45,7 @@ mod definition;
 mod event;
 mod evidence;
 pub(crate) mod imported;
+mod item;
 mod local_users;
 mod maintenance;
 mod other_nodes;
@@ -51,6 +54,7 @@ mod register;
 mod registry;
 mod reload;
 mod repeats;
+mod reports;
 mod restore;
 mod schedule;
 mod startup;
@@ -60,6 +64,8 @@ mod sync;
 mod tokens;
 mod unsaved_services;
 pub mod validation;
+mod visibility;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

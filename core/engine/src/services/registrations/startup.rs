@@ -144,7 +144,7 @@ impl Registrations {
         while self.startup.has_compared
             && let Some(id) = self.startup.unsynced.first()
             && !self.startup.is_held(id)
-            && !self.sync.is_dirty(&Item::Check(id.clone()))
+            && !self.sync.is_result_pending(id)
         {
             self.startup.unsynced.pop_first();
         }

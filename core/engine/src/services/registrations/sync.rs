@@ -18,10 +18,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub(crate) use super::item::is_same_id;
+pub(super) use super::item::{Item, folded};
+use super::waits::Waits;
 use crate::api::Error;
 use crate::api::catalog::{Check, NodeServices};
+use crate::id::Ticket;
 use crate::rng::Rng;
-use crate::rules::acl::without_case;
 use crate::time::{Duration, Instant};
 
 /// The retry delay after a failure (Consul's `syncRetryIntv`). Random jitter of up to the same length is added.
@@ -46,33 +49,6 @@ pub(super) const MAX_WRITE_BYTES: usize = 256 << 10;
 const MAX_DEREGISTERED: usize = 1 << 17;
 /// The cluster size above which agents sync with the catalog less often.
 const SMALL_CLUSTER: usize = 128;
-
-/// A registered item whose entry in the catalog may be out of date. Services are ordered before checks.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Item {
-    Service(String),
-    Check(String),
-}
-
-impl Item {
-    /// Returns whether two items are of the same type and have the same ID, ignoring case.
-    fn is_same(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Service(a), Self::Service(b)) | (Self::Check(a), Self::Check(b)) => is_same_id(a, b),
-            _ => false,
-        }
-    }
-}
-
-/// Returns whether two IDs are equal. IDs are compared case-insensitively, as in the catalog.
-pub(crate) fn is_same_id(a: &str, b: &str) -> bool {
-    a == b || without_case(a) == without_case(b)
-}
-
-/// Returns the case-folded form of an ID.
-pub(super) fn folded(id: &str) -> String {
-    without_case(id).into_owned()
-}
 
 /// An item that was deregistered locally and may still be in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,6 +90,8 @@ struct Refusal {
     cause: Arc<str>,
     /// The deregistration record, if the rejected write was a deregistration.
     deregistered: Option<Deregistered>,
+    /// Whether reports carry the check's results. A matching row is then no evidence that the check's token works.
+    uses_reports: bool,
 }
 
 /// A pending write to the catalog.
@@ -125,6 +103,8 @@ pub(super) struct Write {
     pub(super) items: Vec<(Item, u64)>,
     /// Whether the write is a registration rather than a deregistration.
     pub(super) registers: bool,
+    /// Whether the write only reports check results (see `reports.rs`).
+    pub(super) is_report: bool,
     /// The state of this node's catalog entry, as the agent knew it when the write started.
     pub(super) node: NodeRow,
     pub(super) since: Instant,
@@ -168,8 +148,12 @@ pub(super) struct Sync {
     deregistered: BTreeMap<Item, Deregistered>,
     node: NodeRow,
     /// The services and checks whose last catalog write was rejected. An item leaves this map when the item changes, or
-    /// when the catalog turns out to match it.
+    /// when the catalog turns out to match it. A check that uses reports stays until its own write succeeds.
     refusals: BTreeMap<Item, Refusal>,
+    pub(super) may_report: bool,
+    /// The IDs of the registered checks for which a report is due.
+    unreported: BTreeSet<String>,
+    pub(super) waits: Waits,
     /// The items that the servers rejected because the catalog already uses their ID for a different service. Before
     /// retrying such an item, the agent removes the conflicting catalog row, using its own token.
     displaced: BTreeSet<Item>,
@@ -203,6 +187,9 @@ impl Sync {
             deregistered: BTreeMap::new(),
             node: NodeRow::Differs,
             refusals: BTreeMap::new(),
+            may_report: false,
+            unreported: BTreeSet::new(),
+            waits: Waits::default(),
             displaced: BTreeSet::new(),
             node_refusal: None,
             read_refusal: None,
@@ -226,9 +213,11 @@ impl Sync {
     }
 
     /// Marks a changed item for syncing to the catalog. If the servers rejected this item earlier, clears the record of
-    /// that rejection.
+    /// that rejection, unless the item uses reports.
     pub(super) fn touch(&mut self, item: Item) {
-        self.refusals.remove(&item);
+        if !self.uses_reports(&item) {
+            self.refusals.remove(&item);
+        }
         self.retry(item);
     }
 
@@ -249,7 +238,57 @@ impl Sync {
         }
         self.revision += 1;
         self.dirty.insert(item.clone(), self.revision);
+        self.cancel_report(&item);
         self.deregistered.insert(item, deregistered);
+    }
+
+    /// Makes a call wait until the catalog has the current state of `items`. Returns whether the call waits.
+    pub(super) fn await_items(&mut self, now: Instant, ticket: Ticket, items: Vec<Item>) -> bool {
+        let changes = items.into_iter().filter_map(|item| self.revision_of(&item).map(|revision| (item, revision)));
+        let is_waiting = self.waits.begin(now, ticket, changes.collect());
+
+        // The servers may be back, so skip the backoff. Another failure suspends waiting, which limits these attempts.
+        if is_waiting && !self.is_consistent {
+            self.next_comparison = self.next_comparison.min(now);
+        }
+        is_waiting
+    }
+
+    /// Returns whether an item's token is refused, so that reports carry its results.
+    pub(super) fn uses_reports(&self, item: &Item) -> bool {
+        self.refusals.get(item).is_some_and(|refusal| refusal.uses_reports)
+    }
+
+    pub(super) const fn unreported(&self) -> &BTreeSet<String> {
+        &self.unreported
+    }
+
+    /// Returns the write that reports the current results of `checks`, which are then no longer due.
+    pub(super) fn take_report(&mut self, now: Instant, service: String, checks: &[Check]) -> Write {
+        let mut items = Vec::new();
+        for check in checks {
+            self.unreported.remove(&check.id);
+            items.push((Item::Check(check.id.clone()), self.revision));
+        }
+        Write { service, items, registers: true, is_report: true, node: self.node, since: now }
+    }
+
+    fn cancel_report(&mut self, item: &Item) {
+        if let Item::Check(id) = item {
+            self.unreported.remove(id);
+        }
+    }
+
+    pub(super) fn is_report(&self, number: u64) -> bool {
+        self.writes.get(&number).is_some_and(|write| write.is_report)
+    }
+
+    /// Returns whether a check's latest result may still reach the catalog, through a write or a report.
+    pub(super) fn is_result_pending(&self, id: &str) -> bool {
+        let item = Item::Check(id.to_owned());
+        // After a failure, the last report may be lost.
+        let is_reporting = self.uses_reports(&item) && (!self.is_consistent || self.is_busy("", Some(&item)));
+        self.is_dirty(&item) || self.unreported.contains(id) || is_reporting
     }
 
     pub(super) fn is_dirty(&self, item: &Item) -> bool {
@@ -275,6 +314,8 @@ impl Sync {
         self.dirty.remove(item);
         self.deregistered.remove(item);
         self.refusals.remove(item);
+        self.cancel_report(item);
+        self.waits.confirm(item, self.revision);
     }
 
     /// Returns the rejected items. If the rejected write was a deregistration, the item comes with its deregistration
@@ -361,7 +402,7 @@ impl Sync {
         }
         let may_write = match self.node {
             NodeRow::Differs => self.writes.is_empty(),
-            _ => !self.dirty.is_empty() && self.writes.len() < MAX_WRITES,
+            _ => !(self.dirty.is_empty() && self.unreported.is_empty()) && self.writes.len() < MAX_WRITES,
         };
         if self.is_consistent && may_write { SyncAction::Write } else { SyncAction::Wait }
     }
@@ -371,7 +412,8 @@ impl Sync {
             Some(comparison) => Some(comparison.since),
             None => self.writes.values().map(|write| write.since).min(),
         };
-        since.map_or(self.next_comparison, |since| since + TIMEOUT)
+        let due = since.map_or(self.next_comparison, |since| since + TIMEOUT);
+        self.waits.poll_timeout().map_or(due, |deadline| deadline.min(due))
     }
 
     /// Treats the requests that have timed out as failed. Returns an error if the caller should report the failure.
@@ -404,7 +446,8 @@ impl Sync {
                 Some(CatalogState { node, checks })
             }
             (services, checks) => {
-                (comparison.services, comparison.checks) = (services, checks);
+                comparison.services = services;
+                comparison.checks = checks;
                 None
             }
         }
@@ -427,7 +470,9 @@ impl Sync {
     }
 
     /// Records a successful write. Items that changed after the write started stay dirty.
-    pub(super) fn handle_written(&mut self, write: &Write) {
+    pub(super) fn handle_written(&mut self, now: Instant, write: &Write) {
+        self.waits.handle_written(&write.items, now.since(write.since));
+
         if write.registers && matches!(write.node, NodeRow::Differs | NodeRow::Refused) {
             self.note_node(true);
         }
@@ -478,18 +523,36 @@ impl Sync {
     /// a difference. The first rejection brings that comparison forward.
     pub(super) fn handle_refused(&mut self, now: Instant, write: &Write, error: &Error, what: &str, rng: &mut Rng) {
         let cause: Arc<str> = format!("the servers refused {what}: {error}").into();
+        // A secondary datacenter may be unable to resolve the item's token, and still know the agent's.
+        let is_token_refused = is_denial(error) || matches!(error, Error::DatacenterUnreachable(_));
+        let needs_report = self.may_report && write.registers && is_token_refused;
+
         let mut is_new = false;
         for (item, revision) in &write.items {
+            let uses_reports = match item {
+                Item::Check(id) if needs_report && !self.deregistered.contains_key(item) => {
+                    self.unreported.insert(id.clone());
+                    true
+                }
+                _ => {
+                    self.waits.handle_refused(item, *revision);
+                    false
+                }
+            };
             if self.dirty.get(item) == Some(revision) {
                 self.dirty.remove(item);
-                let refusal = Refusal { cause: Arc::clone(&cause), deregistered: self.deregistered.remove(item) };
+                let deregistered = self.deregistered.remove(item);
+                let refusal = Refusal { cause: Arc::clone(&cause), deregistered, uses_reports };
                 let last = self.refusals.insert(item.clone(), refusal);
                 is_new |= last.is_none_or(|last| last.deregistered.is_none() != write.registers);
             }
         }
+
         if write.node == NodeRow::Differs {
-            (self.node, self.node_refusal) = (NodeRow::Refused, Some(cause));
+            self.node = NodeRow::Refused;
+            self.node_refusal = Some(cause);
         }
+
         // The catalog may have changed since the last comparison, for example if an operator removed the node or
         // restored a snapshot.
         let may_be_stale = is_denial(error) || *error == Error::MissingServiceRegistration;
@@ -507,6 +570,7 @@ impl Sync {
     /// Records a failed request and schedules a retry. Returns the error if it should be reported.
     pub(super) fn fail(&mut self, now: Instant, error: Error, rng: &mut Rng) -> Option<Error> {
         self.comparison = None;
+        self.waits.give_up();
         if !is_transient(&error) {
             self.read_refusal =
                 Some(format!("the servers refused this agent's request to read the catalog: {error}").into());
@@ -526,7 +590,8 @@ impl Sync {
         let interval = self.scaled(interval);
         self.next_comparison = now + interval + rng.duration(Duration::ZERO, interval);
         self.is_consistent = true;
-        (self.last_comparison, self.read_refusal) = (now, None);
+        self.last_comparison = now;
+        self.read_refusal = None;
         self.refused = (false, self.refused.0);
         self.splits_checks = false;
         std::mem::take(&mut self.unreachable_reported)

@@ -1,0 +1,106 @@
+//! Tests how the results of checks reach the catalog after their token was deleted.
+
+use lictor_core::api::acl;
+use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
+use lictor_core::api::catalog::{self, Check, Node, Registration, Service};
+use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::protocol::Protocol;
+use lictor_sim::Cluster;
+
+use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster};
+use super::ttl;
+use crate::support::{ClusterExt as _, DONE, SECOND};
+
+const CHECK: &str = "service:web";
+
+fn update(cluster: &mut Cluster, status: &str) {
+    let update = Request::UpdateCheck { id: CHECK.into(), status: status.into(), output: format!("is {status}") };
+    assert_eq!(cluster.ask_as(ME, ROOT, update), DONE);
+}
+
+fn stored(cluster: &Cluster) -> Check {
+    Check::clone(cluster.agent(1).store().check(NODE, CHECK).unwrap())
+}
+
+/// Returns a cluster with a passing service whose token has just been deleted.
+fn with_deleted_token(protocol: Protocol, agent_token: &str) -> Cluster {
+    let mut cluster = start_cluster(protocol, |config| config.acl.agent_token = Some(agent_token.into()));
+    assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
+    update(&mut cluster, PASSING);
+    cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();
+    cluster
+}
+
+#[test]
+fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
+    // The second token cannot read the service.
+    for agent_token in ["agent", "node"] {
+        let mut cluster = with_deleted_token(Protocol::NEWEST, agent_token);
+        for status in [CRITICAL, PASSING, WARNING] {
+            update(&mut cluster, status);
+            assert_eq!(stored(&cluster).status, status);
+            assert_eq!(stored(&cluster).output, format!("is {status}"));
+        }
+
+        let index = cluster.last_index();
+        assert!(!cluster.run_until(SECOND * 150, |cluster| cluster.agent(ME).local().sync_failure().is_none()));
+        assert!(cluster.log_after(index).iter().all(|command| !command.contains(CHECK)), "retries cause no writes");
+
+        assert_eq!(cluster.ask_as(ME, "reader", register(checked("", "web"))), DONE);
+        assert!(cluster.run_until(SECOND, |cluster| cluster.agent(ME).local().is_in_sync()));
+    }
+}
+
+#[test]
+fn report_needs_protocol_13_and_write_access_to_the_node() {
+    for (protocol, agent_token) in [(Protocol::V12, "agent"), (Protocol::NEWEST, "reader")] {
+        let mut cluster = with_deleted_token(protocol, agent_token);
+        update(&mut cluster, CRITICAL);
+        cluster.run(SECOND * 5);
+        assert_eq!(stored(&cluster).status, PASSING);
+        assert!(cluster.agent(ME).local().sync_failure().is_some());
+    }
+}
+
+#[test]
+fn report_creates_and_redefines_nothing() {
+    let mut cluster = with_deleted_token(Protocol::NEWEST, ROOT);
+    let checks = [CHECK, "new"].map(|id| CheckDefinition { id: id.into(), notes: "new".into(), ..ttl("", 3_600) });
+    // The client agent still has the token in its cache.
+    let changed = ServiceDefinition { port: 1, checks: checks.into(), ..checked("", "web") };
+    assert_eq!(cluster.ask_as(ME, "web", register(changed)), DONE);
+    update(&mut cluster, CRITICAL);
+    cluster.run(SECOND * 5);
+
+    let store = cluster.agent(1).store();
+    assert_eq!(stored(&cluster).status, CRITICAL);
+    assert_eq!(stored(&cluster).notes, "");
+    assert_eq!(store.service(NODE, "web").unwrap().port, 0);
+    assert!(store.check(NODE, "new").is_none());
+}
+
+#[test]
+fn client_with_the_agents_token_cannot_report() {
+    let mut cluster = with_deleted_token(Protocol::NEWEST, "agent");
+    let node = Node::clone(cluster.agent(1).store().node(NODE).unwrap());
+    let checks = vec![Check { status: CRITICAL.into(), ..stored(&cluster) }];
+    let request = catalog::Request::RegisterKeepingNode(Box::new(Registration { node, service: None, checks }));
+    for host in [1, ME] {
+        assert!(cluster.ask_as(host, "agent", request.clone()).unwrap_err().is_permission_denied());
+    }
+}
+
+#[test]
+fn report_leaves_another_services_check_with_the_same_id_alone() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("node".into()));
+    let foreign = Registration {
+        node: Node::clone(cluster.agent(1).store().node(NODE).unwrap()),
+        service: Some(Service { id: "web".into(), name: "pay".into(), ..Service::default() }),
+        checks: vec![Check { id: CHECK.into(), service_id: "web".into(), status: PASSING.into(), ..Check::default() }],
+    };
+    assert_eq!(cluster.ask_as(1, ROOT, catalog::Request::Register(Box::new(foreign))), DONE);
+
+    assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
+    cluster.run(SECOND * 5);
+    assert_eq!(stored(&cluster).status, PASSING);
+}
