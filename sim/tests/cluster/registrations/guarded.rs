@@ -49,9 +49,19 @@ pub(super) fn client_config() -> Config {
 /// Starts a server that supports `protocol`, creates the tokens, and starts a client agent. `change` modifies the
 /// client agent's configuration.
 pub(super) fn start_cluster(protocol: Protocol, change: impl FnOnce(&mut Config)) -> Cluster {
+    start_with_servers(1, protocol, change)
+}
+
+/// Starts a cluster like [`start_cluster`], with any number of servers.
+pub(super) fn start_with_servers(servers: u64, protocol: Protocol, change: impl FnOnce(&mut Config)) -> Cluster {
     let mut cluster = Cluster::new(1);
     let acl = Acl { master_token: Some(ROOT.to_owned()), ..acl(ROOT) };
-    cluster.start(Config { acl, protocol, ..initial_servers(1).remove(0) });
+    for config in initial_servers(servers) {
+        cluster.start(Config { acl: acl.clone(), protocol, ..config });
+    }
+    for server in 2..=servers {
+        cluster.join(server, 1);
+    }
     cluster.run(SECOND * 2);
     for (id, rules) in TOKENS {
         let token = NewToken { id: id.into(), name: id.into(), kind: "client".into(), rules: rules.into() };

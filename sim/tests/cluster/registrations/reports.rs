@@ -7,7 +7,7 @@ use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
 use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
 
-use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster};
+use super::guarded::{ME, NODE, ROOT, checked, register, start_cluster, start_with_servers};
 use super::ttl;
 use crate::support::{ClusterExt as _, DONE, SECOND};
 
@@ -49,6 +49,19 @@ fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
         assert_eq!(cluster.ask_as(ME, "reader", register(checked("", "web"))), DONE);
         assert!(cluster.run_until(SECOND, |cluster| cluster.agent(ME).local().is_in_sync()));
     }
+}
+
+#[test]
+fn follower_relays_a_report_to_the_leader() {
+    let mut cluster = start_with_servers(3, Protocol::NEWEST, |_| {});
+    assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);
+    update(&mut cluster, PASSING);
+    cluster.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();
+
+    let leader = (1..=3).find(|server| cluster.agent(*server).raft().is_leader()).unwrap();
+    cluster.partition(&[ME], &[leader]);
+    update(&mut cluster, CRITICAL);
+    assert!(cluster.run_until(SECOND * 10, |cluster| stored(cluster).status == CRITICAL));
 }
 
 #[test]
