@@ -65,9 +65,13 @@ impl Boundary {
 
     /// Records whether a member that has joined or changed can decode a label.
     pub(super) fn note(&mut self, member: &Member) {
-        if !member.state.is_live() {
-            return;
+        if member.state.is_live() {
+            self.note_reader(member);
         }
+    }
+
+    /// Records whether a member can decode a label, whatever its state.
+    pub(super) fn note_reader(&mut self, member: &Member) {
         if self.reads_labels.is_some_and(|reads| reads(&member.tags)) {
             self.readers.insert(member.address);
         } else {
@@ -76,9 +80,9 @@ impl Boundary {
     }
 
     /// Forgets the addresses that none of `members` has any more, and the strangers that have not been listed lately.
-    pub(super) fn prune<'a>(&mut self, now: Instant, members: impl ExactSizeIterator<Item = &'a Member>) {
+    pub(super) fn prune<'a>(&mut self, now: Instant, members: impl Iterator<Item = &'a Member>) {
         self.strangers.retain(|_, at| now.since(*at) < STRANGERS_IGNORED_FOR);
-        if self.readers.len() > members.len() {
+        if self.readers.len() > members.size_hint().0 {
             self.readers = members.map(|member| member.address).filter(|at| self.readers.contains(at)).collect();
         }
     }

@@ -149,16 +149,22 @@ impl Gossip {
     }
 
     /// Adds a new member. Returns `false` if the pool is full or the current packet has already added too many members.
-    pub(super) fn add_member(&mut self, mut member: Member) -> bool {
+    pub(super) fn add_member(&mut self, member: Member) -> bool {
         if self.members.len() >= self.options.max_members {
             self.counters.members_refused += 1;
             return false;
         }
-        let name = member.name.clone();
-        if !self.newcomers.take(&name) {
+        if !self.newcomers.take(&member.name) {
             self.counters.members_refused += 1;
             return false;
         }
+        self.insert_member(member);
+        true
+    }
+
+    /// Adds a new member, regardless of the limits.
+    pub(super) fn insert_member(&mut self, mut member: Member) {
+        let name = member.name.clone();
         if let Some((intent, _)) = self.early_intents.remove(&name) {
             member.merge_intent(intent);
         }
@@ -177,7 +183,6 @@ impl Gossip {
         let last = self.probe_list.len() - 1;
         self.probe_list.swap(at, last);
         self.report_change(&name, None, false);
-        true
     }
 
     /// Returns a message that reports the known state of `member`. If `member` is suspect or dead, `from` is the
@@ -203,6 +208,7 @@ impl Gossip {
     /// Updates the count of live members after a change, and emits the matching event. `before` is the member's
     /// previous status.
     fn report_change(&mut self, name: &Name, before: Option<Status>, profile_changed: bool) {
+        self.note_seen(name);
         let Some(member) = self.members.get_mut(name) else { return };
         self.boundary.note(member);
         let after = member.status();
@@ -330,6 +336,7 @@ impl Gossip {
         if *name == self.name {
             return self.handle_intent_about_self(intent);
         }
+        self.dismiss_unseen(name, intent);
         let Some(member) = self.members.get_mut(name) else {
             return self.handle_intent_of_unknown(name, intent);
         };
@@ -400,7 +407,7 @@ impl Gossip {
             self.remove_member(&name);
         }
         self.allowlist.prune(now);
-        self.boundary.prune(now, self.members.values());
+        self.boundary.prune(now, self.members.values().chain(self.unseen.values().map(|unseen| &unseen.member)));
         let recent = |at: &Instant, keep: Duration| now.since(*at) < keep;
         self.early_intents.retain(|_, (_, at)| recent(at, self.options.intent_timeout));
         self.conflicts.retain(|_, (_, at)| recent(at, CONFLICT_REPORT_INTERVAL));

@@ -27,8 +27,8 @@
 //!
 //! **Every member counts.** A failed member still has its keys, and uses them when it returns. A change is therefore
 //! applied only if every member has confirmed it or has left the pool. The result names the members that have done
-//! neither. The driver also supplies the members that it knows from a previous run ([`KeyTerms::unmet`]). Without this
-//! list, a member that has just started might change only its own keys.
+//! neither. This includes the members from a previous run ([`Gossip::unseen`] and [`KeyTerms::unmet`]). Without them,
+//! a member that has just started might change only its own keys.
 //!
 //! **A change is rolled back unless all members confirm it.** The previous primary key is restored, and a removed key
 //! is reinstalled. An install is not rolled back: an extra key is harmless, and the next attempt installs the key on
@@ -296,7 +296,7 @@ impl Gossip {
         if query.step == Step::Trial {
             self.add_to_trial(&mut query);
         }
-        if query.ends <= self.now || (query.awaited.is_empty() && query.unmet.is_empty()) {
+        if query.ends <= self.now || (query.awaited.is_empty() && query.unmet.is_empty() && self.unseen.is_empty()) {
             return self.end_key_step(seq, query);
         }
         self.timers.set(Due::KeyQuery(seq), query.ends.min(self.now + RESEND_INTERVAL));
@@ -362,13 +362,14 @@ impl Gossip {
         }
         let errors = &mut query.outcome.errors;
         errors.extend(silent.map(|name| (name, silence.clone())));
-        errors.extend(query.unmet.iter().map(|(name, _)| (name.clone(), UNMET.to_owned())));
+        let unmet = query.unmet.iter().map(|(name, _)| name).chain(self.unseen.keys());
+        errors.extend(unmet.map(|name| (name.clone(), UNMET.to_owned())));
         for name in self.members.keys().filter(|name| **name == self.name || !is_gone(name)) {
             if !agreed.contains_key(name) && !errors.contains_key(name) {
                 errors.insert(name.clone(), JOINED.to_owned());
             }
         }
-        query.outcome.members = (self.count_members() + query.unmet.len()).max(errors.len());
+        query.outcome.members = (self.count_members() + query.unmet.len() + self.unseen.len()).max(errors.len());
     }
 
     /// Starts `step` for the members in `revisions`, which gives the expected keyring revision of each member.

@@ -100,7 +100,8 @@
 //!
 //! Membership needs no disk. To deliver user events at most once across restarts, store [`clock`](Gossip::clock) and
 //! [`event_clock`](Gossip::event_clock) before you act on an event. After a restart, pass both values to
-//! [`restore`](Gossip::restore). To rejoin the pool automatically, also store the addresses of some members.
+//! [`restore`](Gossip::restore). To know whom to rejoin and to wait for, also store the members, and pass them to
+//! [`restore_member`](Gossip::restore_member).
 //!
 //! # Limits
 //!
@@ -120,6 +121,7 @@
 //! | [`claims`], [`bounds`] | applying, forwarding and refuting claims, and the limits on their incarnations |
 //! | [`broadcast`], [`sync`] | dissemination and push/pull |
 //! | [`leave`], [`user_event`] | intents and user events |
+//! | `unseen` | saved members that have not been seen since a restart |
 //! | [`conflict`], [`ids`] | duplicate names and IDs |
 //! | [`boundary`] | pools that have the same name |
 //! | `allowlist` | the networks in which members may be |
@@ -153,6 +155,7 @@ pub mod probe;
 mod recheck;
 pub mod suspicion;
 pub mod sync;
+mod unseen;
 pub mod user_event;
 pub mod vivaldi;
 
@@ -193,6 +196,7 @@ use probe::{Probe, Relay};
 #[doc(inline)]
 pub use suspicion::Suspicion;
 use sync::{Exchange, Newcomers};
+pub use unseen::Unseen;
 #[doc(inline)]
 pub use user_event::{EventBuffer, FireError, LamportClock, PER_TIME, Reception, TimedEvent, UserEvent, WINDOW};
 #[doc(inline)]
@@ -224,6 +228,8 @@ enum Due {
     Recheck(u32),
     /// The timer for removing long-failed and long-departed members from the member list.
     Reap,
+    /// The timer for forgetting the members that have not been seen since the restart.
+    ForgetUnseen,
     /// The timeout of the current step of leaving the pool.
     Leave,
     /// The timer that starts or ends a conflict vote. The vote decides which machine keeps this member's name.
@@ -267,6 +273,8 @@ pub struct Gossip {
     /// The local member's name.
     name: Name,
     members: BTreeMap<Name, Member>,
+    /// The saved members that have not been seen since the restart. No name is also in `members`.
+    unseen: BTreeMap<Name, Unseen>,
     /// All other members, in the order in which they are probed.
     probe_list: Vec<Name>,
     /// The next position in the probe list.
@@ -356,6 +364,7 @@ impl Gossip {
             now,
             members: BTreeMap::from([(name.clone(), us)]),
             name,
+            unseen: BTreeMap::new(),
             probe_list: Vec::new(),
             cursor: 0,
             live: 1,
@@ -561,6 +570,7 @@ impl Gossip {
                 Due::Reconnect => self.reconnect(),
                 Due::Recheck(round) => self.run_recheck_round(round),
                 Due::Reap => self.reap(),
+                Due::ForgetUnseen => self.unseen.clear(),
                 Due::Leave => self.leave_timed_out(),
                 Due::Vote => self.advance_vote(),
                 Due::KeyQuery(seq) => self.advance_key_query(seq),
@@ -673,6 +683,7 @@ impl Gossip {
         let mut probe_list: Vec<&Name> = self.probe_list.iter().collect();
         probe_list.sort();
         assert_eq!(probe_list, others, "the probe list must contain every other member exactly once");
+        assert!(self.unseen.keys().all(|name| !self.members.contains_key(name)), "a member is both seen and unseen");
         let live = others.iter().filter(|name| self.members[**name].status().is_live()).count();
         assert_eq!(self.live, live + 1, "the count of live members is wrong");
         let suspects: Vec<&Name> =

@@ -55,9 +55,14 @@ impl Gossip {
         while let Some(oldest) = self.rechecks.pending.first_entry().filter(|it| now.since(it.get().1) > timeout) {
             oldest.remove();
         }
-        let Some(member) = self.members.get(name).filter(|_| *name != self.name) else { return };
+        let Some(member) = self.listed_member(name.as_str()).filter(|_| *name != self.name) else { return };
         let address = member.address;
-        let verdict = self.claim_message(member, &self.name).filter(|_| !member.state.is_live());
+        let is_saved = member.is_from_saved_list();
+        let verdict = self.claim_message(member, &self.name).filter(|_| !member.state.is_live() && !is_saved);
+        // The allowed networks may have changed since the address was saved.
+        if is_saved && self.allowlist.rejects(now, address) {
+            return;
+        }
 
         let seq = self.next_seq();
         self.rechecks.pending.insert(seq, (name.clone(), now));

@@ -101,6 +101,15 @@ impl Gossip {
         self.timers.set(Due::PushPull, self.now + self.options.push_pull_every(self.live));
     }
 
+    /// Starts an exchange with a member ahead of the schedule, unless too many are in progress.
+    pub fn exchange_with(&mut self, now: Instant, name: &Name) {
+        self.now = now;
+        let may_begin = self.phase == Phase::Active && self.exchanges.len() < MAX_EXCHANGES && *name != self.name;
+        if let Some(member) = self.listed_member(name.as_str()).filter(|_| may_begin) {
+            self.begin_exchange(member.address, false);
+        }
+    }
+
     /// Starts an exchange with a pool member that the local member does not know yet. When many members join at the
     /// same time, the local member can miss the broadcasts about some of them.
     pub(super) fn exchange_with_unknown(&mut self, name: &Name, address: SocketAddr) {

@@ -320,10 +320,13 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)], is_external: impl
     let names: BTreeSet<&str> = agents.iter().map(|(config, _)| config.name.as_str()).collect();
     for node in store.nodes().filter(|node| !names.contains(node.name.as_str()) && !is_external(&node.name)) {
         let name = &node.name;
+        // After a power cut, only the agents that have saved the member know it.
+        let is_unseen = |agent: &Agent| agent.gossip().unseen().any(|it| it.member.name.as_str() == name);
+        let is_saved = agents.iter().any(|(_, agent)| is_unseen(agent));
         for (config, agent) in agents {
             let status = agent.gossip().member(name).map(lictor_core::gossip::Member::status);
             require!(
-                status == Some(Status::Failed),
+                status == Some(Status::Failed) || status.is_none() && is_saved,
                 "catalog/no-stale-node",
                 [Subject::name(name)],
                 "node {name} is down and still in the catalog, but {} reports its gossip status as {status:?} instead \

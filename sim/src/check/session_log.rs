@@ -1,6 +1,7 @@
 //! Checks the timing of sessions and lock delays in the committed log. No session may expire too early, even across
 //! leader changes and restores, and no lock may be acquired before its lock delay ends.
 
+mod owners;
 mod promises;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use super::session::End;
 use super::{CheckOutcome, Checker};
 use crate::event_log::Kind;
 use crate::kernel::{Answer, OpenCall, World, log_event};
+use owners::Owners;
 pub(super) use promises::Promises;
 
 /// The time for which a renewal from another datacenter may still be on its way to the leader.
@@ -26,6 +28,7 @@ pub(crate) struct SessionLog {
     /// The time at which a term's leader began to serve renewals, if it did so before its first entry was committed.
     /// Only full disks cause this.
     serving_since: BTreeMap<Term, Instant>,
+    owners: Owners,
 }
 
 impl SessionLog {
@@ -47,6 +50,9 @@ impl SessionLog {
                 && let Some(text) = describe(&world.record.model, index, &event)
             {
                 log_event!(world, Kind::Session, "at index {index}, {text}");
+            }
+            if let SessionEvent::Ended(id, End::Destroyed, _) = &event {
+                self.owners.check_destroyed(world, *id)?;
             }
             let counts = &mut world.stats.sessions;
             let record = &world.record;
@@ -110,7 +116,8 @@ fn describe(model: &Model, index: Index, event: &SessionEvent) -> Option<String>
 }
 
 impl Checker for SessionLog {
-    fn handle_start(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.owners.handle_start(&world.hosts[host].config);
         self.follow(world)
     }
 
@@ -120,10 +127,12 @@ impl Checker for SessionLog {
     }
 
     fn handle_call(&mut self, world: &mut World, _: CallId, call: &OpenCall) -> CheckOutcome {
+        Owners::handle_call(world, call);
         follow_renewal(world, call, false)
     }
 
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        self.owners.handle_answer(world, call, answer);
         follow_renewal(world, call, matches!(answer, Answer::Reply(Ok(Response::Renewed(_)))))
     }
 }

@@ -217,10 +217,11 @@ fn pause_at_change(world: &mut World, host: usize, pause: Duration, since: Insta
 
 /// Follows the advice of a failed command: makes the agents forget a member that they knew only before a restart.
 fn remove_if_gone(world: &mut World, node: &str) {
-    for host in 0..world.host_count() {
-        if world.agent(host).is_some_and(|agent| agent.gossip().member(node).is_none()) && !node.contains('.') {
-            world.tell(host, api::agent::Request::ForceLeave { node: node.to_owned(), prune: false });
-        }
+    let is_unseen = !node.contains('.') && world.agents().all(|(_, agent)| agent.gossip().member(node).is_none());
+    // One command suffices, at any agent.
+    let host = world.agents().map(|(host, _)| host).last();
+    if let Some(host) = host.filter(|_| is_unseen) {
+        world.tell(host, api::agent::Request::ForceLeave { node: node.to_owned(), prune: false });
     }
 }
 

@@ -142,9 +142,14 @@ impl Agent {
     /// Proposes the changes that reconcile the raft configuration and the catalog with the gossip pool.
     pub(super) fn reconcile(&mut self) {
         self.demote_untrusted();
+        self.membership.observe_catalog(self.cx.now, &self.store);
         let raft = RaftView::new(&self.raft);
-        for proposal in self.leadership.reconcile(&mut self.cx, &raft, &mut self.membership.gossip, &self.store) {
+        let membership = &mut self.membership;
+        for proposal in
+            self.leadership.reconcile(&mut self.cx, &raft, &mut membership.gossip, &membership.holders, &self.store)
+        {
             let result = match &proposal {
+                Proposal::Command(command) if !self.prepare_takeover(command, None) => Err(ChangeError::TooSoon),
                 Proposal::Command(command) => self.propose_command(command).ok_or(ChangeError::TooSoon),
                 Proposal::Change { change, .. } => self.correct_members(*change),
             };

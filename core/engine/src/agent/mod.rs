@@ -49,6 +49,7 @@ mod login;
 mod machines;
 mod membership;
 mod messages;
+mod name_holders;
 mod own_log;
 mod peers;
 mod quota;

@@ -8,6 +8,10 @@ use crate::coordinate::Coordinate;
 use crate::id::PeerId;
 use crate::identity::Identity;
 use crate::protocol::Protocol;
+use crate::time::Duration;
+
+/// How long a saved member may stay unseen after a restart. After a power cut, machines boot at different speeds.
+pub(crate) const UNSEEN_GRACE: Duration = Duration::from_secs(35);
 
 /// A group of statistics, keyed by name.
 pub(crate) type Section = BTreeMap<String, String>;

@@ -57,6 +57,9 @@ const LEAVES_WITHIN: Duration = Duration::from_secs(5);
 /// The time in which the leader must act on gossip's verdict, with a margin for clock drift and late timers.
 const REPORTS_WITHIN: Duration = Duration::from_millis(1_100);
 
+/// The further time for which a verdict may wait if the node has another ID than the accused agent.
+const NEWCOMER_GRACE: Duration = Duration::from_millis(10_500);
+
 /// The checker of the guarantees for bystanders.
 #[derive(Debug, Default)]
 pub(crate) struct Bystanders {
@@ -248,6 +251,10 @@ impl Bystanders {
             let is_failed = target.agent.is_none()
                 && agent.gossip().member(node).is_some_and(|member| member.status() == Status::Failed);
             let is_unreported = agent.store().check(node, SERF_CHECK_ID).is_some_and(|check| check.status != CRITICAL);
+            let has_other_id = || {
+                let accused = agent.gossip().member(node).and_then(|member| member.id());
+                agent.store().node(node).is_some_and(|stored| Some(stored.id.as_str()) != accused)
+            };
             match self.failures.get(&host).copied() {
                 _ if !is_failed => drop(self.failures.remove(&host)),
                 Some(Failure::Reported) => {}
@@ -256,7 +263,7 @@ impl Bystanders {
                 // The leader proposes corrections only after its earlier ones are applied.
                 _ if status.applied < status.last.index => {}
                 Some(Failure::Known(term, since)) if term == status.term => require!(
-                    now.since(since) <= REPORTS_WITHIN,
+                    now.since(since) <= REPORTS_WITHIN + if has_other_id() { NEWCOMER_GRACE } else { Duration::ZERO },
                     "bystander/failure-reported",
                     [Host(leader), Host(host)],
                     "the leader {} has listed {} as failed for {}, but has not failed its node",

@@ -30,6 +30,8 @@ impl Claims {
             check_status(step, *change)?;
         }
 
+        check_unseen(step)?;
+
         let is_elsewhere = |profile: &Profile| profile.address != step.own.new.address;
         self.has_rival |=
             step.claims_about(step.me()).any(|it| it.state.is_live() && it.profile.is_some_and(is_elsewhere));
@@ -77,6 +79,25 @@ impl Claims {
     }
 }
 
+/// Checks that an agent says nothing about the health of a member that it has only saved.
+fn check_unseen(step: &Step<'_>) -> CheckOutcome {
+    for name in step.gossip.unseen().map(|unseen| &unseen.member.name) {
+        let report = step.traffic.sent.iter().find(|sent| match &sent.message {
+            Message::Suspect { name: about, .. } | Message::Dead { name: about, .. } => about == name,
+            Message::PushPull(state) => state.members.iter().any(|record| record.name == *name),
+            _ => false,
+        });
+        require!(
+            report.is_none(),
+            "gossip/unseen-not-reported",
+            [Host(step.host), Subject::name(name)],
+            "{} has not seen {name} since its start, but sent {report:?}",
+            step.me()
+        );
+    }
+    Ok(())
+}
+
 /// Checks that a member's record only advances, and only as far as a claim says.
 fn check_change(step: &Step<'_>, change: Change<'_>) -> CheckOutcome {
     let Change { old, new } = change;
@@ -88,6 +109,14 @@ fn check_change(step: &Step<'_>, change: Change<'_>) -> CheckOutcome {
         "{} replaced {old:?} with the older {new:?}",
         step.me()
     );
+
+    // A forced leave turns the saved record of an unseen member into a record of its departure.
+    let is_saved =
+        step.before.unseen.iter().any(|it| it.member.name == new.name && it.member.profile() == new.profile());
+    if is_saved && new.is_from_saved_list() && new.state == State::Left && new.intent().is_some() {
+        return Ok(());
+    }
+    let has_new_profile = has_new_profile && !(is_saved && new.intent().is_some());
 
     // An implausible incarnation is lowered. The agent may reach the states `Suspect` and `Dead` by itself.
     let is_source = |claim: &Claim<'_>| claim.state == new.state && claim.incarnation >= new.incarnation;

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use lictor_core::gossip::member::Profile;
 use lictor_core::gossip::message::Message;
-use lictor_core::gossip::{Counters, Gossip, Member, Name, Options, State};
+use lictor_core::gossip::{Counters, Gossip, Member, Name, Options, State, Unseen};
 use lictor_core::id::{Incarnation, LamportTime};
 use lictor_core::io::PoolEvent;
 use lictor_core::time::Instant;
@@ -68,6 +68,8 @@ impl Traffic {
 pub(super) struct Snapshot {
     /// The members, sorted by name.
     pub(super) members: Vec<Member>,
+    /// The saved members that the agent has not seen since its start.
+    pub(super) unseen: Vec<Unseen>,
     pub(super) counters: Counters,
     pub(super) health: u32,
     pub(super) clock: LamportTime,
@@ -83,6 +85,9 @@ impl Snapshot {
     pub(super) fn update(&mut self, gossip: &Gossip) {
         if !gossip.members().eq(&self.members) {
             self.members = gossip.members().cloned().collect();
+        }
+        if !gossip.unseen().eq(&self.unseen) {
+            self.unseen = gossip.unseen().cloned().collect();
         }
         self.counters = gossip.counters();
         self.health = gossip.health();

@@ -1,5 +1,6 @@
 //! Tests of servers and client agents in one datacenter, and of the calls that clients make to them.
 
+mod absent_agents;
 mod acl;
 mod acl_effects;
 mod backups;

@@ -278,10 +278,10 @@ fn first_registration(n: u64) -> catalog::Request {
     catalog::Request::Register(Box::new(Registration { node, service: None, checks: Vec::new() }))
 }
 
-/// Checks that the leader removes an agent's catalog node if the gossip pool has no record of that agent. To reach this
+/// Checks that the leader fails an agent's catalog node if only the saved member lists have that agent. To reach this
 /// state, all hosts lose power right after the agent first registers, and the agent's disk is wiped.
 #[test]
-fn node_of_an_agent_unknown_to_gossip_is_removed() {
+fn node_of_an_agent_unknown_to_gossip_is_failed() {
     let mut cluster = three_servers(1);
     cluster.start(client(9));
     cluster.join(9, 1);
@@ -301,7 +301,7 @@ fn node_of_an_agent_unknown_to_gossip_is_removed() {
         cluster.run_until(SECOND * 10, |cluster| cluster.leader().is_some() && cluster.catalog().contains_key("n9"))
     );
     assert!(
-        cluster.run_until(SECOND * 250, |cluster| !cluster.catalog().contains_key("n9")),
+        cluster.run_until(SECOND * 45, |cluster| cluster.catalog()["n9"].0 == "critical"),
         "{:?}",
         cluster.catalog()
     );

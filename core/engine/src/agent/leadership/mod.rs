@@ -18,6 +18,7 @@ mod reconcile;
 mod restoration;
 mod result_expiry;
 mod session_timers;
+pub(super) mod takeovers;
 mod token_copies;
 mod token_expiry;
 mod token_list;
@@ -38,11 +39,13 @@ use reap::Reaper;
 use reconcile::{Correction, Reconcile, ReconcileContext};
 use restoration::Restoration;
 use session_timers::SessionTimers;
+use takeovers::{Decision, Sender, TakeoverContext};
 use token_copies::TokenCopies;
 use token_expiry::TokenExpiry;
 use upgrade::Upgrade;
 
 use super::context::Context;
+use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::api::acl::Replication;
 use crate::api::coordinate::NodeCoordinate;
@@ -242,6 +245,7 @@ impl Leadership {
         cx: &mut Context,
         raft: &RaftView<'_>,
         gossip: &mut Gossip,
+        holders: &NameHolders,
         store: &Store,
     ) -> Vec<Proposal> {
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
@@ -249,7 +253,7 @@ impl Leadership {
         let needed = tasks.upgrade.needed(store);
         let mut proposals = Vec::new();
         for correction in
-            tasks.reconcile.poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, store, needed })
+            tasks.reconcile.poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, holders, store, needed })
         {
             match correction {
                 Correction::Command(command) => proposals.push(Proposal::Command(command)),
@@ -308,6 +312,17 @@ impl Leadership {
             reconcile::mark_as_member(registration, caller, gossip, store);
         }
         Ok(())
+    }
+
+    /// Decides whether a command may be proposed, given that another agent may be taking the name of its node.
+    pub(super) fn decide_takeover(
+        &mut self,
+        command: &Command,
+        sender: Option<Sender>,
+        cx: TakeoverContext<'_>,
+    ) -> Decision {
+        // Without tasks, this server was elected in the current batch.
+        self.tasks.as_mut().map_or(Decision::Wait, |tasks| tasks.reconcile.decide_takeover(command, sender, cx))
     }
 
     /// Sets the start of the TTL if `command` writes an expiring key.

@@ -3,7 +3,8 @@
 //! A live server in this datacenter is added to raft as a non-voter, and a server that has left is removed. Autopilot
 //! handles failed servers. In the catalog, each live agent has a node with a passing check, and each server also has
 //! the `consul` service. A failed agent's check is set to critical, once [`Verdicts`] has confirmed the failure. If
-//! an agent has left or was reaped, its node is deregistered.
+//! an agent has left or was reaped, its node is deregistered. A saved member that stays unseen after a restart fails
+//! after a longer confirmation, and is no reason to remove a node or a server.
 //!
 //! The task proposes only the differences, so an idle cluster writes nothing. A member is checked whenever it changes,
 //! and a full pass checks all members once a minute. A pass starts only after the proposals of the previous pass are
@@ -12,7 +13,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::takeovers::{Decision, Sender, TakeoverContext, Takeovers};
 use super::verdicts::Verdicts;
+use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
 use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED, SERVER_SERVICE};
@@ -20,6 +23,7 @@ use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::identity::{Cluster, LOG_ID_TAG, PARENT_LOG_TAG};
+use crate::peers::pool_view::UNSEEN_GRACE;
 use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
 use crate::raft::{Change, Server};
@@ -33,6 +37,10 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// How long an agent must be absent from the pool before its node is deregistered. The delay gives a partitioned pool
 /// time to reconnect. There is no delay if this leader saw gossip reap the agent.
 pub(super) const MISSING_FOR: Duration = Duration::from_secs(120);
+
+/// How long a verdict waits if it may concern the node's previous agent. Gossip admits a live newcomer sooner, which
+/// cancels the verdict.
+const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
 
 /// The retry delay after the leader fails to propose a correction to the catalog or the raft configuration. The retry
 /// checks all members again.
@@ -91,6 +99,7 @@ pub(super) struct Reconcile {
     /// must then be reconciled again.
     restored_at: Option<Index>,
     verdicts: Verdicts,
+    takeovers: Takeovers,
 }
 
 /// The inputs of a pass.
@@ -99,9 +108,16 @@ pub(super) struct ReconcileContext<'a> {
     pub(super) config: &'a Config,
     pub(super) raft: &'a RaftView<'a>,
     pub(super) gossip: &'a Gossip,
+    pub(super) holders: &'a NameHolders,
     pub(super) store: &'a Store,
     /// The protocol version that a server must support before the leader adds it to the cluster.
     pub(super) needed: Protocol,
+}
+
+impl<'a> ReconcileContext<'a> {
+    const fn for_takeovers(self, now: Instant) -> TakeoverContext<'a> {
+        TakeoverContext { now, gossip: self.gossip, holders: self.holders, store: self.store }
+    }
 }
 
 impl Reconcile {
@@ -118,6 +134,7 @@ impl Reconcile {
             reported: BTreeSet::new(),
             restored_at: None,
             verdicts: Verdicts::default(),
+            takeovers: Takeovers::default(),
         }
     }
 
@@ -169,6 +186,16 @@ impl Reconcile {
         self.due.extend(confirmed.iter().map(ToString::to_string));
     }
 
+    /// Decides on a command that may come from an agent that takes another's name.
+    pub(super) fn decide_takeover(
+        &mut self,
+        command: &Command,
+        sender: Option<Sender>,
+        cx: TakeoverContext<'_>,
+    ) -> Decision {
+        self.takeovers.decide(command, sender, &mut self.verdicts, cx)
+    }
+
     /// Returns the corrections that are due.
     pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
         let ReconcileContext { raft, store, .. } = cx;
@@ -178,6 +205,11 @@ impl Reconcile {
                 self.next_full = now + PAUSE;
             }
             return Vec::new();
+        }
+        match self.restored_at {
+            None => self.takeovers.inherit(cx.for_takeovers(now)),
+            Some(index) if index != store.restored_at() => self.takeovers = Takeovers::default(),
+            Some(_) => {}
         }
         // This also makes a new leader's first pass a full one.
         let restored = self.restored_at.replace(store.restored_at()) != Some(store.restored_at());
@@ -248,10 +280,12 @@ impl Reconcile {
     fn begin_full_pass(&mut self, now: Instant, cx: ReconcileContext<'_>) {
         self.tried.clear();
         self.refused.clear();
-        self.due.extend(cx.gossip.members().map(|member| member.name.to_string()));
+        self.takeovers.expire(now);
+        self.due.extend(cx.gossip.listed_members().map(|member| member.name.to_string()));
         let nodes = cx.store.nodes().map(|node| &node.name).filter(|name| serf_check(cx.store, name).is_some());
         // Node names in the catalog are case-insensitive.
-        let present: BTreeSet<String> = cx.gossip.members().map(|member| member.name.as_str().to_lowercase()).collect();
+        let listed = cx.gossip.listed_members().filter(|member| !is_imported(member));
+        let present: BTreeSet<String> = listed.map(|member| member.name.as_str().to_lowercase()).collect();
         let missing: Vec<&String> = nodes.filter(|name| !present.contains(&name.to_lowercase())).collect();
         self.due.extend(missing.iter().map(|name| (*name).clone()));
         let trusted = is_pool_complete(cx);
@@ -265,18 +299,19 @@ impl Reconcile {
     /// Returns the command that corrects a member's catalog entry, if it is wrong.
     fn command(&mut self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
         let ReconcileContext { config, gossip, store, .. } = cx;
-        let Some(member) = gossip.member(name) else {
-            let gone = self.reaped.contains_key(name)
-                || store.node(name).is_some_and(|node| has_foreign_id(node, gossip))
-                || self.missing.get(name).is_some_and(|since| now.since(*since) >= MISSING_FOR);
-            return if gone { deregister(store, name, None).filter(|_| !has_namesake(name, gossip)) } else { None };
-        };
+        let Some(member) = gossip.member(name) else { return self.command_for_absent(now, name, cx) };
+        if is_imported(member) {
+            // Only a forced leave turns an imported name into a member.
+            return deregister(store, name, None);
+        }
         let known_role = matches!(member.tags.get(ROLE).map(String::as_str), Some("consul" | "node"));
         if !known_role || member.tags.get("dc") != Some(&config.datacenter) {
             return None;
         }
         let id = member.tags.get("id");
+        let is_outdated = self.takeovers.is_outdated(member, cx.for_takeovers(now));
         let (command, needs_evidence) = match member.status() {
+            Status::Alive | Status::Leaving if is_outdated => return revive_keeping_node(member, store),
             Status::Alive | Status::Leaving => {
                 return former_server(member, cx).or_else(|| live(member, config, store));
             }
@@ -292,11 +327,33 @@ impl Reconcile {
             Status::Left => (deregister(store, name, id), member.age(now) > now.since(self.elected)),
         };
         let command = command.filter(|_| !has_namesake(name, gossip));
+        // A member that was forced to leave while unseen has had no chance to refute that.
+        let needs_evidence = needs_evidence || is_outdated || member.is_from_saved_list();
         if command.is_none() || !needs_evidence {
             self.verdicts.forget(name);
             return command;
         }
-        command.filter(|_| self.verdicts.confirm(&member.name))
+        let grace = if is_outdated { NEWCOMER_GRACE } else { Duration::ZERO };
+        command.filter(|_| self.verdicts.confirm(now, &member.name, grace))
+    }
+
+    /// Returns the command that corrects the node of an agent that is unseen, reaped or unknown.
+    fn command_for_absent(&mut self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
+        let ReconcileContext { gossip, store, .. } = cx;
+        let is_gone = self.reaped.contains_key(name) && !self.takeovers.awaits_admission(name, cx.holders)
+            || store.node(name).is_some_and(|node| has_foreign_id(node, gossip))
+            || self.missing.get(name).is_some_and(|since| now.since(*since) >= MISSING_FOR);
+        if is_gone {
+            return deregister(store, name, None).filter(|_| !has_namesake(name, gossip));
+        }
+
+        // The saved list may be older than the node's removal, so an unseen member never creates a node or a check.
+        let unseen = gossip.listed_member(name).filter(|member| !is_imported(member))?;
+        let command = serf_check(store, name).and_then(|_| failed(unseen, store));
+        if command.is_none() {
+            self.verdicts.forget(name);
+        }
+        command.filter(|_| self.verdicts.confirm(now, &unseen.name, UNSEEN_GRACE))
     }
 
     /// Returns the raft membership change that a gossip member requires, if any.
@@ -317,6 +374,7 @@ impl Reconcile {
         }
         let ServerInfo { id, address, status, bootstrap, protocol, .. } = ServerInfo::of(member, &config.datacenter)?;
         match status {
+            Status::Left if member.is_from_saved_list() && raft.has_replied(id, config.raft.election_timeout) => None,
             Status::Left => remove(id),
             Status::Alive if id == config.id => None,
             Status::Alive if has_other_log(member, gossip) => None,
@@ -351,6 +409,12 @@ impl Reconcile {
 
 fn servers<'a>(cx: ReconcileContext<'a>) -> impl Iterator<Item = ServerInfo> + 'a {
     ServerInfo::all(cx.gossip, &cx.config.datacenter)
+}
+
+/// Returns whether a member is known only from Consul's member list, which has no tags. Its agent may not have been
+/// migrated yet, so its node is kept for [`MISSING_FOR`].
+fn is_imported(member: &Member) -> bool {
+    member.is_from_saved_list() && member.tags.is_empty() && !member.status().is_live()
 }
 
 fn is_client(member: &Member) -> bool {
@@ -463,6 +527,13 @@ fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     }
     let checks = if passes { Vec::new() } else { vec![check] };
     Some(Command::Register(Box::new(Registration { node, service, checks })))
+}
+
+/// Returns the command that makes a live member's check pass, without changing the ID or the address of its node.
+fn revive_keeping_node(member: &Member, store: &Store) -> Option<Command> {
+    let check = check(member.name.as_str(), true);
+    let node = store.node(&check.node).filter(|_| !has_check(store, &check) && !stays_failed(member, store))?;
+    Some(Command::Register(Box::new(Registration { node: Node::clone(node), service: None, checks: vec![check] })))
 }
 
 /// Returns the command that removes the service `consul` from a server that has returned as a client agent.

@@ -124,14 +124,13 @@ impl KeyOperations {
     /// Starts a keyring operation in this server's gossip pools. `elsewhere` lists the other datacenters that take
     /// part.
     ///
-    /// `unmet` holds the members that this server knew before its restart and has not seen since. The first list is for
-    /// the WAN pool, and the second is for the LAN pool.
+    /// `unmet` holds the servers that should be in the WAN pool, but have not been seen there since the restart.
     pub(super) fn begin(
         &mut self,
         cx: &mut Context,
         mut pools: OwnPools<'_>,
         (ticket, token, request): (Ticket, Option<String>, &Request),
-        (unmet, elsewhere): ([Vec<(Name, SocketAddr)>; 2], Vec<String>),
+        (unmet, elsewhere): (Vec<(Name, SocketAddr)>, Vec<String>),
     ) -> Served {
         let operation = match request {
             Request::List => Ok(KeyOperation::List),
@@ -153,7 +152,7 @@ impl KeyOperations {
         };
         let is_staged = matches!(request, Request::Use(_) | Request::Remove(_));
         let mut queries = BTreeMap::new();
-        for (part, unmet) in [Part::Wan, Part::Lan].into_iter().zip(unmet) {
+        for (part, unmet) in [(Part::Wan, unmet), (Part::Lan, Vec::new())] {
             let Some(gossip) = pools.get(&part).filter(|_| self.open.len() < MAX_OPERATIONS) else { continue };
             if let Some(query) = gossip.begin_keys(cx.now, operation.clone(), &KeyTerms { unmet, is_staged }) {
                 queries.insert(part, query);

@@ -64,6 +64,7 @@ use wan::Wan;
 
 use super::context::Context;
 use crate::agent::action::{Action, InternalCall, Served};
+use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::api::{self, Error, Reply, Response, agent};
@@ -120,6 +121,7 @@ enum Due {
 #[derive(Debug)]
 pub(super) struct Membership {
     pub(super) gossip: Gossip,
+    pub(super) holders: NameHolders,
     /// The router with which a client agent chooses a server. Empty on a server.
     pub(super) router: ServerRouter,
     bootstrapper: Bootstrapper,
@@ -192,6 +194,7 @@ impl Membership {
             timers,
             joins: Joins::new(Pool::Lan, config, now),
             rejoining: Rejoining::default(),
+            holders: NameHolders::default(),
             persisted: PersistedPool::default(),
             keyring: StoredKeyring::new(Pool::Lan),
             key_operations: KeyOperations::default(),
@@ -246,9 +249,7 @@ impl Membership {
 
         let response = match request {
             Agent(agent::Request::Members { wan: true }) => Response::Members(self.wan_members(&cx.config)),
-            Agent(agent::Request::Members { wan: false }) => {
-                Response::Members(self.gossip.members().map(view::member).collect())
-            }
+            Agent(agent::Request::Members { wan: false }) => Response::Members(view::members(cx.now, &self.gossip)),
             Agent(agent::Request::Join { addresses, wan }) => {
                 return Some(self.serve_join(cx, ticket, addresses, *wan));
             }
@@ -275,8 +276,11 @@ impl Membership {
 
     /// Forces a failed member into the `left` state in both pools. Returns whether a member with this name exists.
     fn force_leave(&mut self, cx: &Context, node: &str, prune: bool) -> bool {
-        let mut is_known = self.gossip.force_leave(cx.now, node, prune) || node == cx.config.name;
-        self.persisted.forget(node);
+        let mut is_known = self.gossip.listed_member(node).is_some();
+        if !self.gossip.force_leave(cx.now, node, prune) {
+            // Other agents may have saved a member that this agent has never known.
+            self.gossip.force_leave_unseen(cx.now, node, prune);
+        }
         if let Some(wan) = &mut self.wan {
             wan.forget(node);
             is_known |= wan.gossip.force_leave(cx.now, &cx.config.wan_name(node), prune)
@@ -362,10 +366,14 @@ impl Membership {
                 | GossipEvent::Failed(member)
                 | GossipEvent::Left(member) => {
                     self.note_changed_members(cx.now);
+                    if cx.config.server {
+                        self.holders.note_member(&member);
+                    }
                     cx.act(Action::MemberChanged(member));
                 }
                 GossipEvent::Reaped(member) => {
                     self.note_changed_members(cx.now);
+                    self.holders.note_reaped(&member.name);
                     cx.act(Action::MemberReaped(member));
                 }
                 GossipEvent::UserEvent(event) => self.hold_event(cx, event),
@@ -558,14 +566,12 @@ impl Membership {
         call: (Ticket, Option<String>, &api::keyring::Request),
         is_remote: bool,
     ) -> Served {
-        self.forget_former(cx.now);
-        let unmet_here = self.persisted.unmet();
         let unmet_remote = self.wan.as_ref().map_or_else(Vec::new, |wan| wan.unmet(&cx.config, &self.gossip));
         let mut elsewhere = if is_remote { Vec::new() } else { self.datacenters(&cx.config) };
         elsewhere.retain(|datacenter| *datacenter != cx.config.datacenter);
         let wan = self.wan.as_mut().filter(|_| !is_remote).map(|wan| &mut wan.gossip);
         let pools = OwnPools { lan: &mut self.gossip, wan };
-        self.key_operations.begin(cx, pools, call, ([unmet_remote, unmet_here], elsewhere))
+        self.key_operations.begin(cx, pools, call, (unmet_remote, elsewhere))
     }
 
     /// Handles a remote datacenter's reply to a keyring operation.

@@ -13,7 +13,7 @@
 //! *before* an event is delivered, so an agent never handles an event twice. The cost is that an agent misses the event
 //! if it crashes between the write and the delivery.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -26,9 +26,10 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::seal;
-use crate::gossip::{ID_TAG, Name, Status, Tags, TimedEvent};
+use crate::gossip::{ID_TAG, Member, Profile, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
 use crate::services::registrations::StateFileChange;
+use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
 const MEMBERS: &str = "members";
@@ -55,9 +56,9 @@ struct MembersFile {
 
 /// A member as stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PersistedMember {
+struct PersistedMember {
     name: String,
-    pub(super) address: SocketAddr,
+    address: SocketAddr,
     tags: Arc<Tags>,
     status: PersistedStatus,
 }
@@ -67,11 +68,6 @@ enum PersistedStatus {
     Here,
     Failed,
     Left,
-}
-
-/// Returns the node ID in a member's tags. Members that were imported from Consul have none.
-fn node_id(tags: &Tags) -> Option<&str> {
-    tags.get(ID_TAG).map(String::as_str).filter(|id| !id.is_empty())
 }
 
 /// Returns the state file with which an agent rejoins the members that Consul knew.
@@ -93,15 +89,6 @@ struct ClocksFile {
 /// disk.
 #[derive(Debug, Default)]
 pub(super) struct PersistedPool {
-    /// The members that were alive before the restart and have not been seen since.
-    pub(super) former: Vec<PersistedMember>,
-    /// The members that had failed before the restart and have not been seen since.
-    pub(super) failed: Vec<PersistedMember>,
-    /// The members that have not been seen since the restart, and whose saved address now belongs to another agent.
-    /// They cannot be contacted, but may have moved, so a keyring change still needs their confirmation.
-    displaced: Vec<PersistedMember>,
-    /// The time at which the agent forgets the members that it has not seen since its restart.
-    former_until: Instant,
     /// The last value of the user event clock (a Lamport clock) that was durably written to disk.
     durable: LamportTime,
     /// The Lamport time of the user event clock in the pending disk write, or `None` if no write is pending.
@@ -110,31 +97,6 @@ pub(super) struct PersistedPool {
     intents: LamportTime,
     /// The events that are waiting for delivery. Each is delivered once its Lamport time is on disk.
     held: VecDeque<TimedEvent>,
-}
-
-impl PersistedPool {
-    /// Returns the members that were known before the restart and have not been seen since.
-    fn remembered(&self) -> impl Iterator<Item = &PersistedMember> {
-        self.former.iter().chain(&self.failed).chain(&self.displaced)
-    }
-
-    /// Returns the remembered members, for which a keyring operation must wait.
-    pub(super) fn unmet(&self) -> Vec<(Name, SocketAddr)> {
-        let name_and_address = |member: &PersistedMember| {
-            // Gossip would accept any agent at the address in place of the member. No agent has port 0.
-            let port = if node_id(&member.tags).is_some() { 0 } else { member.address.port() };
-            (Name::from(member.name.as_str()), SocketAddr::new(member.address.ip(), port))
-        };
-        self.remembered().map(name_and_address).collect()
-    }
-
-    /// Forgets a member that was known before the restart. This is called when an operator forces the member to leave.
-    pub(super) fn forget(&mut self, name: &str) {
-        let is_other = |member: &PersistedMember| member.name != name;
-        self.former.retain(is_other);
-        self.failed.retain(is_other);
-        self.displaced.retain(is_other);
-    }
 }
 
 impl Membership {
@@ -161,48 +123,24 @@ impl Membership {
         if had_left && !cx.config.gossip.rejoin_after_leave {
             return;
         }
-        let own = cx.config.gossip.address;
+
         let was_member = |member: &PersistedMember| member.status != PersistedStatus::Left;
-        let mut members: Vec<_> = members.into_iter().flat_map(|file| file.members).filter(was_member).collect();
-        self.persisted.displaced = members.extract_if(.., |member| member.address == own).collect();
-        let was_here = |member: &PersistedMember| member.status == PersistedStatus::Here;
-        (self.persisted.former, self.persisted.failed) = members.into_iter().partition(was_here);
-        self.persisted.former_until = cx.now + cx.config.gossip.options.reconnect_timeout;
-        if !self.persisted.former.is_empty() {
-            self.timers.set(Due::Rejoin, cx.now);
+        for member in members.into_iter().flat_map(|file| file.members).filter(was_member) {
+            let PersistedMember { name, address, tags, status } = member;
+            let had_failed = status == PersistedStatus::Failed;
+            self.gossip.restore_member(cx.now, name.as_str().into(), Profile { address, tags }, had_failed);
         }
-        if !self.persisted.failed.is_empty() {
-            self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
+        if cx.config.server {
+            self.gossip.unseen().for_each(|unseen| self.holders.note_member(&unseen.member));
         }
+        self.begin_rejoining(cx);
     }
 
-    /// Prunes the members that were remembered from before the restart. A member is forgotten once its name appears in
-    /// the pool again, or both its address and its node ID do. The address suffices for a member without an ID. The
-    /// remaining members are forgotten after the reconnect timeout.
-    pub(super) fn forget_former(&mut self, now: Instant) {
-        let persisted = &mut self.persisted;
-        if persisted.remembered().next().is_none() {
-            return;
+    /// Compares the holders of the members' names with the catalog, and saves the IDs that the catalog has accepted.
+    pub(in crate::agent) fn observe_catalog(&mut self, now: Instant, store: &Store) {
+        if self.holders.observe(store) {
+            self.persist_members_soon(now);
         }
-        if persisted.former_until <= now {
-            persisted.former.clear();
-            persisted.failed.clear();
-            persisted.displaced.clear();
-            return;
-        }
-
-        let gossip = &self.gossip;
-        let is_missing = |member: &PersistedMember| gossip.member(&member.name).is_none();
-        let addresses: BTreeSet<SocketAddr> = gossip.members().map(|member| member.address).collect();
-        for members in [&mut persisted.former, &mut persisted.failed] {
-            members.retain(is_missing);
-            persisted.displaced.extend(members.extract_if(.., |member| addresses.contains(&member.address)));
-        }
-
-        // A member whose ID is in the pool has only been renamed.
-        let ids: BTreeSet<&str> = gossip.members().filter_map(|member| node_id(&member.tags)).collect();
-        let has_unknown_id = |member: &PersistedMember| node_id(&member.tags).is_some_and(|id| !ids.contains(id));
-        persisted.displaced.retain(|member| is_missing(member) && has_unknown_id(member));
     }
 
     /// Schedules a write of the member list.
@@ -215,7 +153,7 @@ impl Membership {
 
     pub(super) fn persist_members(&mut self, cx: &mut Context) {
         if self.leaving.is_none() {
-            let file = self.members_file(cx.now, false);
+            let file = self.members_file(false);
             cx.write_state(MEMBERS, &file, WhenDurable::Members);
             if self.gossip.clock() != self.persisted.intents && self.persisted.writing.is_none() {
                 self.persist_clocks(cx);
@@ -237,26 +175,31 @@ impl Membership {
             wan.persist(cx, true);
         }
         // Write this file last, because its write completes the leave.
-        let file = self.members_file(cx.now, true);
+        let file = self.members_file(true);
         cx.write_state(MEMBERS, &file, WhenDurable::Left);
     }
 
-    fn members_file(&mut self, now: Instant, left: bool) -> MembersFile {
-        self.forget_former(now);
+    fn members_file(&self, left: bool) -> MembersFile {
         let others = self.gossip.members().filter(|member| member.name != *self.gossip.name());
-        let members = others.map(|member| PersistedMember {
-            name: member.name.to_string(),
-            address: member.address,
-            tags: Arc::clone(&member.tags),
-            status: match member.status() {
-                Status::Alive | Status::Leaving => PersistedStatus::Here,
-                Status::Failed => PersistedStatus::Failed,
-                Status::Left => PersistedStatus::Left,
-            },
+        let seen = others.map(|member| match member.status() {
+            Status::Alive | Status::Leaving => self.to_persisted(member, PersistedStatus::Here),
+            Status::Failed => self.to_persisted(member, PersistedStatus::Failed),
+            Status::Left => self.to_persisted(member, PersistedStatus::Left),
         });
-        // Members that have not been seen since the restart stay in the file for the next restart.
-        let unmet = self.persisted.remembered().cloned();
-        MembersFile { left, members: members.chain(unmet).collect() }
+        let unseen = self.gossip.unseen().map(|unseen| {
+            let status = if unseen.had_failed { PersistedStatus::Failed } else { PersistedStatus::Here };
+            self.to_persisted(&unseen.member, status)
+        });
+        MembersFile { left, members: seen.chain(unseen).collect() }
+    }
+
+    fn to_persisted(&self, member: &Member, status: PersistedStatus) -> PersistedMember {
+        let mut tags = Arc::clone(&member.tags);
+        // A restart must not hide a replacement on which no leader has acted yet.
+        if let Some(id) = self.holders.previous_id(&member.name) {
+            Arc::make_mut(&mut tags).insert(ID_TAG.to_owned(), id.to_owned());
+        }
+        PersistedMember { name: member.name.to_string(), address: member.address, tags, status }
     }
 
     /// Delays the delivery of a user event until the event's Lamport time is on disk. This prevents a second delivery

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::{Due, Membership, notify};
 use crate::agent::context::Context;
+use crate::gossip::Unseen;
 use crate::io::PoolEvent;
 use crate::time::Instant;
 
@@ -25,14 +26,31 @@ pub(super) struct Rejoining {
 }
 
 impl Membership {
+    /// Schedules the first attempts to reach the saved members.
+    pub(super) fn begin_rejoining(&mut self, cx: &Context) {
+        if self.gossip.unseen().any(|unseen| !unseen.had_failed) {
+            self.timers.set(Due::Rejoin, cx.now);
+        }
+        if self.gossip.unseen().any(|unseen| unseen.had_failed) {
+            self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
+        }
+    }
+
+    /// Returns the addresses of the wanted unseen members, except those that now belong to other members.
+    fn unseen_addresses(&self, is_wanted: fn(&Unseen) -> bool) -> Vec<SocketAddr> {
+        let taken: BTreeSet<SocketAddr> = self.gossip.members().map(|member| member.address).collect();
+        let wanted = self.gossip.unseen().filter(|unseen| is_wanted(unseen));
+        wanted.map(|unseen| unseen.member.address).filter(|address| !taken.contains(address)).collect()
+    }
+
     /// Contacts the previously known members that have not been seen yet. Tries a few members at a time until one
     /// responds. The remaining members are tried later, because the pool may be partitioned.
     pub(super) fn rejoin(&mut self, now: Instant) {
-        self.forget_former(now);
-        if self.leaving.is_some() || self.persisted.former.is_empty() {
+        let former = self.unseen_addresses(|unseen| !unseen.had_failed);
+        if self.leaving.is_some() || former.is_empty() {
             return;
         }
-        self.rejoining.former = self.persisted.former.iter().map(|member| member.address).collect();
+        self.rejoining.former = former;
         self.try_former(now);
     }
 
@@ -40,13 +58,12 @@ impl Membership {
     /// method runs at gossip's reconnect interval. If all agents restart during a network partition, only these
     /// attempts let the two sides find each other again.
     pub(super) fn reconnect(&mut self, cx: &Context) {
-        self.forget_former(cx.now);
-        let failed = &self.persisted.failed;
+        let failed = self.unseen_addresses(|unseen| unseen.had_failed);
         if self.leaving.is_some() || failed.is_empty() {
             return;
         }
         let at = usize::try_from(self.rng.below(failed.len() as u64)).unwrap_or(0);
-        self.gossip.join(cx.now, [failed[at].address]);
+        self.gossip.join(cx.now, [failed[at]]);
         self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
     }
 
@@ -83,7 +100,8 @@ impl Membership {
         }
         self.timers.set(Due::Rejoin, cx.now + again_in);
         if self.gossip.live() == 1 && !std::mem::replace(&mut self.rejoining.reported_failure, true) {
-            notify(cx, PoolEvent::RejoinFailed { asked: self.persisted.former.len(), again_in });
+            let asked = self.unseen_addresses(|unseen| !unseen.had_failed).len();
+            notify(cx, PoolEvent::RejoinFailed { asked, again_in });
         }
     }
 }

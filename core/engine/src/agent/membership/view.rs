@@ -8,8 +8,22 @@ use crate::api::agent;
 use crate::config::Config;
 use crate::gossip::{self, Gossip};
 use crate::identity::Identity;
-use crate::peers::pool_view::{PoolView, Section};
+use crate::peers::pool_view::{PoolView, Section, UNSEEN_GRACE};
 use crate::peers::server_info::ServerInfo;
+use crate::time::Instant;
+
+/// Lists the members of the LAN pool by name. An unseen member has no status until it has had time to start.
+pub(super) fn members(now: Instant, gossip: &Gossip) -> Vec<agent::Member> {
+    let unseen = gossip.unseen().map(|unseen| {
+        let is_overdue = unseen.had_failed || unseen.member.age(now) >= UNSEEN_GRACE;
+        let status = if is_overdue { agent::MemberStatus::Failed } else { agent::MemberStatus::None };
+        (&unseen.member.name, agent::Member { status, ..member(&unseen.member) })
+    });
+
+    let mut all: Vec<_> = gossip.members().map(|seen| (&seen.name, member(seen))).chain(unseen).collect();
+    all.sort_by_key(|(name, _)| *name);
+    all.into_iter().map(|(_, member)| member).collect()
+}
 
 /// Converts a gossip member into its API form.
 pub(super) fn member(member: &gossip::Member) -> agent::Member {

@@ -20,6 +20,7 @@
 //! | `changes.rs` | serves reads of change streams |
 //! | `write.rs` | validates and proposes writes |
 //! | `check_reports.rs` | validates the check results that an agent sends with its own token |
+//! | `takeover.rs` | ends the sessions of an agent whose name another agent takes |
 //! | `quota.rs` | checks writes against the quota for stored data |
 //! | `write_history.rs` | serves writes to key history, and stamps other writes with their time and author |
 //! | `forward.rs` | forwards calls to other agents |
@@ -57,6 +58,7 @@ mod retry;
 mod revocation;
 mod settle;
 mod stale_replica;
+mod takeover;
 mod wake;
 mod write;
 mod write_history;

@@ -200,6 +200,9 @@ impl Agent {
         if let Err(error) = Leadership::complete_command(&mut command, caller, authority, gossip, &self.store) {
             return self.calls.reply(ticket, Err(error));
         }
+        if !self.admit_to_node(ticket, &command) {
+            return;
+        }
         if let Command::Acl(change) = &mut command
             && !authorize::keeps_tokens(&self.cx.config)
         {

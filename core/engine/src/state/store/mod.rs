@@ -454,6 +454,12 @@ impl Store {
         self.sessions.iter()
     }
 
+    /// Returns the sessions that depend on a check.
+    pub(crate) fn sessions_of_check(&self, node: &str, check: &str) -> impl Iterator<Item = &Arc<Session>> {
+        let ids: Vec<SessionId> = self.sessions.of_check(&(Name::of(node), Name::of(check))).collect();
+        ids.into_iter().filter_map(|id| self.session(id))
+    }
+
     /// Returns the lock delay of a key. `None` means that the key can be locked as soon as it has no holder.
     #[must_use]
     pub fn lock_delay(&self, key: &[u8]) -> Option<Delay> {

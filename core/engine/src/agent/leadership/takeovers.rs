@@ -1,0 +1,202 @@
+//! Decides what happens to a node's sessions when another agent takes the node's name.
+//!
+//! The sessions that depend on `serfHealth` end *before* the log gives the node the newcomer's ID, and the newcomer's
+//! sessions wait for that ID. The catalog thus tells the next leader whether any work remains.
+//!
+//! The leader learns of a newcomer in one of two ways:
+//!
+//! - Gossip lists the name with another ID (see [`NameHolders`]).
+//! - The newcomer registers its node, some seconds before gossip admits it. It may be a misconfigured duplicate, so the
+//!   leader first pings the listed agent. Afterwards, gossip's record is *outdated*: it describes the previous agent.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::verdicts::{Presence, Verdicts};
+use crate::agent::name_holders::NameHolders;
+use crate::api::catalog::Node;
+use crate::api::health::{CRITICAL, SERF_CHECK_ID};
+use crate::gossip::{Gossip, Member, Name};
+use crate::id::{Index, PeerId, SessionId};
+use crate::state::store::{Command, Store};
+use crate::time::{Duration, Instant};
+
+/// How long the catalog may be ahead of gossip. This covers the longest suspicion in a small pool, and ends before a
+/// new leader's second full pass.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// The decision on a command that may come from a newcomer.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::agent) enum Decision {
+    /// Propose the command.
+    Proceed,
+    /// Destroy these sessions, and then propose the command.
+    EndSessions(Vec<SessionId>),
+    /// Decide again later, because the owner of the node is in doubt.
+    Wait,
+}
+
+/// The agent of this datacenter at which a request has originated.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::agent) struct Sender {
+    pub(in crate::agent) id: PeerId,
+    pub(in crate::agent) ip: IpAddr,
+}
+
+/// The inputs of a decision.
+#[derive(Clone, Copy)]
+pub(in crate::agent) struct TakeoverContext<'a> {
+    pub(in crate::agent) now: Instant,
+    pub(in crate::agent) gossip: &'a Gossip,
+    pub(in crate::agent) holders: &'a NameHolders,
+    pub(in crate::agent) store: &'a Store,
+}
+
+/// The nodes that have recently got another agent's ID.
+#[derive(Debug, Default)]
+pub(super) struct Takeovers(BTreeMap<Name, Takeover>);
+
+#[derive(Debug)]
+struct Takeover {
+    from: String,
+    to: String,
+    at: Instant,
+}
+
+impl Takeovers {
+    /// Assumes that the previous leader knew more than this server's gossip, wherever the catalog has another ID.
+    pub(super) fn inherit(&mut self, cx: TakeoverContext<'_>) {
+        for member in cx.gossip.listed_members().filter(|member| member.name != *cx.gossip.name()) {
+            let Some((id, node)) = member.id().zip(cx.store.node(member.name.as_str())) else { continue };
+            let is_older = node.modify_index <= cx.store.restored_at() || cx.holders.replaced_up_to(node).is_some();
+            if node.id != id && !node.id.is_empty() && !is_older {
+                self.0.insert(member.name.clone(), Takeover { from: id.to_owned(), to: node.id.clone(), at: cx.now });
+            }
+        }
+    }
+
+    /// Forgets the takeovers that gossip has had time to learn of.
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.0.retain(|_, takeover| now.since(takeover.at) < ADMISSION_TIMEOUT);
+    }
+
+    /// Returns whether gossip's record may describe an earlier agent than the one that has the node.
+    pub(super) fn is_outdated(&self, member: &Member, cx: TakeoverContext<'_>) -> bool {
+        let is_displaced = self.0.get(&member.name).is_some_and(|takeover| member.id() == Some(&takeover.from));
+        let last_alive = cx.holders.current(&member.name).filter(|id| member.id() != Some(id));
+        let has_node = |id: &str| cx.store.node(member.name.as_str()).is_some_and(|node| node.id == id);
+        is_displaced || last_alive.is_some_and(has_node)
+    }
+
+    /// Returns whether a name has been taken by an agent that gossip has not admitted yet.
+    pub(super) fn awaits_admission(&self, name: &str, holders: &NameHolders) -> bool {
+        let name = Name::from(name);
+        self.0.get(&name).is_some_and(|takeover| holders.current(&name) == Some(&takeover.from))
+    }
+
+    /// Decides whether a command may be proposed. For a registration, the store must include all entries of the log.
+    pub(super) fn decide(
+        &mut self,
+        command: &Command,
+        sender: Option<Sender>,
+        verdicts: &mut Verdicts,
+        cx: TakeoverContext<'_>,
+    ) -> Decision {
+        let decision = match command {
+            Command::Register(registration) => self.decide_registration(&registration.node, sender, verdicts, cx),
+            Command::CreateSession(session)
+                if session.checks.iter().any(|check| check.eq_ignore_ascii_case(SERF_CHECK_ID)) =>
+            {
+                self.decide_session(&session.node, sender, verdicts, cx)
+            }
+            _ => None,
+        };
+        decision.unwrap_or(Decision::Proceed)
+    }
+
+    /// Decides on the write of a node. Returns `None` if the write is no takeover.
+    fn decide_registration(
+        &mut self,
+        node: &Node,
+        sender: Option<Sender>,
+        verdicts: &mut Verdicts,
+        cx: TakeoverContext<'_>,
+    ) -> Option<Decision> {
+        let stored = cx.store.node(&node.name).filter(|stored| stored.id != node.id)?;
+        let member = other_member(&node.name, cx.gossip)?;
+        let listed_id = member.id()?;
+        let is_own = sender.is_some_and(|sender| sender.id.0.to_string() == node.id);
+        let takeover = |from: &str| Takeover { from: from.to_owned(), to: node.id.clone(), at: cx.now };
+
+        if node.id == listed_id {
+            if is_own {
+                self.0.remove(&member.name);
+            }
+            let up_to = cx.holders.replaced_up_to(stored)?;
+            self.0.insert(member.name.clone(), takeover(&stored.id));
+            return Some(Decision::EndSessions(dependent_sessions(cx.store, &node.name, up_to)));
+        }
+
+        // A newcomer that already has the node only repairs a client's write.
+        let is_repair = stored.id != listed_id && self.is_taken_by(&member.name, &node.id);
+        if !is_own || is_repair {
+            return None;
+        }
+        let sessions = dependent_sessions(cx.store, &node.name, Index(u64::MAX));
+        if !sessions.is_empty() && verdicts.challenge(cx.now, &member.name) != Presence::Silent {
+            return Some(Decision::Wait);
+        }
+        self.0.insert(member.name.clone(), takeover(listed_id));
+        Some(Decision::EndSessions(sessions))
+    }
+
+    /// Makes a new session wait if a takeover would end it. Returns `None` otherwise.
+    fn decide_session(
+        &self,
+        node: &str,
+        sender: Option<Sender>,
+        verdicts: &mut Verdicts,
+        cx: TakeoverContext<'_>,
+    ) -> Option<Decision> {
+        let stored = cx.store.node(node)?;
+        if sender.is_some_and(|sender| stored.id.parse().is_ok_and(|id| PeerId(id) == sender.id)) {
+            return None;
+        }
+        let member = other_member(node, cx.gossip).filter(|member| member.id().is_some())?;
+        // The store itself refuses a session on a failed node.
+        cx.store.check(node, SERF_CHECK_ID).filter(|check| check.status != CRITICAL)?;
+        if member.status().is_live() && cx.holders.replaced_up_to(stored).is_some() && !self.is_outdated(member, cx) {
+            return Some(Decision::Wait);
+        }
+
+        // A request does not carry its sender's name, so any agent that gossip does not list may be the newcomer.
+        let sender = sender?;
+        let id = sender.id.0.to_string();
+        let is_known = cx.gossip.member_with_id(&id).is_some()
+            || cx.gossip.listed_members().any(|member| member.id() == Some(&id))
+            || member.id() != Some(&stored.id) && self.is_taken_by(&member.name, &id);
+        if is_known {
+            return None;
+        }
+
+        // At the same address, the newcomer itself would answer the pings.
+        let is_present =
+            member.address.ip() != sender.ip && verdicts.challenge(cx.now, &member.name) == Presence::Answers;
+        (!is_present).then_some(Decision::Wait)
+    }
+
+    fn is_taken_by(&self, name: &Name, id: &str) -> bool {
+        self.0.get(name).is_some_and(|takeover| takeover.to == id)
+    }
+}
+
+/// Returns the member with this name, unless it is the leader, which knows that it has not been replaced.
+fn other_member<'a>(name: &str, gossip: &'a Gossip) -> Option<&'a Member> {
+    gossip.listed_member(name).filter(|member| member.name != *gossip.name())
+}
+
+/// Returns the sessions that depend on the health of a node's agent, and were created at `up_to` or earlier.
+fn dependent_sessions(store: &Store, node: &str, up_to: Index) -> Vec<SessionId> {
+    let sessions = store.sessions_of_check(node, SERF_CHECK_ID);
+    sessions.filter(|session| session.create_index <= up_to).map(|session| session.id).collect()
+}

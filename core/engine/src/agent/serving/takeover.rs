@@ -1,0 +1,65 @@
+//! Carries out the leader's decisions on agents that take another agent's name (see `leadership/takeovers.rs`).
+
+use crate::agent::Agent;
+use crate::agent::calls::Caller;
+use crate::agent::leadership::takeovers::{Decision, Sender, TakeoverContext};
+use crate::api::Error;
+use crate::id::Ticket;
+use crate::state::store::Command;
+
+impl Agent {
+    /// Returns whether a call's command may be proposed now. Otherwise, holds or fails the call.
+    pub(super) fn admit_to_node(&mut self, ticket: Ticket, command: &Command) -> bool {
+        let node = match command {
+            Command::Register(registration) => &registration.node.name,
+            Command::CreateSession(session) => &session.node,
+            _ => return true,
+        };
+        let Some(open) = self.calls.current(ticket) else { return false };
+        // Give up early enough to answer before a forwarding agent times out.
+        let deadline = open.leader_deadline.min(open.opened + self.cx.config.limits.forward_wait * 3 / 4);
+        let sender = match open.caller {
+            Caller::Peer { peer, address, remote: false, .. } => Some(Sender { id: peer, ip: address.ip() }),
+            _ => None,
+        };
+        if self.prepare_takeover(command, sender) {
+            return true;
+        }
+
+        if let Err(error) = self.claim_space(0) {
+            self.calls.reply(ticket, Err(error));
+        } else if self.cx.now + self.cx.config.raft.heartbeat_interval * 2 < deadline {
+            self.hold(ticket);
+        } else {
+            let problem = format!("node {node} still belongs to another agent: try again, or use a unique node name");
+            self.calls.reply(ticket, Err(Error::Invalid(problem)));
+        }
+        false
+    }
+
+    /// Proposes the end of a replaced agent's sessions, if `command` gives its node to a newcomer. Returns whether the
+    /// command may follow.
+    pub(in crate::agent) fn prepare_takeover(&mut self, command: &Command, sender: Option<Sender>) -> bool {
+        let gossip = &self.membership.gossip;
+        let mut store = &self.store;
+        if let Command::Register(registration) = command {
+            let node = &registration.node;
+            let changes_id = store.node(&node.name).is_some_and(|stored| stored.id != node.id);
+            if !changes_id || gossip.listed_member(&node.name).is_none() {
+                return true;
+            }
+            // The log may hold further sessions of the previous agent, or the same takeover and the newcomer's sessions.
+            let log = self.raft.log();
+            store = self.lookahead.store(self.raft.status().term, store, |index| log.from(index));
+        }
+
+        let cx = TakeoverContext { now: self.cx.now, gossip, holders: &self.membership.holders, store };
+        match self.leadership.decide_takeover(command, sender, cx) {
+            Decision::Proceed => true,
+            Decision::Wait => false,
+            Decision::EndSessions(sessions) => sessions
+                .into_iter()
+                .all(|id| self.propose_command(&Command::DestroySession { id, expired: false }).is_some()),
+        }
+    }
+}

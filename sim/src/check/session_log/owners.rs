@@ -1,0 +1,62 @@
+//! Checks that the leader destroys a session on its own only if another agent has taken the name of the session's agent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::{Request, Response, session};
+use lictor_core::config::Config;
+use lictor_core::id::{PeerId, SessionId};
+
+use crate::check::CheckOutcome;
+use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
+
+/// The sessions that clients have asked to destroy, in any datacenter.
+#[derive(Debug, Default)]
+struct Requested(BTreeSet<SessionId>);
+
+/// The agents to which sessions belong. All names are lowercase.
+#[derive(Debug, Default)]
+pub(super) struct Owners {
+    /// The agent that has last started under each name.
+    newest: BTreeMap<String, PeerId>,
+    /// The name and the ID of the agent, for each session that a client has created for its agent's node.
+    sessions: BTreeMap<SessionId, (String, PeerId)>,
+}
+
+impl Owners {
+    pub(super) fn handle_start(&mut self, config: &Config) {
+        let name = config.name.to_lowercase();
+        self.sessions.retain(|_, (node, agent)| *node != name || *agent == config.id);
+        self.newest.insert(name, config.id);
+    }
+
+    pub(super) fn handle_call(world: &World, call: &OpenCall) {
+        if let Request::Session(session::Request::Destroy { id }) = &call.call.request {
+            world.record.shared.lock::<Requested>().0.extend(SessionId::parse(id));
+        }
+    }
+
+    pub(super) fn handle_answer(&mut self, world: &World, call: &OpenCall, answer: &Answer) {
+        let Answer::Reply(Ok(Response::SessionCreated(id))) = answer else { return };
+        if call.remote.is_some() || call.call.datacenter.is_some() || !call.call.request.means_this_agent() {
+            return;
+        }
+
+        let config = &world.hosts[call.host].config;
+        let name = config.name.to_lowercase();
+        if self.newest.get(&name) == Some(&config.id) {
+            self.sessions.insert(*id, (name, config.id));
+        }
+    }
+
+    /// Checks a session that an entry has destroyed before its TTL ended.
+    pub(super) fn check_destroyed(&self, world: &World, id: SessionId) -> CheckOutcome {
+        require!(
+            !self.sessions.contains_key(&id) || world.record.shared.lock::<Requested>().0.contains(&id),
+            "session/stays-with-its-agent",
+            [Subject::session(id)],
+            "session {id} was destroyed, although no client asked for that and no other agent has taken its node's name"
+        );
+        Ok(())
+    }
+}
