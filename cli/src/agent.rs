@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, Command};
 use lictor_agent::daemon;
-pub(crate) use lictor_agent::daemon::Args;
+pub(crate) use lictor_agent::daemon::{Args, release_kept_sockets};
 
 /// Runs the agent. `matches` is the parsed form of the whole command line.
 pub(crate) fn run(args: Args, matches: &ArgMatches) -> ExitCode {

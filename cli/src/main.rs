@@ -116,6 +116,9 @@ fn run(args: Vec<OsString>) -> ExitCode {
         // This internal command runs the guard process. See the `guard` module.
         return guard::run(others);
     }
+    if args == [lock::sentinel::COMMAND] {
+        return lock::sentinel::run();
+    }
     if let [only] = &args[..]
         && ["-v", "-version", "--version"].iter().any(|version| *only == **version)
     {
@@ -138,9 +141,11 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Err(message) => return refuse(&message),
     };
     if parsed.help {
+        agent::release_kept_sockets();
         return help::on_request(&definition, &parsed.path);
     }
     if !parsed.complete {
+        agent::release_kept_sockets();
         return help::show(&definition, &parsed.path);
     }
     let status = execute(definition, parsed.args);
@@ -214,6 +219,7 @@ fn last_wins(command: Command) -> Command {
 
 /// Reports an invalid command line.
 fn refuse(message: &str) -> ExitCode {
+    agent::release_kept_sockets();
     complain!("{message}");
     ExitCode::FAILURE
 }

@@ -81,20 +81,24 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status(if args.changes { follow_changes(args) } else { plan(args).and_then(|it| until_signal(it.watch())) })
+    error::status(if args.changes { follow_changes(args) } else { plan(args).and_then(Watch::run) })
 }
 
-/// Runs a watch until it ends or a signal stops it.
-fn until_signal(watch: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
+/// Runs a watch, which must return when it receives one of the signals.
+fn with_signals(watch: impl AsyncFnOnce(&mut Signals) -> Result<(), CommandError>) -> Result<(), CommandError> {
     client::runtime().map_err(|error| failed(&error))?.block_on(async {
         let failed = |error| CommandError(format!("Error watching: {error}"));
-        let mut signals = Signals::new(&client::not_ignored(&ENDING)).map_err(failed)?;
-        tokio::select! {
-            done = watch => done,
-            // A signal is the normal way to end a watch, so it is not an error.
-            _ = signals.next() => Ok(()),
-        }
+        watch(&mut Signals::new(&client::not_ignored(&ENDING)).map_err(failed)?).await
     })
+}
+
+/// Returns the result of `work`, or `None` after a signal. A signal is the normal way to end a watch, and not an error.
+async fn until_signal<T>(signals: &mut Signals, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        _ = signals.next() => None,
+        done = work => Some(done),
+    }
 }
 
 fn follow_changes(args: Args) -> Result<(), CommandError> {
@@ -117,7 +121,8 @@ fn follow_changes(args: Args) -> Result<(), CommandError> {
     let selection =
         changes::Selection { keys: args.key, prefixes: args.prefix, services: args.service, cursor: args.cursor };
     let stream = selection.open(&Client::new(args.client).map_err(|error| failed(&error))?)?;
-    until_signal(changes::print(stream, args.format.as_deref() == Some("json")))
+    let printing = changes::print(stream, args.format.as_deref() == Some("json"));
+    with_signals(async |signals| until_signal(signals, printing).await.unwrap_or(Ok(())))
 }
 
 /// A watch built from validated options.
@@ -159,9 +164,17 @@ fn plan(args: Args) -> Result<Watch, CommandError> {
 }
 
 impl Watch {
-    async fn watch(self) -> Result<(), CommandError> {
+    fn run(self) -> Result<(), CommandError> {
+        with_signals(async |signals| {
+            let Some(probed) = until_signal(signals, self.probe()).await else { return Ok(()) };
+            probed?;
+            self.follow(signals).await
+        })
+    }
+
+    /// Fails if the agent is unreachable or rejects the filter. Later failures are retried.
+    async fn probe(&self) -> Result<(), CommandError> {
         let client = self.client.api();
-        // Fail if the agent is unreachable at startup. Later failures are retried.
         let probe = client.request(Method::GET, "agent/self").send().await.and_then(Response::ok);
         probe.map_err(|error| failed(&error.into()))?;
         if !self.filter.is_empty() {
@@ -171,17 +184,22 @@ impl Watch {
                 return Err(failed(&error));
             }
         }
+        Ok(())
+    }
 
+    /// Passes each change to the handler, until the handler fails or a signal arrives.
+    async fn follow(&self, signals: &mut Signals) -> Result<(), CommandError> {
         let guard = Guard::of_this_program().map_err(|error| CommandError(format!("Error watching: {error}")))?;
-        let mut watch = filtered_watch(client, &self.subject, &self.filter);
+        let mut watch = filtered_watch(self.client.api(), &self.subject, &self.filter);
         loop {
-            let change = next_change(&mut watch, &self.subject, |why| complain!("{why}")).await;
+            let change = next_change(&mut watch, &self.subject, |why| complain!("{why}"));
+            let Some(change) = until_signal(signals, change).await else { return Ok(()) };
             let Indexed { value: json, index, .. } = change.map_err(CommandError)?;
             let Some(handler) = &self.handler else {
                 say!("{}", printable_json(&indented(&json)));
                 return Ok(());
             };
-            let done = handler.run(index, &json, Some(&guard)).await;
+            let Some(done) = handler.run_until(index, &json, Some(&guard), signals.next()).await else { return Ok(()) };
             done.map_err(|why| CommandError(format!("Error executing handler: {why}")))?;
         }
     }

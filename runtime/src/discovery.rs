@@ -12,7 +12,7 @@ use tokio::net::unix::pipe;
 use tokio::time::timeout;
 
 use crate::error::describe;
-use crate::process::{Group, shell};
+use crate::process::{Tracked, shell};
 use crate::task_tracker::TaskTracker;
 
 /// The wrapper script for a discovery command. It runs the command `$1` with the shell `$0`, prints the exit code to
@@ -32,12 +32,12 @@ const QUOTED_BYTES: usize = 512;
 pub(crate) fn start(tasks: &TaskTracker, command: String) {
     let own = tasks.clone();
     tasks.spawn(async move {
-        let output = run(&own, &command, discovery::TIMEOUT).await;
+        let output = own.unless_stopping(run(&own, &command, discovery::TIMEOUT)).await;
         own.send(Input::Discovered { command, output });
     });
 }
 
-/// Runs a command and returns its standard output. Dropping the future kills the command.
+/// Runs a command and returns its standard output. Dropping the future stops the command.
 async fn run(tasks: &TaskTracker, command: &str, limit: Duration) -> Result<Bytes, String> {
     let late = |_| Err(format!("was killed because it did not finish within {limit:?}"));
     let (output, errors) = timeout(limit, collect(tasks, command)).await.unwrap_or_else(late)?;
@@ -53,16 +53,16 @@ async fn run(tasks: &TaskTracker, command: &str, limit: Duration) -> Result<Byte
 /// Starts a command, and returns its standard output and standard error once both streams are closed.
 async fn collect(tasks: &TaskTracker, command: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
     let failed = |error: io::Error| format!("could not be started: {}", describe(&error));
-    let ((output, stdout), (errors, stderr)) = (io::pipe().map_err(failed)?, io::pipe().map_err(failed)?);
+    let (errors, stderr) = io::pipe().map_err(failed)?;
+    let mut errors = pipe::Receiver::from_owned_fd(errors.into()).map_err(failed)?;
     let shell = shell();
     let program = ["/bin/sh", "-c", SUPERVISOR, &shell, command];
-    let _group = Group::start_writing_to(tasks, &program, &[], stdout, stderr).await.map_err(failed)?;
-    tokio::try_join!(read(output), read(errors))
+    let mut process = Tracked::start(tasks, &program, &[], Some(stderr)).await.map_err(failed)?;
+    tokio::try_join!(read(process.output()), read(&mut errors))
 }
 
-async fn read(reader: io::PipeReader) -> Result<Vec<u8>, String> {
+async fn read(reader: &mut pipe::Receiver) -> Result<Vec<u8>, String> {
     let failed = |error: io::Error| format!("produced output that could not be read: {}", describe(&error));
-    let reader = pipe::Receiver::from_owned_fd(reader.into()).map_err(failed)?;
     let mut bytes = Vec::new();
     reader.take(MAX_OUTPUT_BYTES as u64 + 1).read_to_end(&mut bytes).await.map_err(failed)?;
     if bytes.len() > MAX_OUTPUT_BYTES {

@@ -12,6 +12,8 @@
 mod auto_encrypt;
 mod bootstrap;
 mod check_runner;
+#[doc(hidden)]
+pub mod child;
 mod clock;
 mod data_dir;
 pub mod descriptors;

@@ -1,4 +1,4 @@
-//! Runs local commands and manages their process groups.
+//! Ties the agent's commands to its tasks. [`crate::child`] starts and stops their processes.
 //!
 //! A command is finished when it has exited *and* no process holds its output open. As in Consul, background processes
 //! that share the command's output count as part of the command. A background process with its own output or its own
@@ -9,18 +9,17 @@
 
 pub(crate) mod children;
 
-use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
+use std::future::pending;
+use std::io::{self, PipeWriter, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::process::{ExitStatus, Stdio};
-use std::sync::{PoisonError, RwLock};
+use std::sync::PoisonError;
 
-use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempPath;
 use tokio::net::unix::pipe;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::guard::{Guard, Guarded, Order};
+use crate::child::{Child, STARTING};
 use crate::task_tracker::TaskTracker;
 
 /// Returns the shell for running command lines: `$SHELL`, or else `/bin/sh`. Ignores shells such as `nologin`, which
@@ -35,162 +34,84 @@ fn shell_of(given: Option<String>) -> String {
     given.filter(works).unwrap_or_else(|| "/bin/sh".to_owned())
 }
 
-/// A lock that keeps processes from starting while a program file is being written. A new process briefly inherits all
-/// open files, and the kernel refuses to execute a file that is open for writing ("text file busy"). Take the read lock
-/// to start a process, and the write lock to write a program.
-static STARTING: RwLock<()> = RwLock::new(());
-
 /// Environment variables as pairs of name and value.
 type Env = [(String, String)];
 
-/// A process group whose leader has not been reaped. The OS cannot reuse the group's ID until the leader is reaped.
-/// Dropping this value kills all processes in the group.
-pub(crate) struct Group {
-    leader: Option<Leader>,
-    /// Whether the process group has been signalled to terminate. If so, all remaining processes in the group are
-    /// killed when the group's leader exits.
-    is_ending: bool,
+/// A command of the agent. Dropping this value stops the command in the background, so that a timeout is reported without
+/// waiting for the grace period.
+pub(crate) struct Tracked {
+    /// The command, which is `None` only during the drop.
+    running: Option<Running>,
     tasks: TaskTracker,
 }
 
-/// The leader of a process group.
-enum Leader {
-    /// A child of this process.
-    Child(Child, Pid),
-    /// A child of a guard.
-    Guarded(Guarded),
+struct Running {
+    child: Child,
+    output: pipe::Receiver,
+    /// The token that makes a stopping agent wait for this command.
+    _token: TaskTrackerToken,
 }
 
-impl Group {
-    /// Starts a program without standard input. Standard output and standard error share one pipe, so that they stay in
-    /// order.
-    pub(crate) async fn start(tasks: &TaskTracker, program: &[&str]) -> io::Result<(Self, pipe::Receiver)> {
-        Self::start_with_env(tasks, program, &[]).await
-    }
-
-    /// Starts a program as [`start`](Self::start) does, with additional environment variables.
-    async fn start_with_env(tasks: &TaskTracker, program: &[&str], env: &Env) -> io::Result<(Self, pipe::Receiver)> {
-        let (reader, writer) = io::pipe()?;
-        let reader = pipe::Receiver::from_owned_fd(reader.into())?;
-        Ok((Self::start_writing_to(tasks, program, env, writer.try_clone()?, writer).await?, reader))
-    }
-
-    /// Starts a program with these pipes as its standard output and standard error, and without standard input.
-    pub(crate) async fn start_writing_to(
+impl Tracked {
+    /// Starts a program without standard input. Without `errors`, standard output and standard error share one pipe, so
+    /// that they stay in order.
+    pub(crate) async fn start(
         tasks: &TaskTracker,
         program: &[&str],
         env: &Env,
-        output: io::PipeWriter,
-        errors: io::PipeWriter,
+        errors: Option<PipeWriter>,
     ) -> io::Result<Self> {
-        let (name, arguments) = program.split_first().ok_or_else(|| invalid("there is no command to run"))?;
-        let leader = match tasks.guard() {
-            None => start(name, arguments, env, output, errors)?,
-            Some(guard) => Leader::Guarded(start_guarded(guard, name, arguments, env, output, errors)?),
+        let token = tasks.admit_command().ok_or_else(|| io::Error::other("the agent is stopping"))?;
+        let (reader, writer) = io::pipe()?;
+        let output = pipe::Receiver::from_owned_fd(reader.into())?;
+        let errors = errors.map_or_else(|| writer.try_clone(), Ok)?;
+
+        let prepare = |command: &mut Command| {
+            command.envs(env.iter().cloned()).stdout(writer).stderr(errors);
         };
-        let mut group = Self { leader: Some(leader), is_ending: false, tasks: tasks.clone() };
-        if let Some(Leader::Guarded(guarded)) = &mut group.leader {
-            guarded.started().await?;
-        }
-        Ok(group)
+        let child = Child::start_prepared(program, None, tasks.guard(), prepare).await?;
+        Ok(Self { running: Some(Running { child, output, _token: token }), tasks: tasks.clone() })
     }
 
-    /// Sends a signal to all processes in the group.
-    pub(crate) fn signal(&mut self, signal: Signal) {
-        self.is_ending = true;
-        let sent = match &self.leader {
-            Some(Leader::Child(_, number)) => kill_process_group(*number, signal).map_err(io::Error::from),
-            Some(Leader::Guarded(guarded)) => guarded.signal(signal),
-            None => return,
-        };
-        if let Err(error) = sent {
-            tracing::warn!("cannot send {signal:?} to a command's process group: {error}");
-        }
+    pub(crate) fn child(&mut self) -> &mut Child {
+        &mut self.running().child
     }
 
-    /// Waits for the process group's leader to exit. Afterwards, no more signals can be sent to the group.
-    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
-        let status = match &mut self.leader {
-            Some(Leader::Child(child, _)) => child.wait().await?,
-            Some(Leader::Guarded(guarded)) => guarded.wait().await?,
-            None => return Err(io::Error::other("internal error: the command's exit status was already collected")),
-        };
-        // These signals fail harmlessly if the group is empty. The group's ID cannot be reused while a process remains
-        // in it.
-        match self.leader.take() {
-            Some(Leader::Child(_, number)) if self.is_ending => {
-                let _ = kill_process_group(number, Signal::KILL);
-            }
-            Some(Leader::Guarded(guarded)) => {
-                if self.is_ending {
-                    let _ = guarded.signal(Signal::KILL);
-                }
-                self.end_guard(guarded);
-            }
-            _ => {}
-        }
-        Ok(status)
+    pub(crate) fn output(&mut self) -> &mut pipe::Receiver {
+        &mut self.running().output
     }
 
-    /// Stops the guard process that supervises a command, and reaps that process in the background.
-    fn end_guard(&self, guarded: Guarded) {
-        if let Some(mut guard) = guarded.end() {
-            self.tasks.spawn_last(async move {
-                let _ = guard.wait().await;
-            });
-        }
+    fn running(&mut self) -> &mut Running {
+        self.running.as_mut().expect("the command exists until this value is dropped")
     }
 }
 
-impl Drop for Group {
+impl Drop for Tracked {
     fn drop(&mut self) {
-        match self.leader.take() {
-            Some(Leader::Child(mut leader, number)) => {
-                let _ = kill_process_group(number, Signal::KILL);
-                // Reap the process, or it would remain a zombie.
-                self.tasks.spawn_last(async move {
-                    let _ = leader.wait().await;
-                });
-            }
-            Some(Leader::Guarded(guarded)) => self.end_guard(guarded),
-            None => {}
+        if let Some(running) = self.running.take() {
+            self.tasks.spawn_last(running.finish(self.tasks.clone()));
         }
     }
 }
 
-fn start(
-    name: &str,
-    arguments: &[&str],
-    env: &Env,
-    output: io::PipeWriter,
-    errors: io::PipeWriter,
-) -> io::Result<Leader> {
-    let mut command = Command::new(name);
-    command.args(arguments).envs(env.iter().cloned()).process_group(0).kill_on_drop(true);
-    command.stdin(Stdio::null()).stdout(output).stderr(errors);
-    let child = {
-        let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
-        command.spawn()?
-    };
-    let number = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    let number = number.ok_or_else(|| io::Error::other("the child process has no process ID"))?;
-    Ok(Leader::Child(child, number))
-}
-
-fn start_guarded(
-    guard: &Guard,
-    name: &str,
-    arguments: &[&str],
-    env: &Env,
-    output: io::PipeWriter,
-    errors: io::PipeWriter,
-) -> io::Result<Guarded> {
-    let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
-    let order = Order { program: OsStr::new(name), arguments: &arguments, group: true, input: None };
-    let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
-    Guarded::spawn(guard, &order, |command| {
-        command.envs(env.iter().cloned()).stdout(output).stderr(errors);
-    })
+impl Running {
+    /// Stops the command unless it has ended, and reaps it. The end of the agent cuts the grace period short.
+    async fn finish(mut self, tasks: TaskTracker) {
+        if !self.child.has_ended() {
+            self.child.terminate();
+            // A command that prints during its cleanup would die of a closed pipe, and block on a full one.
+            let discarding = async {
+                let _ = tokio::io::copy(&mut self.output, &mut tokio::io::sink()).await;
+                pending().await
+            };
+            tokio::select! {
+                _ = self.child.ended() => {}
+                () = tasks.cancelled() => {}
+                () = discarding => {}
+            }
+        }
+        self.child.reap().await;
+    }
 }
 
 /// Writes a program to a file that only the agent's user can read. The file is removed when the returned path is

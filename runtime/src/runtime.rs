@@ -18,6 +18,7 @@ use lictor_core::registrations::ScriptDefault;
 use tokio::time::timeout;
 
 use crate::auto_encrypt;
+use crate::child::{GRACE, KILL_TIMEOUT};
 use crate::clock::{self, Clock};
 use crate::data_dir::DataDir;
 use crate::descriptors::{Share, concurrent_checks};
@@ -39,6 +40,10 @@ use crate::tls::{ClusterKeys, PeerTls};
 
 /// How long a leader that is shutting down waits for another server to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a stopping agent waits for its commands before it steps down. Without commands, a leader first finishes its
+/// requests, and steps down last.
+const QUICK_STOP: Duration = Duration::from_millis(100);
 
 /// The options for starting an agent.
 #[derive(Debug)]
@@ -257,6 +262,24 @@ impl Runtime {
         }
     }
 
+    /// Stops the commands of script checks, discovery and remote execution, and starts no new ones. Each gets SIGTERM, and
+    /// SIGKILL after five seconds. Waits for their end and for `others`, the end of the caller's own commands.
+    ///
+    /// The agent serves calls meanwhile. Call [`shutdown`](Self::shutdown) afterwards, which kills any remaining command.
+    pub async fn stop_commands(&self, others: impl Future<Output = ()>) {
+        let Some(parts) = &self.parts else { return };
+        let mut ended = std::pin::pin!(async { tokio::join!(parts.tasks.stop_commands(), others) });
+        if timeout(QUICK_STOP, &mut ended).await.is_ok() {
+            return;
+        }
+
+        // Stepping down makes the engine terminate its jobs, and stop expecting the results of checks.
+        let ((), ended) = tokio::join!(self.step_down(), timeout(GRACE + KILL_TIMEOUT, ended));
+        if ended.is_err() {
+            tracing::warn!("a command did not end after SIGKILL: shutting down without waiting for it");
+        }
+    }
+
     /// Prepares a restart: the open and all later blocking queries return their current result at once. The agent serves
     /// all other calls until its [`shutdown`](Self::shutdown).
     pub fn drain(&self) {
@@ -272,9 +295,13 @@ impl Runtime {
     /// [`Error::ShuttingDown`](lictor_core::api::Error::ShuttingDown), or with an error saying that the write may have
     /// been applied. Finally, the sockets are closed and the data directory is unlocked.
     pub async fn shutdown(self) {
+        self.step_down().await;
+        self.end(Event::Shutdown).await;
+    }
+
+    async fn step_down(&self) {
         // If the transfer fails, the remaining servers elect a new leader.
         let _ = timeout(STEP_DOWN_TIMEOUT, self.handle.call(Call::new(Request::StepDown))).await;
-        self.end(Event::Shutdown).await;
     }
 
     /// Stops the agent as if the process had been killed, then unlocks the data directory. Disk writes that have not

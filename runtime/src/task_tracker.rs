@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::event::Event;
 use crate::guard::Guard;
@@ -23,9 +24,24 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct TaskTrackerEnd {
     tasks: tokio_util::task::TaskTracker,
     cancel: DropGuard,
+    commands: Commands,
+}
+
+/// The agent's commands, which stop before its other tasks.
+#[derive(Clone, Debug, Default)]
+struct Commands {
+    running: tokio_util::task::TaskTracker,
+    stopping: CancellationToken,
 }
 
 impl TaskTrackerEnd {
+    /// Refuses new commands, stops those of checks and discovery, and waits until no command is running.
+    pub(crate) async fn stop_commands(&self) {
+        self.commands.stopping.cancel();
+        self.commands.running.close();
+        self.commands.running.wait().await;
+    }
+
     /// Cancels all tasks and waits for them to finish.
     pub(crate) async fn end(self) {
         drop(self.cancel);
@@ -43,6 +59,7 @@ pub(crate) struct TaskTracker {
     events: Sender<Event>,
     tasks: tokio_util::task::TaskTracker,
     cancel: CancellationToken,
+    commands: Commands,
     guard: Option<Arc<Guard>>,
 }
 
@@ -50,8 +67,10 @@ impl TaskTracker {
     /// Returns a tracker whose tasks run on `runtime` and send their results to the agent through `events`.
     pub(crate) fn new(runtime: Handle, events: Sender<Event>) -> (Self, TaskTrackerEnd) {
         let (tasks, cancel) = (tokio_util::task::TaskTracker::new(), CancellationToken::new());
-        let end = TaskTrackerEnd { tasks: tasks.clone(), cancel: cancel.clone().drop_guard() };
-        (Self { runtime, events, tasks, cancel, guard: None }, end)
+        let commands = Commands::default();
+        let end =
+            TaskTrackerEnd { tasks: tasks.clone(), cancel: cancel.clone().drop_guard(), commands: commands.clone() };
+        (Self { runtime, events, tasks, cancel, commands, guard: None }, end)
     }
 
     /// Sets the guard, which kills running commands if the agent is killed.
@@ -63,6 +82,28 @@ impl TaskTracker {
     /// agent has started.
     pub(crate) fn guard(&self) -> Option<&Guard> {
         self.guard.as_deref()
+    }
+
+    /// Returns a token that a command holds while it runs, or `None` if the agent is stopping.
+    pub(crate) fn admit_command(&self) -> Option<TaskTrackerToken> {
+        // The token comes first, so that a concurrent stop either waits for the command or refuses it.
+        let token = self.commands.running.token();
+        (!self.commands.stopping.is_cancelled()).then_some(token)
+    }
+
+    /// Runs `work`, which owns a command. If the agent stops its commands, drops `work` and never returns, because the
+    /// failure of an interrupted check says nothing about its service.
+    pub(crate) async fn unless_stopping<T>(&self, work: impl Future<Output = T>) -> T {
+        match self.commands.stopping.run_until_cancelled(work).await {
+            Some(result) if !self.commands.stopping.is_cancelled() => return result,
+            _ => {}
+        }
+        std::future::pending().await
+    }
+
+    /// Waits until the agent has stopped.
+    pub(crate) async fn cancelled(&self) {
+        self.cancel.cancelled().await;
     }
 
     /// Spawns a task that is cancelled when the agent stops.

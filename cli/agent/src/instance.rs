@@ -84,7 +84,7 @@ impl Instance {
     pub(crate) fn new(inputs: Inputs, plan: Arc<Plan>, running: Running, process: Option<Process>) -> Self {
         // Unlike checks, watch handlers inherit the raised open file limit.
         let guard = process.as_ref().map(|process| process.guard.clone().with_file_limit(None));
-        let watches = WatchSet::new(in_process_client(running.connector.clone()), guard);
+        let watches = WatchSet::new(running.handle(), in_process_client(running.connector.clone()), guard);
         let changes = ChangeDetector::new(plan.sources.clone());
         let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -105,9 +105,16 @@ impl Instance {
         self.watches.set(self.plan.given.0.watches.as_deref().unwrap_or_default(), false);
     }
 
-    /// Stops the watches.
+    /// Ends the watches, and sends SIGTERM to their running handlers.
     pub(crate) fn stop_watches(&mut self) {
-        self.watches.set(&[], false);
+        self.watches.stop();
+    }
+
+    /// Stops all handlers, script checks and jobs, and waits for their end. The agent serves their requests meanwhile.
+    pub(crate) async fn stop_commands(&mut self) {
+        self.running.refuse_reloads();
+        self.stop_watches();
+        self.running.runtime.stop_commands(self.watches.stopped()).await;
     }
 
     /// Waits for the next reload trigger. This method is cancel safe.

@@ -1,8 +1,9 @@
 //! `lictor lock`: runs a command while holding a lock or a slot of a semaphore.
 
-use std::future::pending;
-use std::io;
-use std::os::fd::AsFd as _;
+mod command;
+pub(crate) mod sentinel;
+mod terminal;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,15 +14,16 @@ use lictor_runtime::guard::Guard;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::child::{Child, describe_status, shell_command};
+use self::command::Command;
+use crate::child::shell_command;
 use crate::client::{self, Client, Options};
 use crate::error::{self, CommandError};
 use crate::lock_client::{self, Terms};
 use crate::signals::{Signals, stop_this_process};
 use crate::{flags, help, hint};
 
-/// The time between sending SIGTERM and SIGKILL to the command.
-const GRACE: Duration = Duration::from_secs(5);
+/// The time that the agent has for its first answer under a shorter `-try`.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between releasing the lock and deleting its key. The delay gives a waiting client time to acquire the
 /// lock, in which case the key is kept. Deleting the key would reset its `LockIndex`, the counter that distinguishes
 /// successive holders.
@@ -77,7 +79,7 @@ pub(crate) struct Args {
     /// Run the command in a shell. [default: true]
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     shell: Option<bool>,
-    /// Maximum time to wait for the lock. [default: unlimited]
+    /// Maximum time to wait for another holder. A free lock is always acquired. 0s means unlimited. [default: unlimited]
     #[arg(long, value_name = "duration", default_value = "", visible_alias = "timeout")]
     r#try: String,
     /// Session TTL. [default: 15s]
@@ -100,7 +102,7 @@ struct LockPlan {
     program: Vec<String>,
     terms: Terms,
     limit: u64,
-    /// The maximum time to wait for the lock.
+    /// The maximum time to wait for another holder.
     timeout: Option<Duration>,
     pass_stdin: bool,
     child_exit_code: bool,
@@ -135,7 +137,9 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
         ));
     }
     let prefix = crate::kv::normalized(&prefix);
-    let timeout = positive("try", &args.r#try)?;
+    // As in Consul, zero means that there is no timeout.
+    let is_zero = !args.r#try.starts_with('-') && duration::parse_positive(&args.r#try) == Some(None);
+    let timeout = if is_zero { None } else { positive("try", &args.r#try)? };
     let Ok(retries) = u32::try_from(args.monitor_retry) else {
         return Err(CommandError("Number for 'monitor-retry' must be >= 0".to_owned()));
     };
@@ -187,10 +191,14 @@ enum Resource {
 }
 
 impl Resource {
-    async fn acquire(&self, cancelled: impl Future<Output = ()>) -> Result<Option<lock::Guard>, LockError> {
+    async fn acquire(
+        &self,
+        timeout: Duration,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Option<lock::Guard>, LockError> {
         match self {
-            Self::Lock(lock) => lock.acquire_until(cancelled).await,
-            Self::Semaphore(semaphore) => semaphore.acquire_until(cancelled).await,
+            Self::Lock(lock) => lock.acquire_within_or_until(timeout, cancelled).await,
+            Self::Semaphore(semaphore) => semaphore.acquire_within_or_until(timeout, cancelled).await,
         }
     }
 
@@ -210,7 +218,8 @@ fn failed(step: &str, error: LockError) -> CommandError {
 impl LockPlan {
     async fn run(&self) -> Result<ExitCode, CommandError> {
         let (api, options) = (self.client.api(), self.terms.to_options());
-        let reached = api.agent().info().await.map_err(client::Error::from);
+        let probe = api.clone().with_timeout(self.timeout.map(|timeout| timeout.max(PROBE_TIMEOUT)));
+        let reached = probe.agent().info().await.map_err(client::Error::from);
         reached.map_err(|error| CommandError(format!("Error querying Lictor agent: {error}")))?;
         if self.limit == 1 {
             let lock = api.lock(below(&self.prefix, KEY)).with(options);
@@ -233,19 +242,8 @@ impl LockPlan {
         let signals = Signals::new(&client::not_ignored(&HANDLED));
         let mut signals = signals.map_err(|error| CommandError(format!("Lock setup failed: {error}")))?;
         self.say(|| "Attempting lock acquisition".to_owned());
-        let cancelled = async {
-            let timed_out = async {
-                match self.timeout {
-                    Some(timeout) => sleep(timeout).await,
-                    None => pending().await,
-                }
-            };
-            tokio::select! {
-                () = stopped(&mut signals) => {}
-                () = timed_out => {}
-            }
-        };
-        let held = lock.acquire(cancelled).await.map_err(|error| failed("acquisition", error))?;
+        let held = lock.acquire(self.timeout.unwrap_or(Duration::MAX), stopped(&mut signals)).await;
+        let held = held.map_err(|error| failed("acquisition", error))?;
         let Some(held) = held else {
             return Err(CommandError("Shutdown triggered or timeout during lock acquisition".to_owned()));
         };
@@ -255,13 +253,11 @@ impl LockPlan {
         if self.pass_stdin {
             self.say(|| "Stdin passed to handler process".to_owned());
         }
-        let stdin = io::stdin();
-        let input = self.pass_stdin.then(|| stdin.as_fd());
-        let started = Child::start(&self.program, input, &variables(held.sequencer()), Some(&guard)).await;
-        let succeeded = match started {
-            Ok(child) => self.watch(&held, child, &mut signals).await,
+        let variables = variables(held.sequencer());
+        let succeeded = match Command::start(&self.program, &variables, &guard, self.pass_stdin, self.verbose).await {
+            Ok(command) => command.supervise(&held, &mut signals).await,
             Err(error) => {
-                say!("Error starting handler: {}", client::go_file_reason(&error));
+                complain!("Error starting handler: {}", client::go_file_reason(&error));
                 false
             }
         };
@@ -280,81 +276,6 @@ impl LockPlan {
         }
         Ok(if self.child_exit_code && !succeeded { CHILD_FAILED.into() } else { ExitCode::SUCCESS })
     }
-
-    /// Waits for the command to exit, and returns whether it succeeded. Terminates the command if the lock is lost or
-    /// if this process receives SIGINT or SIGTERM. If the lock is lost, the command counts as failed regardless of its
-    /// exit status.
-    async fn watch(&self, held: &lock::Guard, mut child: Child, signals: &mut Signals) -> bool {
-        let mut got_fatal_signal = false;
-        loop {
-            tokio::select! {
-                biased;
-                ended = child.ended() => {
-                    if got_fatal_signal {
-                        // A shell's background jobs ignore SIGQUIT, but they must not keep running without the lock.
-                        child.kill_group();
-                    }
-                    let failure = report_failure(ended);
-                    if let Some(why) = &failure {
-                        // Consul prints the reason twice, the second time without a prefix.
-                        say!("{why}");
-                    }
-                    self.say(|| "Child terminated, releasing lock".to_owned());
-                    return failure.is_none();
-                }
-                () = held.lost() => {
-                    self.say(|| "Lock lost, killing child".to_owned());
-                    self.end(&mut child, pending()).await;
-                    return false;
-                }
-                signal = signals.next() => match signal {
-                    Signal::INT | Signal::TERM => {
-                        self.say(|| "Shutdown triggered, killing child".to_owned());
-                        return self.end(&mut child, held.lost()).await;
-                    }
-                    Signal::TSTP => {
-                        child.signal(Signal::STOP);
-                        stop_this_process();
-                        child.signal(Signal::CONT);
-                    }
-                    other => {
-                        child.signal(other);
-                        // By default, every forwarded signal except SIGWINCH terminates the process that receives it.
-                        got_fatal_signal |= other != Signal::WINCH;
-                    }
-                },
-            }
-        }
-    }
-
-    /// Terminates the command with SIGTERM, followed by SIGKILL after the grace period. During the grace period, this
-    /// method polls `meanwhile`, which keeps the lock held. Returns whether the command succeeded.
-    async fn end(&self, child: &mut Child, meanwhile: impl Future<Output = ()>) -> bool {
-        self.say(|| format!("Terminating child pid {}", child.id()));
-        child.terminate();
-        let timed_out = async {
-            // Losing the lock at this point has no effect, because the command is already being terminated.
-            tokio::select! {
-                () = sleep(GRACE) => {}
-                () = async { meanwhile.await; pending().await } => {}
-            }
-        };
-        tokio::select! {
-            biased;
-            ended = child.ended() => {
-                let failure = report_failure(ended);
-                child.kill_group();
-                self.say(|| "Child terminated".to_owned());
-                failure.is_none()
-            }
-            () = timed_out => {
-                self.say(|| format!("Child did not exit after grace period of {}", duration::format(GRACE)));
-                self.say(|| format!("Killing child pid {}", child.id()));
-                child.kill();
-                report_failure(child.ended().await).is_none()
-            }
-        }
-    }
 }
 
 /// Waits for a termination signal. This covers the time before `lictor lock` has started the user's command.
@@ -366,17 +287,6 @@ async fn stopped(signals: &mut Signals) {
             _ => {}
         }
     }
-}
-
-/// Prints and returns the reason why the child process failed. Returns `None` if it exited successfully.
-fn report_failure(ended: io::Result<std::process::ExitStatus>) -> Option<String> {
-    let why = match ended {
-        Ok(status) if status.success() => return None,
-        Ok(status) => describe_status(status),
-        Err(error) => error.to_string(),
-    };
-    say!("Error running handler: {why}");
-    Some(why)
 }
 
 /// Returns the environment variables that give the command information about the lock.
@@ -430,6 +340,7 @@ mod tests {
         assert_eq!(shell.terms.name, "Consul lock for 'echo a  b $X' at 'p'");
         assert_eq!((shell.terms.ttl, shell.terms.retries, shell.timeout), (Duration::from_secs(15), 3, None));
         assert_eq!(planned(&["--", "p", "--", "echo", "--"]).unwrap().command_line, "echo --");
+        assert_eq!(planned(&["--try=0s", "p", "true"]).unwrap().timeout, None);
         let plain = planned(&["--shell=false", "--name=x", "--lock-delay=0s", "p", "echo", "a  b"]).unwrap();
         assert_eq!(plain.program, ["echo", "a  b"]);
         assert_eq!((&*plain.terms.name, plain.terms.lock_delay), ("x", Some(Duration::ZERO)));

@@ -2,7 +2,7 @@
 //! for the health of a service or node.
 //!
 //! Each check runs in a separate task. The check is dropped if it times out, is cancelled, or is still running when the
-//! agent stops. Dropping a check closes its connections and kills its process group.
+//! agent stops. Dropping a check closes its connections and stops its process group.
 
 mod docker;
 mod exchange;
@@ -114,7 +114,8 @@ impl Tools {
                 within(timeout, grpc::ping(&self.resolver, self.client.tls(), question)).await
             }
             CheckKind::Command(command) => {
-                let result = tokio::time::timeout(timeout, script::run(&self.tasks, &command, &mut tail)).await;
+                let running = tokio::time::timeout(timeout, script::run(&self.tasks, &command, &mut tail));
+                let result = self.tasks.unless_stopping(Box::pin(running)).await;
                 result.or(Err(tail))?
             }
             CheckKind::Docker { container, command, shell } => {

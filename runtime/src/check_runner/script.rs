@@ -1,27 +1,26 @@
 //! Runs script checks. The result consists of the exit code and the tail of the output. If the check times out or is
-//! cancelled, its whole process group is killed. See [`crate::process`] for which processes belong to a command.
+//! cancelled, its whole process group is stopped. See [`crate::process`] for which processes belong to a command.
 
 use std::io;
 
 use lictor_core::check_run::Command;
 use lictor_core::io::CheckResult;
 use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe;
 
 use super::tail::Tail;
 use crate::error::describe;
-use crate::process::{Group, shell};
+use crate::process::{Tracked, shell};
 use crate::task_tracker::TaskTracker;
 
 /// Size of the read buffer.
 const READ_BYTES: usize = 16 << 10;
 
-/// Runs a command and waits for it to exit. Dropping the future kills the command, and leaves its output in `tail`.
+/// Runs a command and waits for it to exit. Dropping the future stops the command, and leaves its output in `tail`.
 pub(super) async fn run(tasks: &TaskTracker, command: &Command, tail: &mut Tail) -> CheckResult {
     let shell = shell();
     let outcome = match words_of(command, &shell) {
-        Some(program) => match Group::start(tasks, &program).await {
-            Ok((group, output)) => follow(group, output, tail).await,
+        Some(program) => match Tracked::start(tasks, &program, &[], None).await {
+            Ok(process) => follow(process, tail).await,
             Err(error) => Err(io::Error::new(error.kind(), format!("{}: {}", program[0], describe(&error)))),
         },
         None => Err(io::Error::new(io::ErrorKind::InvalidInput, "there is no command to run")),
@@ -38,15 +37,15 @@ fn words_of<'a>(command: &'a Command, shell: &'a str) -> Option<Vec<&'a str>> {
     }
 }
 
-async fn follow(mut group: Group, mut output: pipe::Receiver, tail: &mut Tail) -> io::Result<CheckResult> {
+async fn follow(mut process: Tracked, tail: &mut Tail) -> io::Result<CheckResult> {
     let mut buffer = vec![0; READ_BYTES];
     loop {
-        match output.read(&mut buffer).await? {
+        match process.output().read(&mut buffer).await? {
             0 => break,
             count => tail.push(&buffer[..count]),
         }
     }
-    let status = group.wait().await?;
+    let status = process.child().ended().await?;
     Ok(std::mem::take(tail).exited(status.code()))
 }
 

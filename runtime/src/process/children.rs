@@ -2,7 +2,7 @@
 //! it.
 //!
 //! Each command has a task that receives the engine's requests from a queue. The task reads only as much output as the
-//! engine allows. If a command writes faster than that, it blocks on its pipe. Dropping the task kills the whole
+//! engine allows. If a command writes faster than that, it blocks on its pipe. Dropping the task stops the whole
 //! process group, and all tasks are dropped when the agent stops.
 
 use std::collections::HashMap;
@@ -13,13 +13,11 @@ use lictor_core::exec::child::{Action, Ended, Event, Signal};
 use lictor_core::exec::layout::CommandSpec;
 use lictor_core::id::RunId;
 use lictor_core::io::Input;
-use rustix::process::Signal as System;
 use tempfile::TempPath;
 use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Env, Group, shell as system_shell, write_program};
+use super::{Env, Tracked, shell as system_shell, write_program};
 use crate::error::describe;
 use crate::task_tracker::TaskTracker;
 
@@ -92,8 +90,7 @@ impl Children {
 struct Command {
     id: RunId,
     tasks: TaskTracker,
-    group: Group,
-    output: pipe::Receiver,
+    process: Tracked,
     /// The number of output bytes that may still be sent to the engine.
     credit: usize,
     /// Whether the output is discarded.
@@ -132,8 +129,8 @@ impl Command {
             let name = program.first().copied().unwrap_or_default();
             io::Error::new(error.kind(), format!("{name}: {}", describe(&error)))
         };
-        let (group, output) = Group::start_with_env(tasks, &program, env).await.map_err(named)?;
-        Ok(Self { id, tasks: tasks.clone(), group, output, credit, discards: false, _program: file })
+        let process = Tracked::start(tasks, &program, env, None).await.map_err(named)?;
+        Ok(Self { id, tasks: tasks.clone(), process, credit, discards: false, _program: file })
     }
 
     /// Forwards the command's output and handles the engine's requests until the command exits.
@@ -142,24 +139,27 @@ impl Command {
             Reading::Unwanted => return Err(io::Error::other("the agent has stopped")),
             Reading::Killed | Reading::Ended => {}
         }
-        let Self { group, output, _program, .. } = self;
-        // Close the pipe, even if processes that escaped a killed group are still writing to it.
-        drop(output);
-        let mut group = group;
         let status = loop {
             // The command may keep running after it has closed its output.
             let signal = tokio::select! {
                 biased;
-                status = group.wait() => break status?,
+                status = self.process.child().ended() => break status?,
                 request = requests.recv() => match request {
                     Some(Request::Signal(signal)) => signal,
                     Some(Request::Read(_) | Request::Discard) => continue,
                     None => return Err(io::Error::other("the agent has stopped")),
                 },
             };
-            group.signal(system(signal));
+            self.signal(signal);
         };
         Ok(Ended::Exited { code: status.code() })
+    }
+
+    fn signal(&mut self, signal: Signal) {
+        match signal {
+            Signal::Terminate => self.process.child().terminate(),
+            Signal::Kill => self.process.child().kill(),
+        }
     }
 
     /// Sends the output to the engine until the pipe is closed, the command is killed or the agent stops.
@@ -173,14 +173,14 @@ impl Command {
                     Some(Request::Read(bytes)) => self.credit = self.credit.saturating_add(bytes),
                     Some(Request::Discard) => self.discards = true,
                     Some(Request::Signal(signal)) => {
-                        self.group.signal(system(signal));
+                        self.signal(signal);
                         if signal == Signal::Kill {
                             return Ok(Reading::Killed);
                         }
                     }
                     None => return Ok(Reading::Unwanted),
                 },
-                count = self.output.read(&mut buffer[..space]), if space > 0 => match count? {
+                count = self.process.output().read(&mut buffer[..space]), if space > 0 => match count? {
                     0 => return Ok(Reading::Ended),
                     _ if self.discards => {}
                     count => {
@@ -210,13 +210,6 @@ async fn script(bytes: Bytes) -> io::Result<(Vec<String>, TempPath)> {
         .to_owned();
     let program = if has_shebang { vec![path] } else { vec![system_shell(), path] };
     Ok((program, file))
-}
-
-fn system(signal: Signal) -> System {
-    match signal {
-        Signal::Terminate => System::TERM,
-        Signal::Kill => System::KILL,
-    }
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ fn lock_passes_a_fencing_token_and_reports_the_exit_status() {
 
     let failed = run(&agent, &["lock", "-child-exit-code", "a", "exit 7"]);
     assert_eq!(failed.status.code(), Some(2));
-    assert!(stdout(&failed).contains("Error running handler: exit status 7"), "{failed:?}");
+    assert_eq!((stdout(&failed), &failed.stderr[..]), ("", &b"Error running handler: exit status 7\n"[..]));
     assert_eq!(run(&agent, &["lock", "a", "exit 7"]).status.code(), Some(0));
     let told = run(&agent, &["lock", "-verbose", "a", "echo hi"]);
     let expected = [

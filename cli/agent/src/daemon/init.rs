@@ -8,13 +8,10 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use lictor_runtime::guard::this_program;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, wait};
+use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
-use crate::support::signals::Signals;
-
-/// The signals that the agent handles, and SIGCHLD.
-const HANDLED: [Signal; 8] =
-    [Signal::CHILD, Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
+use super::signals;
 
 /// The offset that is added to a signal number to form the exit status of a killed process.
 const SIGNAL_EXIT_OFFSET: i32 = 128;
@@ -29,7 +26,13 @@ pub(crate) fn run() -> Result<ExitCode, String> {
     let failed = |error: std::io::Error| format!("Error starting agent: {error}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     runtime.block_on(async {
-        let mut signals = Signals::new(&HANDLED).map_err(failed)?;
+        let mut exits = signal(SignalKind::child()).map_err(failed)?;
+        // SIGQUIT ends the agent by its default action, which does not apply to PID 1.
+        let mut forwarded = Vec::new();
+        for kind in signals::handled().chain([Signal::QUIT.as_raw()]).map(SignalKind::from_raw) {
+            forwarded.push((kind, signal(kind).map_err(failed)?));
+        }
+
         let program = this_program().map_err(failed)?;
         let mut command = Command::new(program);
         let mut arguments = std::env::args_os();
@@ -40,13 +43,12 @@ pub(crate) fn run() -> Result<ExitCode, String> {
             .ok()
             .and_then(Pid::from_raw)
             .ok_or("Error starting agent: the child process has an invalid process ID")?;
+
+        for (kind, stream) in forwarded {
+            tokio::spawn(forward(kind, stream, number));
+        }
         loop {
-            let signal = signals.next().await;
-            if signal != Signal::CHILD {
-                // Ignore errors. If the child has already exited, SIGCHLD arrives next.
-                let _ = kill_process(number, signal);
-                continue;
-            }
+            exits.recv().await;
             while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
                 if ended == number {
                     let code =
@@ -56,4 +58,14 @@ pub(crate) fn run() -> Result<ExitCode, String> {
             }
         }
     })
+}
+
+/// Sends each signal of a stream on to the agent.
+#[expect(unsafe_code, reason = "neither rustix nor nix can send a real-time signal")]
+async fn forward(kind: SignalKind, mut stream: Stream, agent: Pid) {
+    while stream.recv().await.is_some() {
+        // Ignore errors. If the agent has already exited, SIGCHLD arrives next.
+        // SAFETY: `kill` takes two integers, and accesses no memory of this process.
+        unsafe { nix::libc::kill(agent.as_raw_nonzero().get(), kind.as_raw_value()) };
+    }
 }

@@ -7,7 +7,7 @@ mod allocator;
 mod args;
 mod init;
 mod ready;
-mod restart_signal;
+mod signals;
 mod statistics;
 
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use self::restart_signal::RestartSignal;
+use self::signals::{REQUESTS, RestartSignal};
 use crate::auto_ports;
 pub use crate::auto_ports::gossip_port;
 use crate::blocking::unblock;
@@ -57,10 +57,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The grace period for a new server to join a cluster. The server logs a warning if it has not been added to a cluster
 /// by then.
 const JOIN_GRACE: Duration = Duration::from_secs(10);
-
-/// The signals that the agent handles without stopping. SIGHUP reloads the configuration, and SIGUSR1 prints
-/// statistics. SIGUSR2 and SIGALRM are ignored, so that a script cannot kill the agent by sending them.
-const REQUESTS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
 
 /// The reason why an agent exits.
 #[derive(Debug, PartialEq, Eq)]
@@ -109,6 +105,12 @@ pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCo
             ExitCode::FAILURE
         }
     }
+}
+
+/// Closes the sockets that systemd has kept from an agent's previous run, so that clients are refused instead of waiting.
+/// Call this function if the program exits without calling [`run`], and before starting a thread.
+pub fn release_kept_sockets() {
+    drop(Inherited::from_environment());
 }
 
 fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitReason, String> {
@@ -204,7 +206,13 @@ async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> R
         signal = ending.next_ending() => return Ok(interrupted(signal)),
     };
     tokio::spawn(allocator::collect(release_memory));
-    let daemon = Daemon { agent: Instance::new(inputs, plan, running, Some(process)), log, requests, ready_file };
+    let daemon = Daemon {
+        agent: Instance::new(inputs, plan, running, Some(process)),
+        log,
+        requests,
+        ready_file,
+        stop_signals: 0,
+    };
     Ok(daemon.run(ending, restart).await)
 }
 
@@ -221,6 +229,8 @@ struct Daemon {
     /// The signals that do not stop the agent.
     requests: Signals,
     ready_file: Option<ReadyFile>,
+    /// The number of signals that have asked the agent to stop.
+    stop_signals: u8,
 }
 
 impl Daemon {
@@ -242,6 +252,7 @@ impl Daemon {
             notify::report(State::Ready);
             end = Some(self.wait_for_end(&mut ending, &mut restart).await);
         }
+        self.agent.stop_watches();
         ready::withdraw(self.ready_file.as_ref());
         notify::report(State::Stopping);
         let end = end.unwrap_or(ExitReason::Stopped);
@@ -252,14 +263,30 @@ impl Daemon {
             );
             tokio::select! {
                 () = tokio::time::sleep(self.agent.plan.leaving.drain) => {}
-                _ = ending.next_ending() => {}
+                _ = ending.next_ending() => self.stop_signals += 1,
             }
         }
+        self.stop_commands(&mut ending).await;
         tokio::select! {
             () = self.stop(&end) => info!("agent: shutdown complete"),
             _ = ending.next_ending() => warn!("agent: received a second signal, exiting immediately"),
         }
         end
+    }
+
+    /// Gives the agent's commands their grace period, which only a second signal cuts short. The first signal may come
+    /// from a supervisor whose stop command is `lictor leave`.
+    async fn stop_commands(&mut self, ending: &mut Signals) {
+        let second_signal = async {
+            for _ in self.stop_signals..2 {
+                ending.next_ending().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.agent.stop_commands() => {}
+            () = second_signal => {}
+        }
     }
 
     /// Stops the agent. Before a restart, passes the sockets to systemd and finishes the requests in progress.
@@ -268,7 +295,6 @@ impl Daemon {
             let sockets = std::mem::take(&mut self.agent.running.sockets);
             let permissions = self.agent.plan.unix_sockets;
             unblock(move || socket_store::store(&sockets, permissions)).await;
-            self.agent.stop_watches();
             self.agent.running.drain().await;
         }
         self.agent.running.stop().await;
@@ -314,11 +340,16 @@ impl Daemon {
             signal = ending.next_ending() => signal,
             () = restart.received() => {
                 say("==> Caught signal: restart");
+                self.stop_signals += 1;
                 return ExitReason::Restarting;
             }
             never = self.serve() => match never {},
         };
         say(&format!("==> Caught signal: {}", signal_name(signal)));
+        self.stop_signals += 1;
+        // Leaving changes the catalog, which must not start any handler.
+        self.agent.stop_watches();
+
         let leaving = &self.agent.plan.leaving;
         let leave = if signal == Signal::INT { leaving.on_interrupt } else { leaving.on_terminate };
         if leave { self.leave(ending).await } else { ExitReason::Stopped }
@@ -348,7 +379,7 @@ impl Daemon {
     }
 
     /// Leaves the cluster gracefully. A second signal aborts the leave.
-    async fn leave(&self, ending: &mut Signals) -> ExitReason {
+    async fn leave(&mut self, ending: &mut Signals) -> ExitReason {
         say("==> Gracefully shutting down agent...");
         let handle = self.agent.running.handle();
         tokio::select! {
@@ -357,7 +388,10 @@ impl Daemon {
                 Ok(Err(error)) => ExitReason::Failed(format!("Error on leave: {error}")),
                 Err(_) => ExitReason::Failed(format!("Error on leave: timed out after {LEAVE_TIMEOUT:?}")),
             },
-            _ = ending.next_ending() => ExitReason::Stopped,
+            _ = ending.next_ending() => {
+                self.stop_signals += 1;
+                ExitReason::Stopped
+            }
         }
     }
 }

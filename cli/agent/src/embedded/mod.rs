@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// - It logs through [`tracing`] to the subscriber that the program has installed, if any. `log_level` has no effect,
 ///   `/v1/agent/monitor` is unavailable, and `log_file`, `log_json` and `pid_file` are rejected.
-/// - Commands of checks and watches are killed when the agent stops, but not if the process is killed with SIGKILL.
+/// - Commands of checks and watches are stopped with the agent, but not if the process is killed with SIGKILL.
 /// - It stops without leaving the cluster, so the other members detect a failure. To leave, call `/v1/agent/leave` first.
 ///
 /// As in `lictor agent`, a failed disk write or a panic in the agent's core terminates the process.

@@ -111,6 +111,7 @@ async fn run(
             never = serve_reloads(&mut instance) => match never {},
         }
     }
+    instance.stop_commands().await;
     instance.running.stop().await;
     joined
 }

@@ -216,12 +216,15 @@ impl Running {
         self.runtime.handle()
     }
 
+    /// Fails the queued and all later requests for a reload. A stopping agent performs none, so they would only delay it.
+    pub(crate) fn refuse_reloads(&mut self) {
+        self.reloads.close();
+        while self.reloads.try_recv().is_ok() {}
+    }
+
     /// Finishes the requests in progress before a restart, and leaves new ones in the sockets. The caller must then
     /// [`stop`](Self::stop) the agent.
     pub(crate) async fn drain(&mut self) {
-        // Nothing performs reloads any more, so their requests must fail instead of delaying the restart.
-        self.reloads.close();
-        while self.reloads.try_recv().is_ok() {}
         // HTTP goes first, so that the answers to blocking queries already tell their clients to reconnect.
         tokio::join!(biased; self.http.drain(HTTP_DRAIN), async { self.runtime.drain() });
         // DNS goes last, because resolvers have short timeouts.

@@ -1,8 +1,12 @@
 //! Runs a watch's handler command.
 
+use std::future::pending;
 use std::io::{self, PipeWriter};
 use std::os::fd::AsFd as _;
+use std::pin::pin;
+use std::process::ExitStatus;
 
+use futures_util::future::maybe_done;
 use lictor_runtime::guard::Guard;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::pipe::{Receiver, Sender};
@@ -37,24 +41,66 @@ impl Handler {
     /// Runs the command and waits for it to exit. With a `guard`, the command is also killed if this program is killed.
     /// The error is a message for the user.
     pub async fn run(&self, index: u64, json: &str, guard: Option<&Guard>) -> Result<(), String> {
-        let (input, writer) = std::io::pipe().map_err(|error| error.to_string())?;
-        let index = [("CONSUL_INDEX", index.to_string())];
-        let output = self.log.map(read_lines).transpose().map_err(|error| error.to_string())?;
-        let child = Child::start_with_output(&self.program, Some(input.as_fd()), output, &index, guard).await;
-        let mut child = child.map_err(|error| file_reason(&error))?;
-        drop(input);
-        let feeding = async {
+        self.run_until(index, json, guard, pending::<()>()).await.unwrap_or(Ok(()))
+    }
+
+    /// Runs the command like [`run`](Self::run). If `stop` completes first, terminates the command, waits for its end and
+    /// returns `None`.
+    pub async fn run_until(
+        &self,
+        index: u64,
+        json: &str,
+        guard: Option<&Guard>,
+        stop: impl Future,
+    ) -> Option<Result<(), String>> {
+        let (mut child, writer) = match self.start(index, guard).await {
+            Ok(started) => started,
+            Err(error) => return Some(Err(file_reason(&error))),
+        };
+        let mut stop = pin!(stop);
+        let mut feeding = pin!(maybe_done(async {
             let Ok(mut writer) = Sender::from_owned_fd(writer.into()) else { return };
             // Ignore errors, because the command may exit without reading its input.
             let _ = writer.write_all(format!("{json}\n").as_bytes()).await;
+        }));
+
+        // The command keeps receiving its input during the grace period.
+        let status = tokio::select! {
+            status = wait_or_stop(&mut child, &mut stop) => status?,
+            never = async { feeding.as_mut().await; pending().await } => return never,
         };
-        let (status, ()) = tokio::join!(child.ended(), feeding);
-        match status {
+        // A background process may still be reading.
+        tokio::select! {
+            () = feeding => {}
+            _ = stop => return None,
+        }
+
+        Some(match status {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(describe_status(status)),
             Err(error) => Err(error.to_string()),
-        }
+        })
     }
+
+    /// Starts the command, and returns it with the pipe to its standard input.
+    async fn start(&self, index: u64, guard: Option<&Guard>) -> io::Result<(Child, PipeWriter)> {
+        let (input, writer) = io::pipe()?;
+        let index = [("CONSUL_INDEX", index.to_string())];
+        let output = self.log.map(read_lines).transpose()?;
+        let child = Child::start_with_output(&self.program, Some(input.as_fd()), output, &index, guard).await?;
+        Ok((child, writer))
+    }
+}
+
+/// Waits for a command's exit status. If `stop` completes first, stops the command and returns `None`.
+async fn wait_or_stop(child: &mut Child, stop: impl Future) -> Option<io::Result<ExitStatus>> {
+    tokio::select! {
+        biased;
+        _ = stop => child.terminate(),
+        status = child.ended() => return Some(status),
+    }
+    let _ = child.ended().await;
+    None
 }
 
 /// Creates a pipe and returns its write end. A spawned task reads the pipe and passes each line to `log`. The task ends

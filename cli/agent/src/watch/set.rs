@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use lictor_client::{Client, Indexed};
 use lictor_core::check_run::{CheckKind, CheckResult};
+use lictor_runtime::Handle;
+use lictor_runtime::child::GRACE;
 use lictor_runtime::guard::Guard;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
@@ -18,10 +20,13 @@ use super::{filtered_watch, next_change};
 
 /// The running watches. Dropping the set kills their handlers.
 pub(crate) struct WatchSet {
+    agent: Handle,
     client: Client,
     guard: Option<Guard>,
     tasks: JoinSet<()>,
     running: Vec<Running>,
+    /// Whether the agent is stopping. This also reaches the handlers of watches that a reload has removed.
+    is_stopping: watch::Sender<bool>,
 }
 
 /// An active watch.
@@ -34,8 +39,26 @@ struct Running {
 }
 
 impl WatchSet {
-    pub(crate) fn new(client: Client, guard: Option<Guard>) -> Self {
-        Self { client, guard, tasks: JoinSet::new(), running: Vec::new() }
+    pub(crate) fn new(agent: Handle, client: Client, guard: Option<Guard>) -> Self {
+        Self {
+            agent,
+            client,
+            guard,
+            tasks: JoinSet::new(),
+            running: Vec::new(),
+            is_stopping: watch::Sender::new(false),
+        }
+    }
+
+    /// Ends all watches, and starts the grace period of the running handlers.
+    pub(crate) fn stop(&mut self) {
+        self.running.clear();
+        self.is_stopping.send_replace(true);
+    }
+
+    /// Waits for all handlers to end after a [`stop`](Self::stop).
+    pub(crate) async fn stopped(&mut self) {
+        while self.tasks.join_next().await.is_some() {}
     }
 
     /// Replaces the running watches with `definitions`. Unchanged watches keep running. If a removed watch is running
@@ -60,18 +83,29 @@ impl WatchSet {
             let delivered = former.map(|at| removed.remove(at).delivered).unwrap_or_default();
             let (keep, is_removed) = oneshot::channel();
             let (client, guard) = (self.client.clone(), self.guard.clone());
-            self.tasks.spawn(run(client, guard, definition.clone(), Arc::clone(&delivered), is_removed));
+            let is_stopping = self.is_stopping.subscribe();
+            self.tasks.spawn(run(
+                self.agent.clone(),
+                client,
+                guard,
+                definition.clone(),
+                Arc::clone(&delivered),
+                is_removed,
+                is_stopping,
+            ));
             self.running.push(Running { definition, delivered, _keep: keep });
         }
     }
 }
 
 async fn run(
+    agent: Handle,
     client: Client,
     guard: Option<Guard>,
     definition: Definition,
     delivered: Arc<AtomicU64>,
     mut is_removed: oneshot::Receiver<Infallible>,
+    mut is_stopping: watch::Receiver<bool>,
 ) {
     let Definition { subject, filter, datacenter, token, is_stale, handler } = definition;
     let kind = subject.kind();
@@ -91,21 +125,40 @@ async fn run(
                 continue;
             }
         };
+        // After `lictor leave`, the set is stopped only once the agent has left.
+        if agent.view().is_leaving() {
+            return;
+        }
+
         debug!("agent: watch (type: {kind}) detected a change at index {index}");
         delivered.store(index, Ordering::Relaxed);
-        if let Err(why) = handle(&handler, index, json, guard.as_ref()).await {
+        let stop = async { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) };
+        if let Some(Err(why)) = handle(&handler, index, json, guard.as_ref(), stop).await {
             warn!("agent: the handler of a watch (type: {kind}) failed: {why}");
         }
     }
 }
 
-async fn handle(handler: &HandlerKind, index: u64, json: String, guard: Option<&Guard>) -> Result<(), String> {
+/// Passes a change to a handler. Returns `None` if the handler was stopped.
+async fn handle(
+    handler: &HandlerKind,
+    index: u64,
+    json: String,
+    guard: Option<&Guard>,
+    stop: impl Future<Output = ()>,
+) -> Option<Result<(), String>> {
     let (command, is_line) = match handler {
         HandlerKind::Line(line) => (vec![line.clone()], true),
         HandlerKind::Program(program) => (program.clone(), false),
-        HandlerKind::Http(request, timeout) => return post(request, *timeout, index, json).await,
+        HandlerKind::Http(request, timeout) => {
+            return tokio::select! {
+                done = post(request, *timeout, index, json) => Some(done),
+                () = async { stop.await; tokio::time::sleep(GRACE).await } => None,
+            };
+        }
     };
-    Handler::new(command, is_line).logging(|line| info!("watch: handler output: {line}")).run(index, &json, guard).await
+    let handler = Handler::new(command, is_line).logging(|line| info!("watch: handler output: {line}"));
+    handler.run_until(index, &json, guard, stop).await
 }
 
 async fn post(request: &CheckKind, timeout: Duration, index: u64, json: String) -> Result<(), String> {

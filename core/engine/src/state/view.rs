@@ -385,6 +385,13 @@ impl View {
         self.store.index()
     }
 
+    /// Returns whether this agent has announced that it leaves the cluster.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        use crate::api::agent::MemberStatus::{Leaving, Left};
+        matches!(self.pool_view.member.status, Leaving | Left)
+    }
+
     pub(crate) fn agent_info(&self, now: Instant) -> AgentInfo {
         AgentInfo {
             member: self.pool_view.member.clone(),

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal as System;
+
 use super::*;
 use crate::event::Event as AgentEvent;
 use crate::process::testing::{TIMEOUT, gone, hanging, numbers, tasks};

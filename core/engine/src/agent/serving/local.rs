@@ -142,6 +142,7 @@ impl Agent {
     /// leader.
     fn step_down(&mut self, ticket: Ticket) {
         self.services.runner.stop(self.cx.now);
+        self.services.registrations.excuse_missing_results();
         if self.raft.is_leader() && self.raft.members().voters().any(|id| id != self.cx.config.id) {
             self.transfer_leadership(ticket, None);
         } else {

@@ -52,7 +52,7 @@ pub enum Action {
 /// A signal for a process group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// `SIGTERM`, which asks the command to exit. Once the command has ended, the driver kills the rest of its process
+    /// `SIGTERM`, which asks the command to exit. The command then ends only with the last process of its
     /// group.
     Terminate,
     /// `SIGKILL`. The command counts as ended as soon as its process is dead, even if another process still holds the

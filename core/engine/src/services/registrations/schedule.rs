@@ -55,6 +55,8 @@ pub(super) struct Schedule {
     /// The runs in progress, keyed by check ID. This map is the inverse of `running`.
     run_of_check: BTreeMap<String, CheckRunId>,
     last_run: CheckRunId,
+    /// Whether the agent is about to stop, so that its driver may abandon runs.
+    pub(super) is_stopping: bool,
 }
 
 impl Schedule {

@@ -72,8 +72,17 @@ impl Registrations {
         self.set_state(now, &id, status, output);
     }
 
+    /// Keeps the status of checks whose results do not arrive any more. The driver of a stopping agent terminates its
+    /// scripts, which must not end the sessions that depend on them.
+    pub(crate) const fn excuse_missing_results(&mut self) {
+        self.schedule.is_stopping = true;
+    }
+
     /// Cancels a run and treats it as timed out. Called if the driver does not report the run's result in time.
     pub(super) fn time_out_run(&mut self, now: Instant, run: CheckRunId) {
+        if self.schedule.is_stopping {
+            return;
+        }
         self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
         self.handle_check_result(now, run, CheckResult::TimedOut);
     }
