@@ -30,6 +30,15 @@ LISTED_FIELDS = r'("blue" in ServiceTags|ServiceName == "web")'
 REFUSED = "(200|403 Permission denied) becomes 400"
 
 INTENDED = [
+    *(
+        Intended(
+            release,
+            r"lictor lock .*",
+            r"output\[(Error running handler: )?exit status \S+\] disappears",
+            "A failure was appended to the command's own output. Consul 1.10 reports it on standard error.",
+        )
+        for release in ("0.4.0", "0.5.0")
+    ),
     Intended(
         "0.4.0",
         r"\w+ /v1/\S+\?datacenter=dc2(&\S+)?",

@@ -51,6 +51,8 @@ struct Host {
     checks: BTreeMap<String, Model>,
     /// All check runs in progress. This includes the checks that other workloads have registered.
     open: BTreeSet<CheckRunId>,
+    /// Whether the agent was told to step down. Its driver may then abandon runs, so a missing result is no verdict.
+    is_stopping: bool,
     step: Step,
 }
 
@@ -90,7 +92,7 @@ impl Host {
             let check = agent.local().check(id).expect("models of removed checks were dropped");
             model.follow_inheritance(check, now);
             model.follow_ttl(check, step.renewed.contains(id), now);
-            follow_runs(model, check, &step, now)
+            follow_runs(model, check, &step, self.is_stopping, now)
                 .and_then(|()| is_on_time(model, has_free_slot, now, wakes_at))
                 .and_then(|()| is_reaped_on_time(model, &check.service_id, config, now))
                 .map_err(|why| violation!("", [Subject::name(id)], "mishandles the check {id}: {why}"))?;
@@ -159,7 +161,13 @@ impl Host {
 }
 
 /// Updates a check's model with the check runs that started or ended in this step, and verifies their timing.
-fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step: &Step, now: Instant) -> CheckOutcome {
+fn follow_runs(
+    model: &mut Model,
+    check: &lictor_core::api::catalog::Check,
+    step: &Step,
+    is_stopping: bool,
+    now: Instant,
+) -> CheckOutcome {
     let Source::Run { kind, timeout, .. } = model.spec.source.clone() else { return Ok(()) };
     if let Some((run, since)) = model.run {
         if step.cancelled.contains(&run) {
@@ -167,7 +175,7 @@ fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step
             model.finish_run(&CheckResult::TimedOut, check, now)?;
         } else if let Some(result) = step.results.get(&run) {
             model.finish_run(result, check, now)?;
-        } else {
+        } else if !is_stopping {
             require!(
                 now < since + timeout + RESULT_GRACE,
                 "checks/run-times-out",
@@ -297,6 +305,7 @@ impl Checker for HealthChecks {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let (Some(agent), Some(checks)) = (world.agent(host), self.hosts.get_mut(&host)) else { return Ok(()) };
         let (config, now) = (&world.hosts[host].config, world.hosts[host].clock.local(world.now()));
+        checks.is_stopping = world.hosts[host].is_stepping_down;
         checks.follow(agent, config, now).map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
     }
 

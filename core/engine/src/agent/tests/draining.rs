@@ -1,9 +1,11 @@
 //! Tests of an agent that is about to restart.
 
 use super::{Driver, get, value};
+use crate::api::agent::{CheckDefinition, Request};
 use crate::api::{Consistency, Response};
 use crate::id::Index;
 use crate::io::Incoming;
+use crate::time::Duration;
 
 /// Writes the key `a`, and returns its index.
 fn write(lone: &mut Driver) -> Index {
@@ -37,4 +39,27 @@ fn queries_of_other_agents_keep_blocking() {
     lone.input(Incoming::Drain);
     lone.hear_call(3, get("a", index, Consistency::Default));
     assert_eq!(lone.agent.open_calls().0, 2);
+}
+
+#[test]
+fn missing_result_fails_a_check_unless_the_agent_is_stopping() {
+    for (is_stopping, expected) in [(false, "critical"), (true, "passing")] {
+        let mut lone = Driver::lone();
+        let check = CheckDefinition {
+            name: "c".into(),
+            tcp: "127.0.0.1:80".into(),
+            interval: Duration::from_secs(1),
+            status: "passing".into(),
+            ..Default::default()
+        };
+        lone.call(Request::RegisterCheck(Box::new(check)));
+        if is_stopping {
+            lone.call(Request::StepDown);
+        }
+
+        for _ in 0..10 {
+            lone.wait_until(lone.now + Duration::from_secs(1));
+        }
+        assert_eq!(lone.agent.local().check("c").unwrap().status, expected);
+    }
 }
