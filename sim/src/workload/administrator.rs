@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{Kind, Workload, access, json, read};
 use crate::check::CheckOutcome;
-use crate::check::health_checks::spec::Spec;
 use crate::check::snapshot::saved_equals_model;
 use crate::check::window::Window;
 use crate::event_log::name;
@@ -74,11 +73,6 @@ impl Administrator {
     fn draw(rng: &mut Rng, world: &mut World, host: usize) -> Request {
         let read = ReadOptions::default();
         let may_restart = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
-        // A reload restarts the timers of some checks, at a moment that their checker cannot observe.
-        let files = &world.hosts[host].config.local.definitions;
-        let checks = files.services.iter().flat_map(|service| &service.checks).chain(&files.checks);
-        let is_idempotent =
-            checks.filter_map(|check| Spec::number_in(&check.notes)).all(|it| Spec::of(it).is_idempotent());
         match rng.below(17) {
             0 | 1 => {
                 let (name, ttl) = (CHECK.to_owned(), Duration::from_secs(3_600));
@@ -86,7 +80,7 @@ impl Administrator {
                     .into()
             }
             2 | 3 => agent::Request::DeregisterCheck { id: CHECK.to_owned() }.into(),
-            4 | 5 if is_idempotent => {
+            4 | 5 => {
                 let service = |number| ServiceDefinition {
                     id: format!("{SERVICE}-{number}"),
                     name: SERVICE.to_owned(),

@@ -69,7 +69,7 @@ fn local_state_is_imported_once_and_consuls_files_stay() {
     assert!(run(agent.address(), &["reload"]).status.success());
     let checks = agent.get("/v1/agent/checks").json();
     let statuses = ["fresh", "expired", "script", "_service_maintenance:web"].map(|id| checks[id]["Status"].as_str());
-    assert_eq!(statuses, [Some("passing"), Some("critical"), None, Some("critical")]);
+    assert_eq!(statuses, [Some("passing"), Some("critical"), Some("critical"), Some("critical")]);
     assert!(keys(&agent).contains(KEY) && !keys(&agent).contains(OLD_KEY));
     assert!(run(agent.address(), &["keyring", "-install", OLD_KEY]).status.success());
     assert_eq!(agent.ask("PUT", "/v1/agent/service/deregister/web", b"").status, 200);

@@ -36,6 +36,8 @@ pub(crate) enum WhenDurable {
     Nothing,
     /// Answer this call.
     Answer(Ticket),
+    /// Answer the calls that wait for the change to services and checks with this number.
+    Registration(u64),
     /// Deliver the user events that were waiting for their Lamport time to be saved to disk.
     DeliverEvents,
     /// Record that the LAN member list has been saved. The agent rejoins these members after a restart.

@@ -94,6 +94,9 @@ impl Agent {
         }
         self.poll_tokens();
         self.membership.show_syncing(&mut self.cx, self.services.registrations.advertises_syncing());
+        if self.services.take_new_statuses() {
+            self.calls.wake_local();
+        }
         if let Some(call) = self.leadership.poll_replication(&mut self.cx, &self.store) {
             // A request from an earlier term may still be pending.
             self.cx.act(Action::Cancel(InternalCall::TokenList));
@@ -240,9 +243,11 @@ impl Agent {
         let reply = || if outcome == JobOutcome::Done { Ok(Response::Done(true)) } else { Err(Error::DiskFull) };
         match then {
             WhenDurable::Nothing => {}
-            WhenDurable::Answer(ticket) => {
-                self.services.registrations.finish_write(ticket, outcome);
-                self.calls.reply(ticket, reply());
+            WhenDurable::Answer(ticket) => self.calls.reply(ticket, reply()),
+            WhenDurable::Registration(number) => {
+                for ticket in self.services.finish_write(&mut self.cx, number, outcome) {
+                    self.calls.reply(ticket, reply());
+                }
             }
             WhenDurable::DeliverEvents => self.membership.handle_clocks_persisted(&mut self.cx, outcome),
             WhenDurable::Members => self.membership.handle_members_written(self.cx.now, outcome),

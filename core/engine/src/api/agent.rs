@@ -99,7 +99,8 @@ pub enum Request {
     },
     /// Registers a service. Also deregisters the service's existing checks if the new definition omits them.
     ReplaceService(Box<ServiceDefinition>),
-    /// Reads one service, with its own checks and the node's checks.
+    /// Reads one service, with its own checks and the node's checks. Without `known` and `wait`, the call waits briefly
+    /// for checks that have had no status since the agent started.
     Service {
         /// The ID of the service.
         id: String,

@@ -28,6 +28,9 @@ pub struct Job {
     /// The ID of the task, which increases by one with each task.
     pub id: JobId,
     /// The operations, in execution order. If one fails because the disk is full, the rest are skipped.
+    ///
+    /// In a synced task, the renames and removals of state files should become durable in this order. Otherwise, a power
+    /// loss during a registration can leave a service without its checks.
     pub ops: Vec<FileOp>,
 }
 

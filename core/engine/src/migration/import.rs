@@ -86,7 +86,7 @@ impl<F: Files<Error: Display>> Importer<'_, F> {
                         (change, true) => self.add(what, change),
                         (change, false) => {
                             self.store(change);
-                            self.skip(&what, "its script is inactive until the agent starts with enable_script_checks");
+                            self.skip(&what, "its script is inactive, and the check critical, until the agent starts with enable_script_checks");
                         }
                     }
                 }

@@ -5,19 +5,21 @@
 //! - A check runs when it is due, no earlier, and against the target in its definition.
 //! - A check's status follows from its results.
 //! - After a start, a check may have any earlier status until its own results determine one.
+//! - After a start, a check that is not passing waits for its first run only while a few others are running.
 //! - A TTL expires on time.
 //! - An alias check has the health of its target.
 //! - A service is deregistered if and only if one of its checks has been critical for too long.
 
 mod alias;
 mod model;
+pub(crate) mod processor;
 pub(crate) mod spec;
 pub(crate) mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::agent::Agent;
-use lictor_core::api::health::CRITICAL;
+use lictor_core::api::health::{CRITICAL, PASSING};
 use lictor_core::api::{Request, agent};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, CheckRunId};
@@ -37,6 +39,9 @@ use spec::{Source, Spec};
 /// The extra time after a health check's timeout. When this time has passed, the agent must have stopped waiting for
 /// the result.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
+
+/// The documented number of first runs that an agent starts together.
+const FIRST_RUNS: usize = 4;
 
 /// A checker that verifies how agents run health checks. It tracks only the checks that the simulator generated, and
 /// finds each check's [`Spec`] from its notes field.
@@ -94,6 +99,7 @@ impl Host {
             model.follow_ttl(check, step.renewed.contains(id), now);
             follow_runs(model, check, &step, self.is_stopping, now)
                 .and_then(|()| is_on_time(model, has_free_slot, now, wakes_at))
+                .and_then(|()| has_begun_first_run(model, self.open.len() < limit.min(FIRST_RUNS)))
                 .and_then(|()| is_reaped_on_time(model, &check.service_id, config, now))
                 .map_err(|why| violation!("", [Subject::name(id)], "mishandles the check {id}: {why}"))?;
         }
@@ -220,6 +226,19 @@ fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instan
         "checks/on-time",
         [],
         "it is due at {due}, but the agent sleeps until {wakes_at}"
+    );
+    Ok(())
+}
+
+/// Verifies that a restored check does not keep its service out of discovery until its random phase.
+fn has_begun_first_run(model: &Model, has_free_slot: bool) -> CheckOutcome {
+    let is_waiting = model.awaits_first_run && model.run.is_none() && model.status != PASSING;
+    require!(
+        !(is_waiting && has_free_slot),
+        "checks/first-run-on-time",
+        [],
+        "it is {} and has not run since the agent started, although few checks are running",
+        model.status
     );
     Ok(())
 }

@@ -20,9 +20,6 @@ pub(crate) const REPORT: &str = "reported ";
 const OUTPUT_BYTES: u64 = 4096;
 const ADDED_BYTES: u64 = 160;
 
-/// The time after an agent's start within which its checks must be due.
-const FIRST_RUN: Duration = Duration::from_secs(1);
-
 /// The expected state of a check. All times are on its agent's clock.
 #[derive(Debug)]
 pub(super) struct Model {
@@ -41,6 +38,8 @@ pub(super) struct Model {
     pub(super) is_resuming: bool,
     /// The time of the last step in which the check may have inherited a status.
     pub(super) resumed_at: Instant,
+    /// Whether the check is periodic, and has had no result since the agent restored it.
+    pub(super) awaits_first_run: bool,
 }
 
 impl Model {
@@ -63,16 +62,15 @@ impl Model {
             failures: Vec::new(),
             is_resuming: false,
             resumed_at: Instant::ZERO,
+            awaits_first_run: false,
         }
     }
 
-    /// Returns the model of a check that an agent has restored at its start. A periodic check must run immediately.
+    /// Returns the model of a check that an agent has restored at its start.
     pub(super) fn restored(spec: Spec, check: &Check, now: Instant) -> Self {
         let mut model = Self::new(spec, check, now);
         model.is_resuming = !matches!(model.spec.source, Source::Alias { .. });
-        if matches!(model.spec.source, Source::Run { .. }) {
-            model.due = (now, model.due.1.min(now + FIRST_RUN));
-        }
+        model.awaits_first_run = matches!(model.spec.source, Source::Run { .. });
         model
     }
 
@@ -93,7 +91,11 @@ impl Model {
     /// result.
     pub(super) fn finish_run(&mut self, result: &CheckResult, check: &Check, now: Instant) -> CheckOutcome {
         let Source::Run { interval, .. } = self.spec.source else { return Ok(()) };
-        (self.run, self.due) = (None, (now + interval, now + interval));
+        // A restored check gets a random phase after its first run.
+        let earliest = if std::mem::take(&mut self.awaits_first_run) { now } else { now + interval };
+        self.run = None;
+        self.due = (earliest, now + interval);
+
         let (status, excerpt) = expected_status_and_output(result);
         let is_failure = status == CRITICAL;
         self.failures.push(is_failure);

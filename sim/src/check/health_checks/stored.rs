@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `checks/status-survives-power-loss` | A power loss would not bring back a better status than the acknowledged one. |
 //! | `checks/old-status-stays-away` | A restarted agent does not take a better status from its disk or from the catalog. |
-//! | `checks/heartbeat-survives-restart` | After a restart of the process, an update would last three quarters of its TTL. |
+//! | `checks/heartbeat-survives-restart` | After a restart of the process, an update would last its whole TTL. |
 //!
 //! The first and the last rule restore copies of the agent's files, so the run continues undisturbed. The last rule is
 //! checked again after each step of the wall clock.
@@ -32,6 +32,9 @@ use crate::tally::exempts;
 
 /// The number of power losses that are tried for each acknowledged status.
 const POWER_LOSSES: u64 = 4;
+
+/// The precision with which a restart must keep a deadline.
+const PRECISION: Duration = Duration::from_millis(1);
 
 /// The checker of stored check states. It follows the checks that have a [`Spec`].
 #[derive(Debug, Default)]
@@ -103,7 +106,7 @@ fn affected<'a>(local: &'a Registrations, request: &AgentRequest) -> Vec<&'a Che
 }
 
 /// Returns the registrations that a running agent would have if it started now from `disk`.
-fn restore(world: &World, host: usize, mut disk: Disk) -> Registrations {
+pub(crate) fn restore(world: &World, host: usize, mut disk: Disk) -> Registrations {
     let target = &world.hosts[host];
     let now = target.clock.local(world.now());
     let mut config = target.config.clone();
@@ -172,7 +175,9 @@ impl Checker for StoredStates {
         for check in affected(agent.local(), request) {
             let Some((_, ttl)) = ttl_spec(check) else { continue };
             if let Some((_, arrived)) = known.arrival.filter(|(call, _)| *call == id) {
-                known.heartbeats.push(Heartbeat { check: check.clone(), lasts_until: arrived + ttl * 3 / 4 });
+                known
+                    .heartbeats
+                    .push(Heartbeat { check: check.clone(), lasts_until: arrived + ttl.saturating_sub(PRECISION) });
             }
             if check.status != PASSING && !target.disk.is_lying() {
                 check_power_losses(world, open.host, id, check)?;
@@ -232,7 +237,7 @@ impl Checker for StoredStates {
                 "checks/heartbeat-survives-restart",
                 [Host(host), Subject::name(&check.id)],
                 "{} has acknowledged the update {:?} of the check {}, but after a restart the check would be {} ({:?}) \
-                 before three quarters of its TTL have passed",
+                 before its TTL has passed",
                 name(host),
                 check.output,
                 check.id,

@@ -9,6 +9,7 @@
 //! [`health_checks`](super::health_checks) covers the expiry of TTLs, and the other kinds of check.
 
 mod contents;
+pub(crate) mod interruptions;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use lictor_core::id::JobId;
 use lictor_core::io::{FileOp, Job, JobOutcome};
 use lictor_core::rng::Rng;
+use lictor_core::state_file::FOLDER;
 
 use super::Disk;
 use super::file::{Change, File, SECTOR};
@@ -21,6 +22,11 @@ impl Disk {
     /// Returns whether a file task is queued or running.
     pub(crate) fn has_jobs(&self) -> bool {
         !self.jobs.is_empty()
+    }
+
+    /// Returns the file task that is running.
+    pub(crate) fn current_job(&self) -> Option<&Job> {
+        self.jobs.front()
     }
 
     /// Queues a file task. Returns true if no other task is queued or running, in which case the caller must call
@@ -43,10 +49,8 @@ impl Disk {
         let job = self.jobs.pop_front()?;
         self.is_at_job = false;
         let is_synced = !self.unsynced_jobs.remove(&job.id);
-        for op in &job.ops {
-            if !self.apply_if_space(op, is_synced) {
-                return Some((job.id, JobOutcome::NoRoom));
-            }
+        if !self.apply_in_order(&job.ops, is_synced) {
+            return Some((job.id, JobOutcome::NoRoom));
         }
 
         for op in &job.ops {
@@ -83,10 +87,8 @@ impl Disk {
         let Some(job) = job else { return };
         let is_synced = !unsynced.contains(&job.id);
         let made = rng.below(job.ops.len() as u64 + 1) as usize;
-        for op in &job.ops[..made] {
-            if !self.apply_if_space(op, is_synced) {
-                return;
-            }
+        if !self.apply_in_order(&job.ops[..made], is_synced) {
+            return;
         }
         if let Some(FileOp::Write { file, offset, bytes }) = job.ops.get(made) {
             let part = rng.below(bytes.len() as u64 + 1);
@@ -99,6 +101,25 @@ impl Disk {
             let part = bytes.slice(..part as usize);
             self.apply_if_space(&FileOp::Write { file: file.clone(), offset: *offset, bytes: part }, is_synced);
         }
+    }
+
+    /// Applies the operations of a file task. Returns false if the disk is full.
+    ///
+    /// As in the production driver, a synced rename or removal of a state file is durable before the next operation begins.
+    pub(crate) fn apply_in_order(&mut self, ops: &[FileOp], is_synced: bool) -> bool {
+        let mut unsynced_entry = None;
+        for op in ops {
+            if let Some(previous) = unsynced_entry {
+                self.sync(previous);
+            }
+            if !self.apply_if_space(op, is_synced) {
+                return false;
+            }
+
+            let changes_entry = matches!(op, FileOp::Rename { .. } | FileOp::Remove { .. });
+            unsynced_entry = (is_synced && changes_entry && op.file().starts_with(FOLDER)).then_some(op);
+        }
+        true
     }
 
     /// Applies as much of an operation as fits on the disk. Returns false if the disk is full.

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::client::{Client, Clients, Step, Traffic, Turn};
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::health_checks::HealthChecks;
+use crate::check::health_checks::processor::{self, Processor};
 use crate::check::health_checks::spec::Spec;
 use crate::check::health_checks::stored::StoredStates;
 use crate::check::{CheckOutcome, Checker};
@@ -35,18 +36,26 @@ use crate::require;
 use crate::stats::{Counts, counts};
 use requests::{Drawn, Requests};
 
+/// The timer of the processor's time slices. The timers of results count from 1.
+const SLICE_TIMER: u64 = 0;
+
 pub(super) const KIND: Kind = Kind {
     key: "checks",
     draw: |rng, _| json(&Settings::draw(rng)),
     build: |plan, settings| {
         let mut settings: Settings = read(settings)?;
         settings.most_checks.take_if(|_| plan.has_access_control());
+        // The service in the configuration files has no token, and needs capacity for its checks.
+        let has_tokens = plan.has_access_control() || plan.has("tokens") || plan.has("login");
+        let has_capacity = settings.most_checks.is_none() && settings.parallel_runs > processor::CHECKS;
+        let dense_host = settings.dense_host.filter(|_| has_capacity && !has_tokens).map(|it| it % plan.hosts.len());
         if settings.parallel_runs == 0 || settings.reap_ms == 0 {
             return Err("`parallel_runs` and `reap_ms` must be at least 1".to_owned());
         }
         let pause_ms = (1, settings.pause_ms * plan.hosts.len() as u64);
         let checks = Checks {
             settings,
+            processor: dense_host.map(Processor::new),
             targets: Client::new("check targets"),
             hosts: plan.hosts.iter().map(|_| Host::default()).collect(),
             reports: BTreeMap::new(),
@@ -75,6 +84,10 @@ struct Settings {
     /// A low limit on the number of checks per agent, or `None` for the default. The limit is ignored if access control
     /// is enabled, because the access control workloads need capacity for their checks.
     most_checks: Option<usize>,
+    /// The host that has many checks on one processor, modulo the number of hosts. It is ignored with access control or
+    /// low limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dense_host: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +108,7 @@ impl Settings {
             output_ms: *rng.pick(&[0, 3_000, 20_000]),
             scripts: *rng.pick(&[Scripts::All, Scripts::All, Scripts::FromFiles, Scripts::None]),
             most_checks: *rng.pick(&[None, None, Some(2), Some(5)]),
+            dense_host: Some(rng.below(60) as usize),
         }
     }
 }
@@ -140,6 +154,7 @@ struct Report {
 #[derive(Debug)]
 struct Checks {
     settings: Settings,
+    processor: Option<Processor>,
     /// The source of the results of check runs.
     targets: Client,
     hosts: Vec<Host>,
@@ -254,8 +269,11 @@ impl Workload for Checks {
         "checks"
     }
 
-    fn configure(&self, _host: usize, config: &mut Config) {
+    fn configure(&self, host: usize, config: &mut Config) {
         let local = &mut config.local;
+        if self.processor.as_ref().is_some_and(|processor| processor.host == host) {
+            local.definitions.services.push(processor::service());
+        }
         local.probes = self.settings.parallel_runs;
         local.reap_interval = Duration::from_millis(self.settings.reap_ms);
         local.min_deregister_after = local.reap_interval;
@@ -271,6 +289,9 @@ impl Workload for Checks {
     }
 
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        if let (SLICE_TIMER, Some(processor)) = (timer, &mut self.processor) {
+            return processor.end_slice(world, SLICE_TIMER);
+        }
         if let Some(Report { host, run, result }) = self.reports.remove(&timer) {
             world.feed(host, Input::CheckDone { id: run, finding: result });
         }
@@ -290,6 +311,10 @@ impl Workload for Checks {
             return Ok(());
         }
         self.calls.runs += 1;
+        if let Some(processor) = self.processor.as_mut().filter(|it| it.owns(host, run)) {
+            processor.start(world, run.id, SLICE_TIMER);
+            return Ok(());
+        }
         let report = match world.has_clients() {
             true => results::draw(self.targets.rng(world), run, self.settings.failure_percent),
             false => Some(results::steady(run)),

@@ -20,12 +20,13 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Clients, Step, Traffic, Turn};
 use super::{HostChange, Kind, Workload, access, json, read};
-use crate::check::CheckOutcome;
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
 use crate::check::events::filters::{Firing, check_listing};
 use crate::check::registry::Registry;
 pub(super) use crate::check::registry::SERVICE_NAMES;
+use crate::check::registry::interruptions::Interruptions;
+use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -214,6 +215,10 @@ fn blame(host: usize, why: &str) -> String {
 impl Workload for RegistrationClients {
     fn name(&self) -> &'static str {
         "registration"
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(Interruptions::default())]
     }
 
     /// Lists an agent's events again after a failure, unless a restart has already triggered a new call.

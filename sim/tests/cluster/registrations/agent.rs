@@ -133,6 +133,54 @@ fn check_that_a_failed_replacement_omitted_stays_removed_once_answered() {
 }
 
 #[test]
+fn failed_registration_is_stored_once_the_disk_has_space_unless_it_was_removed() {
+    for is_removed in [false, true] {
+        let mut cluster = lone_server(1);
+        cluster.disks().full = true;
+        assert_eq!(cluster.ask(1, web()), Err(Error::DiskFull));
+        cluster.run(SECOND * 5);
+        cluster.disks().full = false;
+        if is_removed {
+            assert_eq!(cluster.ask(1, Request::DeregisterService { id: "web".into() }), DONE);
+        }
+
+        cluster.run(SECOND * 2);
+        cluster.restart(1);
+        assert_eq!(checks(&mut cluster).is_empty(), is_removed);
+    }
+}
+
+#[test]
+fn local_health_waits_for_a_first_result_and_does_not_guess() {
+    for (result, expected) in [(Some(CheckResult::Connected), "passing"), (None, "critical")] {
+        let check = CheckDefinition {
+            tcp: "h:1".into(),
+            status: "passing".into(),
+            interval: SECOND * 3,
+            ..CheckDefinition::default()
+        };
+        let web = ServiceDefinition { name: "web".into(), checks: vec![check], ..ServiceDefinition::default() };
+        let mut config = client(9);
+        config.local.definitions.services.push(web);
+        let mut cluster = lone_server(1);
+        cluster.start(config);
+
+        let call = cluster.call(9, Request::ServicesNamed("web".into()));
+        cluster.run(SECOND * 2);
+        assert!(!cluster.has_reply(call));
+        let (_, run) = cluster.take_check_runs().remove(0);
+        if let Some(finding) = result {
+            cluster.input(9, Input::CheckDone { id: run.id, finding });
+        } else {
+            cluster.run(SECOND);
+        }
+
+        let Some((_, Ok(Response::LocalHealth(found)))) = cluster.take_reply(call) else { panic!("no health") };
+        assert_eq!(found[0].1[0].status, expected);
+    }
+}
+
+#[test]
 fn no_op_request_is_answered_immediately() {
     let mut cluster = lone_server(1);
     cluster.disks().task_latency = SECOND * 1000..SECOND * 1000;

@@ -30,6 +30,8 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub(super) struct Services {
     pub(super) registrations: Registrations,
+    /// The value of [`Registrations::missing_statuses`] at the end of the last batch.
+    missing_statuses: Option<usize>,
     /// The recent user events that targeted this node.
     events: event::Buffer,
     /// The runner of remote execution jobs.
@@ -47,6 +49,7 @@ impl Services {
 
         Self {
             registrations,
+            missing_statuses: None,
             events: event::Buffer::default(),
             runner: Runner::new(config.exec.clone(), &config.name),
             collector: Collector::new(config.exec.inbox_bytes),

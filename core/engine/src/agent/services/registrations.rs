@@ -9,12 +9,11 @@ use crate::agent::file_tasks::WhenDurable;
 use crate::api::health::{CRITICAL, PASSING, SERVER_SERVICE, WARNING};
 use crate::api::{Call, Error, Reply, Response, agent, catalog};
 use crate::config::Config;
+use crate::disk::file::JobOutcome;
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
 use crate::rules::acl::{Access, Authority};
-use crate::services::registrations::{
-    Counts, NODE_MAINTENANCE, RegistrationsOutput, StateFileChange, is_same_id, mark_scripts,
-};
+use crate::services::registrations::{Change, Counts, NODE_MAINTENANCE, RegistrationsOutput, is_same_id, mark_scripts};
 use crate::time::Instant;
 
 impl Services {
@@ -62,9 +61,10 @@ impl Services {
             {
                 unknown(&cx.config, request)
             }
-            request => match self.change(cx.now, ticket, request, token) {
-                Ok(changes) => {
-                    if cx.change_states(changes, WhenDurable::Answer(ticket)) {
+            request => match self.change(cx.now, request, token) {
+                Ok(change) => {
+                    if self.registrations.store(change, Some(ticket)) {
+                        self.begin_writes(cx);
                         return Served::Later(None);
                     }
                     Ok(Response::Done(true))
@@ -130,7 +130,11 @@ impl Services {
         found: impl IntoIterator<Item = catalog::Service>,
         asked: String,
     ) -> Result<Response, Error> {
-        let visible = |check: catalog::Check| {
+        let visible = |mut check: catalog::Check| {
+            // The initial status in a configuration file says nothing about the service after a restart.
+            if self.registrations.has_placeholder(&check.id) {
+                CRITICAL.clone_into(&mut check.status);
+            }
             if !check.service_id.is_empty() || authority.may_read_node(&check.node) {
                 return Some(check);
             }
@@ -150,50 +154,103 @@ impl Services {
     }
 
     /// Applies a request that changes the registrations. Returns the resulting changes to the state files.
-    fn change(
-        &mut self,
-        now: Instant,
-        ticket: Ticket,
-        request: agent::Request,
-        token: &str,
-    ) -> Result<Vec<StateFileChange>, Error> {
+    fn change(&mut self, now: Instant, request: agent::Request, token: &str) -> Result<Change, Error> {
         let default_to_caller_token = |own: &mut String| {
             if own.is_empty() {
                 token.clone_into(own);
             }
         };
-        let required_service = required_service(&request).map(str::to_owned);
+        let is_registration = matches!(
+            request,
+            agent::Request::RegisterService(_) | agent::Request::ReplaceService(_) | agent::Request::RegisterCheck(_)
+        );
+        if is_registration && self.registrations.is_backlog_full() {
+            return Err(Error::DiskFull);
+        }
 
-        let changes = match request {
+        match request {
             agent::Request::RegisterService(mut definition) => {
                 default_to_caller_token(&mut definition.token);
-                self.registrations.register_service(now, &definition)
+                self.registrations.apply_service(now, &definition)
             }
             agent::Request::ReplaceService(mut definition) => {
                 default_to_caller_token(&mut definition.token);
-                self.registrations.replace_service(now, &definition)
+                self.registrations.apply_replacement(now, &definition)
             }
             agent::Request::RegisterCheck(mut definition) => {
                 default_to_caller_token(&mut definition.token);
-                self.registrations.register_check(now, &definition)
+                self.registrations.apply_check(now, &definition)
             }
-            agent::Request::DeregisterService { id } => self.registrations.deregister_service(&id),
-            agent::Request::DeregisterCheck { id } => self.registrations.deregister_check(&id),
+            agent::Request::DeregisterService { id } => self.registrations.apply_service_removal(&id),
+            agent::Request::DeregisterCheck { id } => self.registrations.apply_check_removal(&id),
             agent::Request::ServiceMaintenance { id, enable, reason } => {
-                self.registrations.set_service_maintenance(now, &id, enable, (&reason, token))
+                self.registrations.apply_maintenance(now, Some(&id), enable, (&reason, token))
             }
             agent::Request::NodeMaintenance { enable, reason } => {
-                self.registrations.set_node_maintenance(now, enable, (&reason, token))
+                self.registrations.apply_maintenance(now, None, enable, (&reason, token))
             }
-            agent::Request::Redefine(definitions) => self.registrations.reload(now, &definitions),
+            agent::Request::Redefine(definitions) => self.registrations.apply_reload(now, &definitions),
             other => unreachable!("{other:?} is not a registration request"),
-        }?;
-        Ok(self.registrations.begin_write(ticket, required_service.as_deref(), changes))
+        }
+    }
+
+    /// Starts a file task for each change that can be stored now.
+    fn begin_writes(&mut self, cx: &mut Context) {
+        while let Some((number, files)) = self.registrations.poll_write() {
+            if !cx.change_states(files, WhenDurable::Registration(number)) {
+                // The change only had to wait for an earlier one.
+                for ticket in self.registrations.finish_write(cx.now, number, JobOutcome::Done) {
+                    cx.act(Action::Reply(ticket, Ok(Response::Done(true))));
+                }
+            }
+        }
+    }
+
+    /// Ends the write of a change, and begins those that have waited for it. Returns the calls to answer.
+    pub(crate) fn finish_write(&mut self, cx: &mut Context, number: u64, outcome: JobOutcome) -> Vec<Ticket> {
+        let tickets = self.registrations.finish_write(cx.now, number, outcome);
+        self.begin_writes(cx);
+        tickets
+    }
+
+    /// Returns the time until which a read of local health waits for the first statuses after the agent's start, or
+    /// `None` if the request can be served now.
+    pub(crate) fn await_health(
+        &mut self,
+        cx: &Context,
+        authority: &Authority,
+        request: &agent::Request,
+        opened: Instant,
+    ) -> Option<Instant> {
+        if self.registrations.missing_statuses() == 0 {
+            return None;
+        }
+        let services = match request {
+            agent::Request::Service { id, known, wait: None } if known.is_empty() => {
+                Vec::from_iter(self.local_service(cx, id))
+            }
+            agent::Request::ServicesNamed(name) => self.local_services(cx, |service| service.name == *name),
+            _ => return None,
+        };
+        // A delay would reveal that a hidden service exists.
+        if !matches!(self.permissions(&cx.config, authority).check(request), Ok(Target::Accessible)) {
+            return None;
+        }
+
+        let deadlines = services.iter().filter_map(|service| self.registrations.await_health(&service.id, opened));
+        deadlines.max().filter(|until| cx.now < *until)
+    }
+
+    /// Returns whether a check may have got its first status since the last call.
+    pub(crate) fn take_new_statuses(&mut self) -> bool {
+        let missing = self.registrations.missing_statuses();
+        self.missing_statuses.replace(missing) != Some(missing)
     }
 
     /// Drains the outputs of checks and anti-entropy.
     pub(crate) fn poll_registrations(&mut self, cx: &mut Context) {
         self.registrations.follow_tokens(&cx.config.acl);
+        self.begin_writes(cx);
         while let Some(output) = self.registrations.poll_output() {
             match output {
                 RegistrationsOutput::RunCheck(probe) => cx.output(Output::RunCheck(probe)),
@@ -211,15 +268,6 @@ impl Services {
                 RegistrationsOutput::Tell(event) => cx.notify(Notice::Local(event)),
             }
         }
-    }
-}
-
-/// Returns the ID of the existing service to which a request adds a check.
-fn required_service(request: &agent::Request) -> Option<&str> {
-    match request {
-        agent::Request::RegisterCheck(check) if !check.service_id.is_empty() => Some(check.service_id.as_str()),
-        agent::Request::ServiceMaintenance { id, enable: true, .. } => Some(id.as_str()),
-        _ => None,
     }
 }
 

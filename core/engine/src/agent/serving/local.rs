@@ -25,6 +25,7 @@ impl Agent {
         let Some(open) = self.calls.current_mut(ticket) else { return };
         open.authority = Some(authority.clone());
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
+        let opened = open.opened;
         let Call { request, token, .. } = open.call.clone();
         if matches!(request, Request::Agent(agent::Request::Leave)) && !self.membership.is_leaving() {
             // The leader will remove this node from the catalog, and no registration may arrive after that.
@@ -69,6 +70,9 @@ impl Agent {
                 return self.block_locally(ticket, wait);
             }
             Request::Agent(request) => {
+                if may_wait && let Some(until) = self.services.await_health(&self.cx, authority, &request, opened) {
+                    return self.block_locally_until(ticket, until);
+                }
                 if !request.is_read() && !matches!(request, agent::Request::UpdateCheck { .. }) {
                     self.calls.wake_local();
                 }

@@ -56,6 +56,8 @@ pub(super) enum StatusSource {
     Alias(Alias),
     /// The check marks maintenance mode, and is critical for as long as it exists.
     Maintenance,
+    /// The check's stored definition is unreadable, so the check stays critical.
+    Unreadable,
 }
 
 impl StatusSource {
@@ -65,6 +67,7 @@ impl StatusSource {
             Self::Ttl(_) => "ttl",
             Self::Alias(_) => "alias",
             Self::Maintenance => "maintenance",
+            Self::Unreadable => "",
             Self::Run(plan) => match plan.kind.plain() {
                 CheckKind::Http { .. } => "http",
                 CheckKind::Tcp { .. } | CheckKind::Connecting { .. } => "tcp",

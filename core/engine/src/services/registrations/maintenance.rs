@@ -1,15 +1,14 @@
 //! Maintenance mode for services and nodes. It is implemented as a check that is critical for as long as it exists.
 
+use super::change::Change;
 use super::definition::{DEFINITION_BYTES, StatusSource};
-use super::evidence::Evidence;
 use super::persisted::{PersistedCheck, StateFileChange, persist_check};
 use super::register::InitialStatus;
-use super::registry::{Check, Origin};
-use super::repeats::Thresholds;
+use super::registry::Check;
+use super::sync::Item;
 use super::{RegistrationEvent, Registrations};
 use crate::api::health::CRITICAL;
 use crate::api::{Error, catalog};
-use crate::services::check_run::OUTPUT_BYTES;
 use crate::time::Instant;
 
 /// The ID of the node's maintenance check. The check exists only while the node is in maintenance mode.
@@ -42,13 +41,8 @@ impl Registrations {
         enable: bool,
         (reason, token): (&str, &str),
     ) -> Result<Vec<StateFileChange>, Error> {
-        if service.is_empty() {
-            return Err(Error::NoServiceNamed);
-        }
-        if self.registry.service(service).is_none() {
-            return Err(Error::ServiceNotRegistered(service.to_owned()));
-        }
-        self.set_maintenance(now, service, enable, (reason, token))
+        let change = self.apply_maintenance(now, Some(service), enable, (reason, token))?;
+        Ok(self.ordered_files(&change))
     }
 
     /// Enables or disables maintenance mode for the node, and returns the state files to write. If the mode is already
@@ -62,45 +56,53 @@ impl Registrations {
         enable: bool,
         (reason, token): (&str, &str),
     ) -> Result<Vec<StateFileChange>, Error> {
-        self.set_maintenance(now, "", enable, (reason, token))
+        let change = self.apply_maintenance(now, None, enable, (reason, token))?;
+        Ok(self.ordered_files(&change))
     }
 
-    fn set_maintenance(
+    /// Sets the maintenance mode of a service in memory, or that of the node if `service` is `None`.
+    pub(crate) fn apply_maintenance(
         &mut self,
         now: Instant,
-        service: &str,
+        service: Option<&str>,
         enable: bool,
         (reason, token): (&str, &str),
-    ) -> Result<Vec<StateFileChange>, Error> {
+    ) -> Result<Change, Error> {
+        let service = match service {
+            Some("") => return Err(Error::NoServiceNamed),
+            Some(id) if self.registry.service(id).is_none() => return Err(Error::ServiceNotRegistered(id.to_owned())),
+            _ => service.unwrap_or_default(),
+        };
         if enable && reason.len() > REASON_BYTES {
             let text = format!("the maintenance reason exceeds the limit of {REASON_BYTES} bytes: shorten it");
             return Err(Error::BadDefinition(text));
         }
         let id = id_of(service);
         self.check_capacity_for_checks(usize::from(enable && self.registry.check(&id).is_none()))?;
-        if enable && self.registry.check(&id).is_some_and(|check| check.source != StatusSource::Maintenance) {
-            // An ordinary check is using the ID, so remove it. The maintenance state file overwrites that check's file.
-            self.remove_check(&id);
+
+        let mut change = Change::default();
+        change.items.insert(Item::Check(id.clone()));
+        // An ordinary check may be using the ID.
+        let is_enabled = self.registry.check(&id).is_some_and(|check| check.source == StatusSource::Maintenance);
+        if self.registry.check(&id).is_some() && !(enable && is_enabled) {
+            self.remove_check(&id, &mut change);
         }
-        match (enable, self.registry.check(&id)) {
-            // Write the file again, because the disk may have been full when the mode was enabled.
-            (true, Some(check)) => {
-                let (service, reason, token) = (service.to_owned(), check.entry.notes.clone(), check.token.clone());
-                Ok(vec![persist_check(&id, &PersistedCheck::Maintenance { service, reason, token })])
-            }
-            // No retry is needed here, because deleting the file works even on a full disk.
-            (false, None) => Ok(Vec::new()),
-            (false, Some(_)) => {
-                self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: false });
-                Ok(self.remove_check(&id))
-            }
-            (true, None) => {
-                self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: true });
-                self.put_maintenance(now, service, reason, token);
-                let (service, reason, token) = (service.to_owned(), reason.to_owned(), token.to_owned());
-                Ok(vec![persist_check(&id, &PersistedCheck::Maintenance { service, reason, token })])
-            }
+        if enable != is_enabled {
+            self.notify(RegistrationEvent::Maintenance { service: service.to_owned(), enabled: enable });
         }
+        if enable && !is_enabled {
+            self.put_maintenance(now, service, reason, token);
+        }
+
+        if let Some(check) = self.registry.check(&id) {
+            let stored = PersistedCheck::Maintenance {
+                service: service.to_owned(),
+                reason: check.entry.notes.clone(),
+                token: check.token.clone(),
+            };
+            change.set_check(&id, service, None, persist_check(&id, &stored));
+        }
+        Ok(change)
     }
 
     /// Adds the maintenance check for a service, or for the node if `service` is empty.
@@ -117,23 +119,7 @@ impl Registrations {
             service_id: service.to_owned(),
             ..catalog::Check::default()
         };
-        let check = Check {
-            entry,
-            token: token.to_owned(),
-            origin: Origin::Client,
-            source: StatusSource::Maintenance,
-            has_result: false,
-            critical_since: None,
-            deregister_after: None,
-            persisted_at: None,
-            is_persisted: false,
-            output_bytes: OUTPUT_BYTES,
-            repeats: Thresholds::default(),
-            evidence: Evidence::default(),
-            awaits_first_result: false,
-            script_author: None,
-            is_status_reported: true,
-        };
+        let check = Check::with_fixed_status(entry, token, StatusSource::Maintenance);
         self.begin_check(now, check, InitialStatus::KeepResult);
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | input | method |
 //! |---|---|
-//! | a change by a client | [`Registrations::register_service`] and others. The change takes effect immediately. The method returns the state files to write ([`StateFileChange`]), and the client gets its response once they are on disk |
+//! | a change by a client | [`Registrations::register_service`] and others. The change takes effect immediately. The method returns the state files to write in order ([`StateFileChange`]), and the client gets its response once they are on disk |
 //! | the result of a check run | [`Registrations::handle_check_result`] |
 //! | a reply from the servers | [`Registrations::handle_answer`] |
 //! | confirmation that check states are on disk | [`Registrations::handle_states_persisted`] |
@@ -26,7 +26,9 @@
 //! | `reload.rs` | reloading the definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and restoring from them after a restart |
 //! | `state_files.rs` | writing the states of TTL checks, with or without a sync |
-//! | `unsaved_services.rs` | services whose state files may be missing or outdated after a full disk |
+//! | `change.rs`, `writer.rs` | the order in which definitions are stored, and retries after a full disk |
+//! | `unreadable.rs` | checks whose files are damaged |
+//! | `first_runs.rs`, `local_health.rs` | the first runs after a restart, and the reads that wait for them |
 //! | `startup.rs` | the status of checks between a restart and their first results |
 //! | `imported.rs` | registrations from a Consul agent |
 //! | `state.rs` | check states: updates, results, expired TTLs and services that stay critical |
@@ -39,13 +41,16 @@
 //! | `tokens.rs` | the choice of ACL token for a service or check |
 
 mod alias;
+mod change;
 mod check_status;
 mod compare;
 mod definition;
 mod event;
 mod evidence;
+mod first_runs;
 pub(crate) mod imported;
 mod item;
+mod local_health;
 mod local_users;
 mod maintenance;
 mod other_nodes;
@@ -62,16 +67,18 @@ mod state;
 mod state_files;
 mod sync;
 mod tokens;
-mod unsaved_services;
+mod unreadable;
 pub mod validation;
 mod visibility;
 mod waits;
+mod writer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use change::Change;
 pub(crate) use definition::runs_program;
 pub use definition::{check_definitions, judge, names_a_kind};
 pub use event::RegistrationEvent;
@@ -90,6 +97,7 @@ use crate::id::CheckRunId;
 use crate::rng::Rng;
 use crate::services::check_run::CheckRun;
 use crate::time::Instant;
+use first_runs::FirstRuns;
 use other_nodes::OtherNodes;
 use registry::Registry;
 use schedule::{Due, Schedule};
@@ -99,7 +107,7 @@ use state_files::StateFiles;
 use sync::Sync;
 pub(crate) use sync::is_same_id;
 use tokens::Tokens;
-use unsaved_services::UnsavedServices;
+use writer::Writer;
 
 /// An action that `Registrations` asks the agent to perform.
 #[derive(Clone, Debug, PartialEq)]
@@ -143,7 +151,10 @@ pub struct Registrations {
     /// The IDs of the checks whose state files are out of date.
     unsaved_states: BTreeSet<String>,
     state_files: StateFiles,
-    unsaved_services: UnsavedServices,
+    writer: Writer,
+    /// The names of the unreadable files whose checks have not been identified.
+    unreadable_checks: BTreeSet<FileName>,
+    first_runs: FirstRuns,
     /// Whether the alias checks must be recomputed because their inputs may have changed.
     are_aliases_stale: bool,
     other_nodes: OtherNodes,
@@ -172,7 +183,9 @@ impl Registrations {
             rng,
             unsaved_states: BTreeSet::new(),
             state_files: StateFiles::default(),
-            unsaved_services: UnsavedServices::default(),
+            writer: Writer::default(),
+            unreadable_checks: BTreeSet::new(),
+            first_runs: FirstRuns::default(),
             are_aliases_stale: true,
             other_nodes: OtherNodes::default(),
             is_sync_paused: config.local.sync_interval.is_zero(),
@@ -284,7 +297,9 @@ impl Registrations {
         while let Some(due) = self.schedule.pop_due(now) {
             match due {
                 Due::Expiry(check) => self.expire(now, &check),
-                Due::Run(check) => self.schedule.ready(check, now),
+                Due::Run(check) => self.make_due(now, check),
+                Due::FirstRuns => self.advance_first_runs(now),
+                Due::RetryWrite => self.retry_write(),
                 Due::Output(check) => self.sync.touch(sync::Item::Check(check)),
                 Due::RunTimeout(run) => self.time_out_run(now, run),
                 Due::Reap => self.reap(now),
@@ -296,6 +311,7 @@ impl Registrations {
     /// Does the work that is deferred to the end of a batch of inputs: starts check runs, updates aliases, persists
     /// states and syncs the catalog.
     pub fn close_batch(&mut self, now: Instant) {
+        self.advance_first_runs(now);
         self.start_check_runs(now);
         self.update_aliases(now);
         self.persist_states(now);
@@ -321,6 +337,11 @@ impl Registrations {
 
     /// Returns the next action for the agent to carry out.
     pub fn poll_output(&mut self) -> Option<RegistrationsOutput> {
+        // The agent takes its writes with `poll_write` first. Other callers do not report outcomes.
+        if let Some((number, files)) = self.poll_write() {
+            self.writer.complete(number);
+            return Some(RegistrationsOutput::Persist(files));
+        }
         self.outputs.pop_front()
     }
 

@@ -1,10 +1,11 @@
 //! Registration and deregistration of services and checks.
 
+use super::change::Change;
 use super::definition::{
     self, ScriptAuthor, StatusSource, ValidService, status_source, validate_check, validate_service,
 };
 use super::evidence::Evidence;
-use super::persisted::{CHECKS, SERVICES, STATES, StateFileChange, delete, persist_registered, persist_service};
+use super::persisted::{CHECKS, SERVICES, StateFileChange, delete, persist_registered, persist_service};
 use super::registry::{Check, Origin, Service};
 use super::repeats::Thresholds;
 use super::schedule::Due;
@@ -41,16 +42,22 @@ impl Registrations {
         now: Instant,
         definition: &ServiceDefinition,
     ) -> Result<Vec<StateFileChange>, Error> {
+        let change = self.apply_service(now, definition)?;
+        Ok(self.ordered_files(&change))
+    }
+
+    /// Performs [`Self::register_service`] in memory.
+    pub(crate) fn apply_service(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
         let valid = validate_service(definition, &self.options, Origin::Client)?;
         self.check_capacity(&valid)?;
 
-        let mut definitions = vec![persist_service(&valid.service)];
-        definitions.extend(valid.checks.iter().map(persist_registered));
-        let ids: Vec<String> = valid.checks.iter().map(|check| check.id.clone()).collect();
+        let mut change = Change::default();
+        change.set_service(&valid.service.id, persist_service(&valid.service));
+        for check in &valid.checks {
+            change.set_check(&check.id, &check.service_id, self.registry.check(&check.id), persist_registered(check));
+        }
         self.put_service(now, valid, Origin::Client);
-
-        // The states come first, so that a crash cannot leave a new definition beside an old status.
-        Ok(ids.iter().filter_map(|id| self.state_for_registration(id)).chain(definitions).collect())
+        Ok(change)
     }
 
     /// Returns the checks that a client's service definition would register, with their IDs filled in. Returns an empty
@@ -68,15 +75,21 @@ impl Registrations {
         now: Instant,
         definition: &ServiceDefinition,
     ) -> Result<Vec<StateFileChange>, Error> {
+        let change = self.apply_replacement(now, definition)?;
+        Ok(self.ordered_files(&change))
+    }
+
+    /// Performs [`Self::replace_service`] in memory.
+    pub(crate) fn apply_replacement(&mut self, now: Instant, definition: &ServiceDefinition) -> Result<Change, Error> {
         let ValidService { service, checks } = validate_service(definition, &self.options, Origin::Client)?;
-        let mut changes = self.register_service(now, definition)?;
+        let mut change = self.apply_service(now, definition)?;
         let all = self.registry.checks_of(&service.id).filter_map(|id| self.registry.check(id));
         let others = all
             .filter(|old| old.source != StatusSource::Maintenance && checks.iter().all(|new| new.id != old.entry.id));
         for id in others.map(|old| old.entry.id.clone()).collect::<Vec<_>>() {
-            changes.extend(self.remove_check(&id));
+            self.remove_check(&id, &mut change);
         }
-        Ok(changes)
+        Ok(change)
     }
 
     /// Deregisters a service and its checks, both locally and in the catalog. An unknown service is not an error,
@@ -85,10 +98,19 @@ impl Registrations {
     /// # Errors
     /// Fails if the ID is empty.
     pub fn deregister_service(&mut self, id: &str) -> Result<Vec<StateFileChange>, Error> {
+        let change = self.apply_service_removal(id)?;
+        Ok(self.ordered_files(&change))
+    }
+
+    /// Performs [`Self::deregister_service`] in memory.
+    pub(crate) fn apply_service_removal(&mut self, id: &str) -> Result<Change, Error> {
         if id.is_empty() {
             return Err(Error::MissingServiceId);
         }
-        Ok(self.remove_service(id))
+
+        let mut change = Change::default();
+        self.remove_service(id, &mut change);
+        Ok(change)
     }
 
     /// Registers a check, replacing any check with the same ID. Returns the state files to write.
@@ -101,6 +123,12 @@ impl Registrations {
         now: Instant,
         definition: &CheckDefinition,
     ) -> Result<Vec<StateFileChange>, Error> {
+        let change = self.apply_check(now, definition)?;
+        Ok(self.ordered_files(&change))
+    }
+
+    /// Performs [`Self::register_check`] in memory.
+    pub(crate) fn apply_check(&mut self, now: Instant, definition: &CheckDefinition) -> Result<Change, Error> {
         let check = validate_check(definition, &self.options, Origin::Client)?;
         if !check.service_id.is_empty() && self.registry.service(&check.service_id).is_none() {
             return Err(Error::NoSuchService(check.service_id));
@@ -109,10 +137,10 @@ impl Registrations {
             self.check_capacity_for_checks(1)?;
         }
 
-        let file = persist_registered(&check);
-        let id = check.id.clone();
+        let mut change = Change::default();
+        change.set_check(&check.id, &check.service_id, self.registry.check(&check.id), persist_registered(&check));
         self.put_check(now, check, Origin::Client, InitialStatus::KeepResult);
-        Ok(self.state_for_registration(&id).into_iter().chain([file]).collect())
+        Ok(change)
     }
 
     /// Deregisters a check, both locally and in the catalog. An unknown check is not an error, because the catalog may
@@ -121,19 +149,28 @@ impl Registrations {
     /// # Errors
     /// Fails if the ID is empty.
     pub fn deregister_check(&mut self, id: &str) -> Result<Vec<StateFileChange>, Error> {
+        let change = self.apply_check_removal(id)?;
+        Ok(self.ordered_files(&change))
+    }
+
+    /// Performs [`Self::deregister_check`] in memory.
+    pub(crate) fn apply_check_removal(&mut self, id: &str) -> Result<Change, Error> {
         if id.is_empty() {
             return Err(Error::MissingCheckId);
         }
-        Ok(self.remove_check(id))
+
+        let mut change = Change::default();
+        self.remove_check(id, &mut change);
+        Ok(change)
     }
 
     pub(super) fn put_service(&mut self, now: Instant, valid: ValidService, origin: Origin) {
         self.are_aliases_stale = true;
         let token = valid.service.token.clone();
+        let configured = (origin == Origin::File).then(|| Box::new(valid.service.clone()));
         let entry = definition::catalog_entry(&self.node.name, valid.service);
         let (id, name) = (entry.id.clone(), entry.name.clone());
-        self.unsaved_services.forget(&id);
-        self.registry.put_service(Service { entry, token, origin });
+        self.registry.put_service(Service { entry, token, origin, configured });
         self.sync.touch(Item::Service(id.clone()));
         for check in valid.checks {
             self.put_check(now, check, origin, InitialStatus::KeepAny);
@@ -165,6 +202,7 @@ impl Registrations {
         let output_bytes = definition::output_bytes(&definition);
         let script_author = ScriptAuthor::of(&definition, &self.options, origin);
         let repeats = Thresholds::of(&definition.options());
+        let configured = (origin == Origin::File).then(|| Box::new(definition.clone()));
         let CheckDefinition { id, name, notes, service_id, status, token, .. } = definition;
         let status = if status.is_empty() { CRITICAL.to_owned() } else { status };
         let entry = catalog::Check { id, name, notes, service_id, status, ..catalog::Check::default() };
@@ -174,6 +212,7 @@ impl Registrations {
                 entry,
                 token,
                 origin,
+                configured,
                 source,
                 script_author,
                 has_result: false,
@@ -224,10 +263,10 @@ impl Registrations {
         if !is_same_source || matches!(check.source, StatusSource::Ttl(_)) {
             self.release(&id);
         }
-        if let StatusSource::Ttl(ttl) = check.source {
+        if matches!(check.source, StatusSource::Ttl(_)) {
             // A registration restarts the TTL, and a restart of the agent must find the new deadline.
-            let is_recent = is_same_source && check.persisted_at.is_some_and(|at| now.since(at) < ttl / 4);
-            if !is_recent && (check.is_persisted || check.entry.status != CRITICAL) {
+            // While a removal is queued, the disk may still have an earlier check with this ID, which needs a status too.
+            if check.is_persisted || check.entry.status != CRITICAL || self.writer.delays_check(&id) {
                 check.persisted_at = Some(now);
                 check.is_persisted = true;
                 self.unsaved_states.insert(id.clone());
@@ -242,7 +281,7 @@ impl Registrations {
                 self.schedule.set(Due::Run(id.clone()), first);
             }
             StatusSource::Ttl(ttl) => self.schedule.set(Due::Expiry(id.clone()), now + *ttl),
-            StatusSource::Alias(_) | StatusSource::Maintenance => {}
+            StatusSource::Alias(_) | StatusSource::Maintenance | StatusSource::Unreadable => {}
         }
         if check.deregister_after.is_some() && !self.schedule.is_set(&Due::Reap) {
             self.schedule.set(Due::Reap, now + self.options.reap_interval);
@@ -255,52 +294,48 @@ impl Registrations {
 
     /// Cancels a check's scheduled events and any run in progress.
     pub(super) fn cancel_check(&mut self, check: &str) {
+        self.first_runs.finish(check);
         if let Some(run) = self.schedule.cancel(check) {
             self.outputs.push_back(RegistrationsOutput::CancelCheck(run));
         }
     }
 
-    pub(super) fn remove_service(&mut self, id: &str) -> Vec<StateFileChange> {
+    pub(super) fn remove_service(&mut self, id: &str, change: &mut Change) {
+        change.items.insert(Item::Service(id.to_owned()));
         let service = self.registry.remove_service(id);
-        self.unsaved_services.forget(id);
         self.are_aliases_stale = true;
         if service.is_none() && is_same_id(id, SERVER_SERVICE) {
-            return Vec::new();
+            return;
         }
         let checks: Vec<_> = self.registry.checks_of(id).cloned().collect();
-        let mut changes = Vec::new();
         for check in checks {
-            changes.extend(self.remove_check(&check));
+            self.remove_check(&check, change);
         }
         if service.as_ref().is_some_and(|service| service.origin == Origin::Client) {
-            changes.push(delete(SERVICES, id));
+            change.set_service(id, delete(SERVICES, id));
         }
         let item = Item::Service(id.to_owned());
         let deregistered = service.map(|service| self.deregistration(&item, &service.token, service.origin));
         self.sync.mark_deregistered(item, deregistered.unwrap_or_default());
-        changes
     }
 
-    pub(super) fn remove_check(&mut self, id: &str) -> Vec<StateFileChange> {
+    pub(super) fn remove_check(&mut self, id: &str, change: &mut Change) {
+        change.items.insert(Item::Check(id.to_owned()));
         let check = self.registry.remove_check(id);
         self.release(id);
         if check.is_none() && is_same_id(id, SERF_CHECK_ID) {
-            return Vec::new();
+            return;
         }
         self.cancel_check(id);
         self.are_aliases_stale = true;
         self.unsaved_states.remove(id);
-        let mut changes = Vec::new();
         let (item, mut deregistered) = (Item::Check(id.to_owned()), Deregistered::default());
-        if check.as_ref().is_some_and(|check| check.origin == Origin::Client) || self.unsaved_services.has_leftover(id)
-        {
-            changes.push(delete(CHECKS, id));
+        if self.take_unreadable(id).is_some() {
+            change.set_check(id, "", None, delete(CHECKS, id));
         }
         if let Some(check) = check {
-            if check.is_persisted {
-                self.state_files.forget(id);
-                changes.push(delete(STATES, id));
-            }
+            self.state_files.forget(id);
+            change.delete_check(&check);
             deregistered = self.deregistration(&item, &check.token, check.origin);
             deregistered.service = check.entry.service_id;
         }
@@ -310,7 +345,6 @@ impl Registrations {
         } else {
             self.sync.mark_deregistered(item, deregistered);
         }
-        changes
     }
 
     /// Creates the `Deregistered` record for a service or check. The record determines which token is used to remove

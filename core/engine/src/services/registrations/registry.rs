@@ -6,7 +6,9 @@ use super::definition::{ScriptAuthor, StatusSource};
 use super::evidence::Evidence;
 use super::repeats::Thresholds;
 use super::sync::folded;
+use crate::api::agent::{CheckDefinition, ServiceDefinition};
 use crate::api::catalog;
+use crate::services::check_run::OUTPUT_BYTES;
 use crate::time::{Duration, Instant};
 
 /// The origin of a registration.
@@ -26,6 +28,8 @@ pub(super) struct Service {
     /// The ACL token for writes to the catalog.
     pub(super) token: String,
     pub(super) origin: Origin,
+    /// The definition without its checks, if it comes from a configuration file.
+    pub(super) configured: Option<Box<ServiceDefinition>>,
 }
 
 /// A registered check.
@@ -36,6 +40,8 @@ pub(super) struct Check {
     /// The ACL token for writes to the catalog.
     pub(super) token: String,
     pub(super) origin: Origin,
+    /// The definition, if it comes from a configuration file.
+    pub(super) configured: Option<Box<CheckDefinition>>,
     pub(super) source: StatusSource,
     /// The author of a script check, or `None` for other checks.
     pub(super) script_author: Option<ScriptAuthor>,
@@ -62,6 +68,30 @@ pub(super) struct Check {
     /// Whether the check's status has been reported to operators. Reporting only status changes would miss a check that
     /// is critical from the start.
     pub(super) is_status_reported: bool,
+}
+
+impl Check {
+    /// Creates a check that neither runs nor accepts updates.
+    pub(super) fn with_fixed_status(entry: catalog::Check, token: &str, source: StatusSource) -> Self {
+        Self {
+            entry,
+            token: token.to_owned(),
+            origin: Origin::Client,
+            configured: None,
+            source,
+            has_result: false,
+            critical_since: None,
+            deregister_after: None,
+            persisted_at: None,
+            is_persisted: false,
+            output_bytes: OUTPUT_BYTES,
+            repeats: Thresholds::default(),
+            evidence: Evidence::default(),
+            awaits_first_result: false,
+            script_author: None,
+            is_status_reported: true,
+        }
+    }
 }
 
 /// All registered services and checks.
@@ -114,13 +144,13 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Returns the counter for checks with this source. Maintenance checks have none.
+    /// Returns the counter for checks with this source. Checks with a fixed status have none.
     fn of(&mut self, kind: &StatusSource) -> Option<&mut usize> {
         match kind {
             StatusSource::Ttl(_) => Some(&mut self.ttls),
             StatusSource::Run(_) => Some(&mut self.monitors),
             StatusSource::Alias(_) => Some(&mut self.aliases),
-            StatusSource::Maintenance => None,
+            StatusSource::Maintenance | StatusSource::Unreadable => None,
         }
     }
 }

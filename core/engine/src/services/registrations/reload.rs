@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Registrations;
+use super::change::Change;
 use super::definition::{ValidService, validate_check, validate_service};
-use super::persisted::{CHECKS, SERVICES, StateFileChange, delete};
+use super::persisted::{SERVICES, StateFileChange, delete};
 use super::register::InitialStatus;
 use super::registry::Origin;
 use crate::api::Error;
@@ -16,34 +17,46 @@ use crate::time::Instant;
 impl Registrations {
     /// Replaces the definitions from the configuration files, and deregisters the services and checks that were removed
     /// from the files. A definition in the files replaces a client's registration with the same ID. Checks that still
-    /// exist keep their status. Returns the state files to delete.
+    /// exist keep their status, and an unchanged definition has no effect. Returns the state files to delete.
     ///
     /// # Errors
     /// Returns the error of the first invalid definition, and leaves the registrations unchanged.
     pub fn reload(&mut self, now: Instant, definitions: &Definitions) -> Result<Vec<StateFileChange>, Error> {
+        let change = self.apply_reload(now, definitions)?;
+        Ok(self.ordered_files(&change))
+    }
+
+    /// Performs [`Self::reload`] in memory.
+    pub(crate) fn apply_reload(&mut self, now: Instant, definitions: &Definitions) -> Result<Change, Error> {
         let (services, checks) = self.validate(definitions, &self.options)?;
-        let mut changes = Vec::new();
+        let mut change = Change::default();
         let named: BTreeSet<_> = services.iter().map(|valid| &valid.service.id).collect();
         for id in self.undefined(self.registry.services().values().map(|it| (&it.entry.id, it.origin)), &named) {
-            changes.extend(self.remove_service(&id));
+            self.remove_service(&id, &mut change);
         }
         let named: BTreeSet<_> =
             services.iter().flat_map(|valid| &valid.checks).chain(&checks).map(|check| &check.id).collect();
         for id in self.undefined(self.registry.checks().values().map(|it| (&it.entry.id, it.origin)), &named) {
-            changes.extend(self.remove_check(&id));
+            self.remove_check(&id, &mut change);
         }
-        for valid in services {
-            if self.registry.service(&valid.service.id).is_some_and(|service| service.origin == Origin::Client) {
-                changes.push(delete(SERVICES, &valid.service.id));
+
+        for ValidService { service, checks } in services {
+            let old = self.registry.service(&service.id);
+            if old.is_some_and(|old| old.origin == Origin::Client) {
+                change.set_service(&service.id, delete(SERVICES, &service.id));
             }
-            changes.extend(valid.checks.iter().filter_map(|check| self.replace_client_check(check)));
-            self.put_service(now, valid, Origin::File);
+            // Registering the service again would reset the tags that `enable_tag_override` protects.
+            if old.and_then(|old| old.configured.as_deref()) != Some(&service) {
+                self.put_service(now, ValidService { service, checks: Vec::new() }, Origin::File);
+            }
+            for check in checks {
+                self.reload_check(now, check, &mut change);
+            }
         }
         for check in checks {
-            changes.extend(self.replace_client_check(&check));
-            self.put_check(now, check, Origin::File, InitialStatus::KeepAny);
+            self.reload_check(now, check, &mut change);
         }
-        Ok(changes)
+        Ok(change)
     }
 
     /// Applies new settings for script checks, and stops the scripts that they forbid. Fails without a change if `next`
@@ -112,11 +125,14 @@ impl Registrations {
         all.filter(|(id, origin)| *origin == Origin::File && !named.contains(id)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Handles a `check` from the configuration that replaces a client-registered check with the same ID. Returns an
-    /// operation that deletes the old check's state file, which the caller must apply. Returns `None` if no client has
-    /// registered that ID.
-    fn replace_client_check(&self, check: &CheckDefinition) -> Option<StateFileChange> {
-        let old = self.registry.check(&check.id)?;
-        (old.origin == Origin::Client).then(|| delete(CHECKS, &check.id))
+    /// Registers a check from the configuration files, unless it is unchanged.
+    fn reload_check(&mut self, now: Instant, check: CheckDefinition, change: &mut Change) {
+        match self.registry.check(&check.id) {
+            // Registering the check again would extend the TTL of a dead service.
+            Some(old) if old.configured.as_deref() == Some(&check) => return,
+            Some(old) => change.delete_definition(old),
+            None => {}
+        }
+        self.put_check(now, check, Origin::File, InitialStatus::KeepAny);
     }
 }

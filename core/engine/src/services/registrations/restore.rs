@@ -13,7 +13,7 @@ use super::persisted::{
 use super::register::InitialStatus;
 use super::registry::Origin;
 use super::schedule::Due;
-use super::{RegistrationEvent, Registrations, RegistrationsOutput, check_status, maintenance};
+use super::{RegistrationEvent, Registrations, check_status, maintenance};
 use crate::api::Error;
 use crate::api::agent::{CheckDefinition, Definitions, LaterKinds, ServiceDefinition};
 use crate::api::health::CRITICAL;
@@ -68,9 +68,8 @@ impl Registrations {
         }
         obsolete.extend(self.restore_states(now, files, &mut stored));
 
-        if !obsolete.is_empty() {
-            self.outputs.push_back(RegistrationsOutput::Persist(obsolete));
-        }
+        self.replace_generated_checks(now);
+        self.writer.obsolete = obsolete;
         stored
     }
 
@@ -129,7 +128,10 @@ impl Registrations {
         for (file, bytes) in files_in(files, folder) {
             match state_file::open(bytes) {
                 Ok(value) => read.push(value),
-                Err(reason) => self.notify(RegistrationEvent::Unreadable { file: file.clone(), reason }),
+                Err(reason) => {
+                    self.unreadable_checks.extend((folder == CHECKS).then(|| file.clone()));
+                    self.notify(RegistrationEvent::Unreadable { file: file.clone(), reason });
+                }
             }
         }
         read
@@ -176,10 +178,7 @@ impl Registrations {
         if status_source(&check, &self.options).is_none() {
             return Some(delete(CHECKS, &id));
         }
-        if let Err(error) = validate_check(&check, &self.options, Origin::Client) {
-            self.notify(RegistrationEvent::Skipped { what: format!("persisted check '{id}'"), error });
-            return None;
-        }
+        // A script that the settings now forbid is registered too. It never runs, and keeps its service critical.
         self.put_check(now, check, Origin::Client, InitialStatus::KeepResult);
         None
     }

@@ -1,7 +1,7 @@
 //! The schedule of check runs, TTL expiries and other timers for the registrations.
 //!
 //! A new check first runs after a random fraction of its interval, which spreads out checks that were registered
-//! together. A restored check runs immediately.
+//! together. A restored check may run earlier (see `first_runs.rs`).
 //!
 //! Each later run starts one interval after the previous run ended, so runs of a check never overlap. The number of
 //! concurrent runs is limited. Other checks wait for a free slot, in the order in which they became due. Some slots are
@@ -37,6 +37,10 @@ pub(super) enum Due {
     Reap,
     /// The alias checks stop waiting for their first answer about another node.
     RemoteAliases,
+    /// A first run after the agent's start loses its slot.
+    FirstRuns,
+    /// A change that has found the disk full is written again.
+    RetryWrite,
 }
 
 #[derive(Debug, Default)]

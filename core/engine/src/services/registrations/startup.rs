@@ -1,6 +1,6 @@
 //! Keeps the status of checks across a restart of the agent.
 //!
-//! The agent runs all checks as soon as it starts. Until a check has a status of its own, the check is *held*, and
+//! `first_runs.rs` decides when the checks run. Until a check has a status of its own, the check is *held*, and
 //! anti-entropy does not write it. The first comparison with the catalog decides how each held check continues:
 //!
 //! | the catalog | the check |
@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Registrations;
 use super::definition::{StatusSource, is_state};
+use super::first_runs::Priority;
 use super::schedule::Due;
 use super::sync::Item;
 use crate::api::catalog::{Check, Service};
@@ -40,7 +41,7 @@ pub(super) struct Startup {
     held: BTreeMap<String, Hold>,
     /// The IDs of the checks whose catalog rows may be older than the agent's start.
     unsynced: BTreeSet<String>,
-    started_at: Instant,
+    pub(super) started_at: Instant,
     /// Whether a comparison with the catalog has succeeded.
     has_compared: bool,
     /// Whether the servers may filter the agent's reads.
@@ -92,6 +93,10 @@ impl Startup {
         self.held.get(id).is_some_and(|hold| hold.row != Row::Visible)
     }
 
+    pub(super) fn held_count(&self) -> usize {
+        self.held.len()
+    }
+
     pub(super) fn holds_any(&self) -> bool {
         !self.held.is_empty()
     }
@@ -103,21 +108,26 @@ impl Startup {
 }
 
 impl Registrations {
-    /// Runs all restored checks immediately, and holds those without a stored status. `stored` has the IDs of the TTL
+    /// Queues the restored checks for a run, and holds those without a stored status. `stored` has the IDs of the TTL
     /// checks that were restored from a state file.
     pub(super) fn resume_checks(&mut self, now: Instant, stored: &BTreeSet<String>) {
         let ids: Vec<String> = self.registry.checks().keys().cloned().collect();
         for id in ids {
+            let refusal = self.script_refusal(&id);
+            if let Some(error) = &refusal {
+                self.refuse_run(now, &id, error);
+            }
             let Some(check) = self.registry.check_mut(&id) else { continue };
-            if matches!(check.source, StatusSource::Run(_)) {
-                self.schedule.set(Due::Run(id.clone()), now);
+            if let (StatusSource::Run(plan), None) = (&check.source, &refusal) {
+                self.first_runs.push(&id, plan.interval);
             }
             // Without anti-entropy, no comparison would end the hold.
             if self.is_sync_paused {
                 continue;
             }
 
-            let has_status = stored.contains(&id) || check.source == StatusSource::Maintenance;
+            let is_fixed = matches!(check.source, StatusSource::Maintenance | StatusSource::Unreadable);
+            let has_status = stored.contains(&id) || is_fixed || refusal.is_some();
             if !has_status {
                 check.repeats.forget_status();
                 self.startup.held.insert(id.clone(), Hold::default());
@@ -187,6 +197,10 @@ impl Registrations {
         if std::mem::replace(&mut self.startup.has_compared, true) {
             return;
         }
+        for row in checks.values() {
+            self.replace_if_unreadable(now, &row.id, &row.service_id);
+        }
+
         let has_failed = checks.get(SERF_CHECK_ID).is_some_and(|serf| serf.status == CRITICAL);
         let ids: Vec<String> = self.startup.held.keys().cloned().collect();
         for id in ids {
@@ -201,6 +215,10 @@ impl Registrations {
             let can_wait = !matches!(check.source, StatusSource::Ttl(_));
             // A configuration file can give a periodic check a better initial status.
             let is_optimistic = matches!(check.source, StatusSource::Run(_)) && check.entry.status != CRITICAL;
+
+            if row.is_some_and(|row| row.status == CRITICAL) {
+                self.first_runs.set_priority(&id, Priority::Failing);
+            }
 
             let result = self.startup.held.get_mut(&id).and_then(|hold| hold.result.take());
             let has_succeeded = result.as_ref().is_some_and(|result| result.status != CRITICAL);
@@ -232,6 +250,9 @@ impl Registrations {
         match check.source {
             StatusSource::Run(_) => {
                 check.repeats.assume_status(&row.status);
+                if row.status == PASSING {
+                    self.first_runs.skip(id);
+                }
                 // Failures can turn a passing check into a warning, but must not improve a critical one.
                 match result.filter(|_| row.status != CRITICAL) {
                     Some(RunResult { counted: Some(status), output, .. }) => self.adopt_status(now, id, status, output),
@@ -253,7 +274,7 @@ impl Registrations {
                 self.release(id);
                 self.set_state(now, id, &row.status, row.output.clone());
             }
-            StatusSource::Alias(_) | StatusSource::Maintenance => {
+            StatusSource::Alias(_) | StatusSource::Maintenance | StatusSource::Unreadable => {
                 check.has_result = true;
                 self.startup.held.insert(id.to_owned(), Hold { row: Row::Visible, result: None });
                 self.are_aliases_stale = true;

@@ -1,6 +1,7 @@
 //! Updates a check's status when a client sends an update, a run finishes or a TTL expires. Also deregisters services
 //! that stay critical.
 
+use super::change::Change;
 use super::definition::{StatusSource, is_state};
 use super::schedule::Due;
 use super::startup::RunResult;
@@ -21,7 +22,6 @@ impl Registrations {
         if !is_state(status) {
             return Err(Error::BadCheckStatus(status.to_owned()));
         }
-        let known_time = self.options.time_of_day.is_some();
         let Some((check, ttl)) = self.registry.check_mut(id).and_then(|check| match check.source {
             StatusSource::Ttl(ttl) => Some((check, ttl)),
             _ => None,
@@ -29,17 +29,14 @@ impl Registrations {
             return Err(Error::NoTtl(id.to_owned()));
         };
         let output = check_status::truncate(output, check.output_bytes);
-        // Skip the write if only the time has changed and the state file is recent. The existing file expires only
-        // slightly earlier than a new one would.
-        let is_unchanged = check.has_result && check.entry.status == status && check.entry.output == output;
-        let is_recent = check.persisted_at.is_some_and(|at| !known_time || now.since(at) < ttl / 4);
         check.has_result = true;
         check.evidence.record(status, Some(now));
-        if !(is_unchanged && is_recent && self.state_files.is_known(id)) {
-            check.persisted_at = Some(now);
-            check.is_persisted = true;
-            self.unsaved_states.insert(id.to_owned());
-        }
+
+        // Even an update that only moves the deadline is stored, or a restart would shorten the TTL.
+        check.persisted_at = Some(now);
+        check.is_persisted = true;
+        self.unsaved_states.insert(id.to_owned());
+
         self.schedule.set(Due::Expiry(id.to_owned()), now + ttl);
         self.release(id);
         self.set_state(now, id, status, output);
@@ -62,8 +59,13 @@ impl Registrations {
             output = check_status::timed_out(plan.timeout, &output);
         }
         check.evidence.record(status, check.evidence.run_started);
-        let (counts, interval) = (check.repeats.count(status), plan.interval);
-        self.schedule.set(Due::Run(id.clone()), now + interval);
+        let counts = check.repeats.count(status);
+
+        // The first runs after a start are close together, and must not stay so.
+        let is_first = self.first_runs.finish(&id);
+        let pause = if is_first { self.rng.duration(Duration::ZERO, plan.interval) } else { plan.interval };
+        self.schedule.set(Due::Run(id.clone()), now + pause);
+
         if self.startup.is_held(&id) {
             return self.handle_held_result(now, &id, RunResult { status, counted: counts, output });
         }
@@ -121,13 +123,13 @@ impl Registrations {
         }
     }
 
-    /// Returns the reason why a registered check may not run, if a reload has forbidden its script.
+    /// Returns the reason why a registered check may not run, if the settings forbid its script.
     pub(super) fn script_refusal(&self, id: &str) -> Option<Error> {
         self.registry.check(id)?.script_author?.check(&self.options).err()
     }
 
     /// Makes a forbidden script check critical. Removing the check would make its service look healthy.
-    fn refuse_run(&mut self, now: Instant, id: &str, error: &Error) {
+    pub(super) fn refuse_run(&mut self, now: Instant, id: &str, error: &Error) {
         if let Some(check) = self.registry.check_mut(id) {
             check.evidence.record(CRITICAL, Some(now));
         }
@@ -190,10 +192,9 @@ impl Registrations {
             if self.registry.service(&service).is_none() {
                 continue;
             }
-            let changes = self.remove_service(&service);
-            if !changes.is_empty() {
-                self.outputs.push_back(RegistrationsOutput::Persist(changes));
-            }
+            let mut change = Change::default();
+            self.remove_service(&service, &mut change);
+            self.store(change, None);
             self.notify(RegistrationEvent::Reaped { service, check });
         }
     }

@@ -36,14 +36,14 @@ const IMPROVEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A check's status, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
+pub(super) enum Severity {
     Passing,
     Warning,
     Critical,
 }
 
 impl Severity {
-    fn new(status: &str) -> Self {
+    pub(super) fn new(status: &str) -> Self {
         match status {
             PASSING => Self::Passing,
             WARNING => Self::Warning,
@@ -106,10 +106,6 @@ impl StateFiles {
     /// Forgets a check's file, because it was changed outside a batch or its write has failed.
     pub(super) fn forget(&mut self, id: &str) {
         self.known.remove(id);
-    }
-
-    pub(super) fn is_known(&self, id: &str) -> bool {
-        self.known.contains_key(id)
     }
 
     /// Returns the best status that a check may have after a power loss.
@@ -175,9 +171,9 @@ impl Registrations {
         }
     }
 
-    /// Returns whether a state is being written, or has yet to be written.
+    /// Returns whether a file is being written, or a state has yet to be written.
     pub(crate) fn has_unsaved_states(&self) -> bool {
-        self.state_files.batch.is_some() || self.has_queued_states()
+        self.state_files.batch.is_some() || self.has_queued_states() || self.writer.is_writing()
     }
 
     /// Returns `None` if the batch in flight must be synced. Otherwise returns the names of its files that keep their
@@ -278,7 +274,8 @@ impl Registrations {
         } else {
             // The check is gone or has no TTL any more. The calls still wait until its old status is erased.
             self.state_files.forget(&id);
-            delete(STATES, &id)
+            // A definition that is still on the disk would inherit a status if it had no file.
+            if self.writer.delays_check(&id) { erase_state(&id) } else { delete(STATES, &id) }
         };
         if let Some(check) = self.registry.check_mut(&id) {
             check.is_persisted = change.content.is_some();

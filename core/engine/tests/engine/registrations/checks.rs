@@ -421,19 +421,19 @@ fn expired_status_is_not_restored() {
 }
 
 #[test]
-fn heartbeats_are_persisted_rarely() {
+fn every_heartbeat_moves_the_stored_deadline() {
     let mut bench = with_options(|options| options.time_of_day = Some(seconds(1_000_000)));
     bench.register_check(&ttl("a", 100)).unwrap();
     bench.update_check("a", "passing", "fine").unwrap();
-    let kept = bench.files.clone();
-    for _ in 0..4 {
-        bench.wait(seconds(5));
-        bench.update_check("a", "passing", "fine").unwrap();
-    }
-    assert_eq!(bench.files, kept);
     bench.wait(seconds(5));
     bench.update_check("a", "passing", "fine").unwrap();
-    assert_ne!(bench.files, kept, "a heartbeat is persisted before the saved status expires");
+
+    bench.config.local.time_of_day = Some(seconds(1_000_005));
+    bench.restart();
+    bench.wait(seconds(99));
+    assert_eq!(bench.status("a").0, "passing");
+    bench.wait(seconds(1));
+    assert_eq!(bench.status("a").0, "critical");
 }
 
 #[test]

@@ -113,6 +113,40 @@ fn check_runs_at_once_and_keeps_its_status_until_the_result() {
     }
 }
 
+/// Restarts an agent with 40 hourly checks, which have this status in the catalog.
+fn restart_dense(status: &str) -> Bench {
+    let hourly = |number| CheckDefinition { status: status.into(), ..tcp(&format!("c{number}"), 3_600) };
+    let mut bench = Bench::new();
+    bench.register(&checked("web", (0..40).map(hourly).collect()));
+    bench.restart();
+    bench
+}
+
+#[test]
+fn first_runs_are_paced_and_then_spread_over_the_interval() {
+    for (status, expected) in [("passing", 4), ("warning", 40), ("critical", 40)] {
+        let mut bench = restart_dense(status);
+        let mut finished = 0;
+        while let Some(run) = bench.check_runs.pop() {
+            assert!(bench.check_runs.len() < 4);
+            bench.finish_run(run.id, PASS);
+            finished += 1;
+        }
+        assert_eq!(finished, expected, "{status}");
+        assert!(bench.local.checks().all(|check| check.status == "passing"));
+
+        bench.wait(seconds(1_800));
+        assert!((8..32).contains(&bench.check_runs.len()), "{status}: {}", bench.check_runs.len());
+    }
+}
+
+#[test]
+fn hanging_first_runs_give_up_their_slots() {
+    let mut bench = restart_dense("critical");
+    bench.wait(seconds(18));
+    assert!(bench.check_runs.len() >= 40);
+}
+
 #[test]
 fn thresholds_continue_from_the_status_before_the_restart() {
     for is_result_first in [false, true] {

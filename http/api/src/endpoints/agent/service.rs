@@ -5,6 +5,7 @@ use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::Service;
 use lictor_core::api::{Error, Response};
 use lictor_core::registrations::Origin;
+use lictor_core::time::Duration;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
@@ -40,7 +41,9 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
         _ => None,
     });
     let known = form.params.text("hash").unwrap_or_default().into_owned();
-    form.call_here(Request::Service { id: text(form.name), known, wait: form.params.waiting()?.0 }, shape)
+    // This route shows no checks, so only a hash is a reason to wait.
+    let wait = form.params.waiting()?.0.or(known.is_empty().then_some(Duration::ZERO));
+    form.call_here(Request::Service { id: text(form.name), known, wait }, shape)
 }
 
 /// Parses a service registration. The request's token takes precedence over the token in the definition.

@@ -217,8 +217,7 @@ impl Test {
                 self.api_services.remove(if service.id.is_empty() { &*service.name } else { &service.id });
             }
         }
-        // A script check returns when the policy allows it again.
-        for check in self.local.checks().filter(|check| self.is_from_api(check) && check.kind != "script") {
+        for check in self.local.checks().filter(|check| self.is_from_api(check)) {
             require!(before.1.iter().any(|old| old.notes == check.notes), "local/stays-removed", "{check:?} is back");
         }
         self.check_kept(&before)
@@ -229,7 +228,7 @@ impl Test {
         for id in &self.api_services {
             same!("local/durable", self.local.service(id), services.iter().find(|it| it.id == *id), "the service {id}");
         }
-        for old in checks.iter().filter(|old| self.is_from_api(old) && self.is_allowed(old)) {
+        for old in checks.iter().filter(|old| self.is_from_api(old)) {
             let has_owner = old.service_id.is_empty() || self.local.service(&old.service_id).is_some();
             let is_kept = self.local.check(&old.id).is_some_and(|new| new.notes == old.notes || !self.is_from_api(new));
             require!(is_kept || !has_owner, "local/durable", "{old:?} is lost");
@@ -301,9 +300,11 @@ impl Test {
             aliases: count("alias"),
         };
         same!("local/counts", self.local.counts(), counts, "the counts");
-        require!(self.runs.len() <= monitors, "local/runs", "{monitors} checks have the runs {:?}", self.runs);
+        let allowed = monitors - checks.iter().filter(|check| !self.is_allowed(check)).count();
+        require!(self.runs.len() <= allowed, "local/runs", "{allowed} checks have the runs {:?}", self.runs);
         for check in &checks {
-            require!(self.is_allowed(check), "local/script-policy", "{check:?} is forbidden");
+            let is_stopped = check.status == CRITICAL && check.output.starts_with("Scripts are disabled");
+            require!(self.is_allowed(check) || is_stopped, "local/script-policy", "{check:?} is forbidden");
             let owner = self.local.service(&check.service_id).map_or("", |service| &service.name);
             same!("local/owner", check.service_name, owner, "the service of {}", check.id);
         }

@@ -1,0 +1,119 @@
+//! Checks that a service returns from a crash with all checks of its old or of its new registration.
+//!
+//! The rule applies to every real restart. Few crashes fall between two file writes, so the checker also restores a copy
+//! of the disk after each file of each change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::{Request, agent};
+use lictor_core::id::{CallId, JobId};
+use lictor_core::io::FileOp;
+use lictor_core::registrations::Registrations;
+use lictor_core::state_file::{FOLDER, UNFINISHED};
+
+use super::SERVICE_NAMES;
+use crate::check::health_checks::stored::restore;
+use crate::check::{CheckOutcome, Checker};
+use crate::event_log::name;
+use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
+
+/// The checker of interrupted changes. It covers the services of the client that sends one request at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Interruptions {
+    hosts: BTreeMap<usize, Host>,
+}
+
+type CheckIds = BTreeSet<String>;
+
+#[derive(Debug, Default)]
+struct Host {
+    /// The sets of checks that each service has had since its last acknowledged registration.
+    versions: BTreeMap<String, BTreeSet<CheckIds>>,
+    /// The last file task that was examined.
+    examined: Option<JobId>,
+}
+
+/// Returns the ID of each covered service, with the IDs of its checks.
+fn services(local: &Registrations) -> impl Iterator<Item = (&String, CheckIds)> {
+    local.services().filter(|service| SERVICE_NAMES.contains(&service.name.as_str())).map(|service| {
+        let checks = local.checks().filter(|check| check.service_id == service.id);
+        (&service.id, checks.map(|check| check.id.clone()).collect())
+    })
+}
+
+/// Returns whether an operation changes the definitions that a restart reads.
+fn changes_definition(op: &FileOp) -> bool {
+    let (FileOp::Rename { to: file, .. } | FileOp::Remove { file }) = op else { return false };
+    !file.ends_with(UNFINISHED) && (file.starts_with("agent/services/") || file.starts_with("agent/checks/"))
+}
+
+impl Host {
+    fn record(&mut self, local: &Registrations) {
+        for (id, checks) in services(local) {
+            self.versions.entry(id.clone()).or_default().insert(checks);
+        }
+    }
+
+    fn check(&self, host: usize, restored: &Registrations) -> CheckOutcome {
+        for (id, checks) in services(restored) {
+            // `registration/persists` judges whether the service itself may exist.
+            let Some(versions) = self.versions.get(id) else { continue };
+            require!(
+                versions.iter().any(|version| version.is_subset(&checks)),
+                "registration/keeps-checks",
+                [Host(host), Subject::name(id)],
+                "a crash between two file writes leaves the service {id} of {} with the checks {checks:?}, but the \
+                 service was registered with one of {versions:?}",
+                name(host)
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Interruptions {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let known = self.hosts.entry(host).or_default();
+        known.examined = None;
+        world.agent(host).map_or(Ok(()), |agent| known.check(host, agent.local()))
+    }
+
+    fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
+        if let (Request::Agent(_), Some(agent)) = (&open.call.request, world.agent(open.host)) {
+            self.hosts.entry(open.host).or_default().record(agent.local());
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, open: &OpenCall, answer: &Answer) -> CheckOutcome {
+        let (Request::Agent(request), Answer::Reply(Ok(_))) = (&open.call.request, answer) else { return Ok(()) };
+        let (agent::Request::RegisterService(service) | agent::Request::ReplaceService(service)) = request else {
+            return Ok(());
+        };
+
+        if let (Some(agent), Some(known)) = (world.agent(open.host), self.hosts.get_mut(&open.host)) {
+            known.versions.remove(&service.id);
+            known.record(agent.local());
+        }
+        Ok(())
+    }
+
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let disk = &world.hosts[host].disk;
+        let (Some(agent), Some(job)) = (world.agent(host), disk.current_job()) else { return Ok(()) };
+        let known = self.hosts.entry(host).or_default();
+        // A queued task can run while the agent takes no step.
+        known.record(agent.local());
+        if known.examined.replace(job.id) == Some(job.id) || !job.ops.iter().any(changes_definition) {
+            return Ok(());
+        }
+
+        let mut copy = disk.copy_folder(FOLDER);
+        for ops in job.ops.split_inclusive(changes_definition) {
+            copy.apply_in_order(ops, true);
+            known.check(host, &restore(world, host, copy.clone()))?;
+        }
+        Ok(())
+    }
+}
