@@ -18,13 +18,15 @@ const PERIOD: Duration = Duration::from_secs(1);
 const REMINDER: Duration = Duration::from_hours(24);
 
 /// The conditions that this module logs. The others are logged where they occur, with their causes.
-const LOGGED: [Kind; 6] = [
+const LOGGED: [Kind; 8] = [
     Kind::CertificateExpiry,
     Kind::HttpsExpiry,
     Kind::CaExpiry,
     Kind::Datacenter,
     Kind::OpenScripts,
     Kind::SmallServer,
+    Kind::GossipPort,
+    Kind::ServerPort,
 ];
 
 /// An inspection, and the agent's conditions after it.

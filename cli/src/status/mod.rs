@@ -6,6 +6,7 @@ mod patience;
 mod screen;
 mod voters;
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
@@ -13,7 +14,8 @@ use api_client::endpoints::agent::Pool;
 use api_client::types::{AgentInfo, ClusterHealth, Member};
 use hyper::StatusCode;
 use lictor_core::api::operator::Writes;
-use lictor_core::status::{Backups, Observations, Warning, headline};
+use lictor_core::status::{self, Backups, Observations, UNUSED_PREFIX, Warning};
+use serde_json::Value;
 
 use self::causes::Catalog;
 use self::patience::{PatientClient, is_rate_limited};
@@ -167,6 +169,9 @@ impl Cluster {
         if let Some(cause) = &replication_failure {
             seen.add_replication_failure(&replication.source_datacenter, cause);
         }
+        if let Leadership::Led(health) = &leadership {
+            observe_servers(client, health, &members, &mut seen);
+        }
         // The catalog comes last, because the verdict does not depend on it and its reads may exhaust a rate limit.
         let catalog = match &leadership {
             Leadership::Unreachable(_) => Ok(None),
@@ -195,15 +200,44 @@ impl Cluster {
     }
 
     fn verdict(&self) -> Verdict {
-        match &self.leadership {
-            Leadership::Led(ClusterHealth { healthy: true, .. }) if headline(&self.warnings).is_none() => {
-                Verdict::Healthy
-            }
-            Leadership::Led(ClusterHealth { writes: Some(Writes::Failing), .. }) => Verdict::ReadOnly,
-            Leadership::Led(_) => Verdict::Degraded,
-            Leadership::Lost { .. } | Leadership::Unreachable(_) => Verdict::NoLeader,
+        let Leadership::Led(health) = &self.leadership else { return Verdict::NoLeader };
+        match self.judge(health) {
+            status::Verdict { is_healthy: true, .. } => Verdict::Healthy,
+            status::Verdict { writes: Writes::Failing, .. } => Verdict::ReadOnly,
+            _ => Verdict::Degraded,
         }
     }
+
+    /// Combines the leader's report with the warnings.
+    fn judge(&self, health: &ClusterHealth) -> status::Verdict {
+        let unhealthy = health.servers.iter().filter(|server| !server.healthy).count();
+        let writes = health.writes.unwrap_or(Writes::Working);
+        let failure = health.write_failure.as_deref();
+        status::Verdict::new(health.servers.len(), unhealthy, writes, health.failure_tolerance, failure, &self.warnings)
+    }
+}
+
+/// Adds the problems of servers whose tags are outdated, or hidden from the token.
+fn observe_servers(client: &PatientClient, health: &ClusterHealth, members: &[Member], seen: &mut Observations) {
+    for server in &health.servers {
+        let member = |status| members.iter().find(|it| it.name == server.name && it.status_name() == status);
+        if let Some(address) = member("failed").filter(|_| server.healthy).and_then(gossip_address) {
+            seen.add_server_without_gossip(&server.name, address);
+        }
+
+        if server.leader
+            && member("alive").is_none()
+            && let Ok(report) = client.call(|api| api.query::<Value>("operator/storage").param("prefix", UNUSED_PREFIX))
+            && report["Quota"]["Enforced"] == true
+            && let Some((stored, quota)) = report["Bytes"].as_u64().zip(report["Quota"]["Bytes"].as_u64())
+        {
+            seen.add_storage(stored, quota);
+        }
+    }
+}
+
+fn gossip_address(member: &Member) -> Option<SocketAddr> {
+    Some(SocketAddr::new(member.addr.parse().ok()?, member.port))
 }
 
 impl Leadership {

@@ -5,14 +5,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use api_client::types::{ClusterHealth, Member, ServerHealth};
-use lictor_core::api::operator::Writes;
 use lictor_core::config::BUILD_TAG;
 use lictor_core::duration;
 use lictor_core::identity::LOG_ID_TAG;
-use lictor_core::status::{Counts, FILTERED, Kind, PARTIAL, describe_writes, headline};
+use lictor_core::status::{Counts, FILTERED, Kind, PARTIAL, first_names, headline};
 
 use super::voters::Voter;
-use super::{Cluster, Leadership, Verdict};
+use super::{Cluster, Leadership, Verdict, gossip_address};
 use crate::line::one_line;
 use crate::table::table;
 
@@ -66,9 +65,7 @@ pub(super) fn servers(cluster: &Cluster) -> (String, Vec<Vec<String>>) {
     let (summary, rows) = match &cluster.leadership {
         Leadership::Led(health) => (summary(cluster, health), rows_from_leader(cluster, health)),
         Leadership::Lost { voters } => (without_leader(cluster, voters), rows_from_gossip(cluster, Some(voters))),
-        Leadership::Unreachable(why) => {
-            (format!("This agent cannot reach any server: {why}"), rows_from_gossip(cluster, None))
-        }
+        Leadership::Unreachable(why) => (without_servers(cluster, why), rows_from_gossip(cluster, None)),
     };
     let failure = headline(&cluster.warnings).map(|sentence| format!("{sentence} ")).unwrap_or_default();
     (failure + &summary, rows)
@@ -85,11 +82,17 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
         (_, true) => format!("{count} of {} {} not responding.", counted(all, "server"), verb(count, "is", "are")),
         (_, false) => format!("{count} of {} {} not healthy.", counted(all, "server"), verb(count, "is", "are")),
     };
-    let writes = match &health.write_failure {
-        Some(cause) => format!("Writes are failing: {cause}."),
-        None => describe_writes(all, count, health.writes.unwrap_or(Writes::Working), health.failure_tolerance),
-    };
-    format!("{servers} {writes}")
+    format!("{servers} {}", cluster.judge(health).consequence)
+}
+
+/// Explains why the agent reaches no server. A blocked gossip port makes running servers look failed.
+fn without_servers(cluster: &Cluster, why: &str) -> String {
+    let problem = format!("This agent cannot reach any server: {why}");
+    let addresses: Vec<String> = cluster.servers().filter_map(gossip_address).map(|it| it.to_string()).collect();
+    if addresses.is_empty() || cluster.servers().any(Member::is_alive) {
+        return problem;
+    }
+    format!("{problem}. If the servers are running, check the firewalls for gossip to {}.", first_names(&addresses))
 }
 
 /// Explains why there is no leader, based on the gossip membership.
@@ -110,6 +113,11 @@ fn without_leader(cluster: &Cluster, voters: &[Voter]) -> String {
              the other voters are permanently lost, see docs/guide/recovery.md",
             one_line(&emptied.join(", "))
         ),
+        // The other servers may have a leader, so a recovery of the quorum would be dangerous.
+        _ if alive >= needed && cluster.warnings.iter().any(|warning| warning.kind == Kind::ServerPort) => {
+            "Enough voters are alive, but a server port does not answer. Writes through this agent are failing."
+                .to_owned()
+        }
         // Gossip may not have detected a failure yet, or the token may lack permission to see any member.
         _ if alive >= needed || cluster.members.is_empty() => {
             format!("Writes will fail until {needed} of the {all} voters elect a leader.")
@@ -279,6 +287,7 @@ fn rounded(text: &str) -> String {
 mod tests {
     use api_client::types::{AgentInfo, Check};
     use lictor_core::api::health::SERF_CHECK_ID;
+    use lictor_core::api::operator::Writes;
     use lictor_core::status::Observations;
     use serde_json::{from_value, json};
 

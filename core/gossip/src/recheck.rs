@@ -23,6 +23,8 @@ pub(super) struct Rechecks {
     pending: BTreeMap<u64, (Name, Instant)>,
     /// The members that have answered since the last call to [`Gossip::take_answered`].
     answered: BTreeSet<Name>,
+    /// The time of each member's last answer.
+    last_answers: BTreeMap<Name, Instant>,
 }
 
 impl Gossip {
@@ -33,6 +35,7 @@ impl Gossip {
             self.timers.clear(&Due::Recheck(round));
         }
         self.rechecks.answered.retain(|name| self.members.contains_key(name));
+        self.rechecks.last_answers.retain(|name, _| self.members.contains_key(name));
         self.run_recheck_round(0);
     }
 
@@ -88,10 +91,17 @@ impl Gossip {
         std::mem::take(&mut self.rechecks.answered)
     }
 
+    /// Returns whether a member has answered a recheck at `since` or later.
+    #[must_use]
+    pub fn has_answered_since(&self, name: &Name, since: Instant) -> bool {
+        self.rechecks.last_answers.get(name).is_some_and(|at| *at >= since)
+    }
+
     /// Records an ack if it answers a recheck, and returns whether it does.
     pub(super) fn recheck_answers(&mut self, seq: u64) -> bool {
         let Some((name, _)) = self.rechecks.pending.get(&seq) else { return false };
         self.rechecks.answered.insert(name.clone());
+        self.rechecks.last_answers.insert(name.clone(), self.now);
         true
     }
 

@@ -22,6 +22,7 @@ pub(crate) mod failover;
 pub(crate) mod fast_paths;
 pub(crate) mod filters;
 pub(crate) mod gossip;
+pub(crate) mod handovers;
 pub(crate) mod health_checks;
 pub(crate) mod history;
 pub(crate) mod identity;
@@ -81,6 +82,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(session_log::SessionLog::default()),
         Box::new(locks::Locks::default()),
         Box::new(elections::Elections),
+        Box::new(handovers::Handovers::default()),
         Box::new(leases::Leases::default()),
         Box::new(fast_paths::FastPaths::new(plan)),
         Box::new(keys::Keys::new(plan)),

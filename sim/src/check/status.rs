@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `status/own-problems` | After an inspection, an agent reports exactly the problems that the inspection shows. |
 //! | `status/problems-spread` | After the faults, every agent shows exactly the current problems of every member. |
+//! | `status/warnings-end` | After the faults, no agent reports a blocked port, or a catalog problem without a refusal. |
 //!
 //! A member whose gossip tags are full may omit problems, but never shows one that it does not have.
 
@@ -110,6 +111,19 @@ impl Checker for Status {
         const RULE: &str = "status/problems-spread";
         let none = Problems::new();
         for (host, agent) in world.agents() {
+            let outdated = agent.conditions().iter().find(|condition| match condition.kind {
+                Kind::GossipPort | Kind::ServerPort => true,
+                Kind::CatalogSync => agent.local().sync_failure().is_none(),
+                _ => false,
+            });
+            require!(
+                outdated.is_none(),
+                "status/warnings-end",
+                [Host(host)],
+                "{} still reports {outdated:?}",
+                name(host)
+            );
+
             for member in agent.gossip().members() {
                 let running = world.agents().find(|(_, other)| *other.gossip().name() == member.name);
                 let expected = running.and_then(|(other, _)| self.expected.get(&other)).unwrap_or(&none);

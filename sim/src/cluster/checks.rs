@@ -17,7 +17,8 @@ use super::Cluster;
 use crate::check::keys::Keys;
 use crate::check::linear::{self, Finding};
 use crate::check::{
-    history, invariants, leases, needless_failures, power_cuts, replies, session_log, session_queries, stores, wakes,
+    handovers, history, invariants, leases, needless_failures, power_cuts, replies, session_log, session_queries,
+    stores, wakes,
 };
 use crate::kernel::history::{Op, OpId, Outcome, read_options, value_of};
 use crate::kernel::plan::Plan;
@@ -42,6 +43,7 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(needless_failures::NeedlessFailures),
         Box::new(replies::Replies::default()),
         Box::new(history::KeyHistory),
+        Box::new(handovers::Handovers::default()),
     ]
 }
 

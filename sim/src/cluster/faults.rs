@@ -6,6 +6,7 @@ use std::ops::Range;
 use lictor_core::time::Duration;
 
 use super::{Cluster, Disks, MAX_HOSTS, index};
+use crate::kernel::messages::{Filter, MessageType, Treatment};
 use crate::kernel::net::LossyNetwork;
 
 /// Maximum additional latency of a delayed packet, in milliseconds.
@@ -17,6 +18,7 @@ pub(super) struct NetworkFaults {
     /// Blocked links, as pairs of source and destination host.
     cut: BTreeSet<(usize, usize)>,
     lossy: Option<LossyNetwork>,
+    filters: Vec<Filter>,
 }
 
 impl Cluster {
@@ -100,8 +102,35 @@ impl Cluster {
         self.partition(&[host], &others);
     }
 
-    /// Restores all links that were cut.
+    /// Drops all gossip from and to a host.
+    pub fn drop_gossip(&mut self, host: u64) {
+        self.drop_messages(host, &[MessageType::Gossip]);
+    }
+
+    /// Drops the requests from and to a host that use the server port. Gossip stays intact.
+    pub fn drop_rpc(&mut self, host: u64) {
+        use MessageType::{Append, Bootstrap, Forward, Heartbeat, LeaderQuery, PreVote, SnapshotChunk, Vote};
+        self.drop_messages(host, &[Append, Bootstrap, Forward, Heartbeat, LeaderQuery, PreVote, SnapshotChunk, Vote]);
+    }
+
+    fn drop_messages(&mut self, host: u64, messages: &[MessageType]) {
+        let host = Some(index(host));
+        for &message in messages {
+            let filter =
+                Filter { message, host, treatment: Treatment::Drop, share_ppm: ppm(100), delay: Duration::ZERO };
+            self.world.net.add_filter(filter.clone());
+            self.network.filters.push(filter);
+        }
+        self.world.disturb();
+    }
+
+    /// Restores all links that were cut, and stops dropping gossip and requests.
     pub fn heal(&mut self) {
+        let now = self.now();
+        for filter in std::mem::take(&mut self.network.filters) {
+            self.world.net.remove_filter(&filter, now);
+        }
+
         let links: Vec<_> = std::mem::take(&mut self.network.cut).into_iter().collect();
         self.world.net.unblock(&links);
         self.world.disturb();

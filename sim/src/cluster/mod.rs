@@ -397,6 +397,15 @@ impl Cluster {
         }
     }
 
+    /// Makes all running agents update their [conditions](Agent::conditions). The production driver does so once a second.
+    pub fn inspect(&mut self) {
+        let hosts: Vec<u64> = self.agents().map(|(host, _)| host).collect();
+        for host in hosts {
+            self.world.feed(index(host), lictor_core::io::Incoming::Inspection(Box::default()));
+        }
+        self.settle(Ok(()));
+    }
+
     /// Panics if `outcome` is a violation, and otherwise processes all due events without advancing time.
     fn settle(&mut self, outcome: CheckOutcome) {
         let mut outcome = outcome.and_then(|()| self.world.deliver_answers());

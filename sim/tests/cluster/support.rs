@@ -7,11 +7,13 @@ use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::{Consistency, ReadOptions, Reply, Response, event, kv};
 use lictor_core::dns::{self, Caching, Code, Kind, Lookup, Options, Question};
 use lictor_core::exec::JobEvent;
+use lictor_core::gossip::Status;
 use lictor_core::id::{Index, SessionId};
 use lictor_core::io::{Notice, PoolEvent, ServerEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::Payload;
 use lictor_core::rng::Rng;
+use lictor_core::status::{Observations, Warning};
 use lictor_core::store::Command;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
@@ -24,6 +26,23 @@ pub(crate) const DONE: Reply = Ok(Response::Done(true));
 /// Starts three servers and runs until they have formed a cluster.
 pub(crate) fn three_servers(seed: u64) -> Cluster {
     Cluster::servers_with(seed, 3, |_| {})
+}
+
+/// Advances virtual time, with the production driver's inspections.
+pub(crate) fn run_inspected(cluster: &mut Cluster, seconds: u32) {
+    for _ in 0..seconds {
+        cluster.run(SECOND);
+        cluster.inspect();
+    }
+}
+
+/// Returns the gossiped warnings that `lictor status` shows at a host.
+pub(crate) fn warnings(cluster: &Cluster, host: u64) -> Vec<Warning> {
+    let mut seen = Observations::default();
+    for member in cluster.agent(host).gossip().members() {
+        seen.add_member(member.name.as_str(), member.status() == Status::Alive, &member.tags);
+    }
+    seen.warnings()
 }
 
 pub(crate) fn put(key: &'static str, value: &'static str) -> kv::Request {

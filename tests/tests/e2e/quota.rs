@@ -35,6 +35,7 @@ fn full_store_refuses_writes_and_shows_what_to_delete() {
     assert!(refusal.text().contains("the quota of 1048576 bytes"), "{}", refusal.text());
 
     until("the status warns", || lictor(&agent, &["status"]).1.contains("has reached its quota").then_some(()));
+    assert!(!lictor(&agent, &["status"]).1.contains("Writes work"));
     let (_, report) = lictor(&agent, &["operator", "storage"]);
     assert!(report.contains("% of the quota of 1.0 MiB"), "{report}");
     assert!(report.find("app/").unwrap() < report.find("prod/").unwrap(), "{report}");

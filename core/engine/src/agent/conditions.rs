@@ -1,17 +1,23 @@
 //! Determines this agent's problems, which it advertises to the other members.
 
 use super::Agent;
+use super::diagnosis::server_ports::ROUND;
+use super::raft_view::RaftView;
 use crate::api::storage::WARNING_PERCENT;
-use crate::status::{Condition, Inspection, Kind, Level};
+use crate::gossip::State;
+use crate::peers::rpc::Body;
+use crate::status::{Condition, Inspection, Kind, Level, advertises};
 
 impl Agent {
     /// Returns this agent's problems as of the last [`Incoming::Inspection`](crate::io::Incoming::Inspection).
     #[must_use]
     pub fn conditions(&self) -> &[Condition] {
-        &self.membership.conditions
+        &self.diagnosis.conditions
     }
 
     pub(super) fn handle_inspection(&mut self, inspection: &Inspection) {
+        self.check_server_ports();
+
         let mut conditions = inspection.conditions();
         // A cause that lies elsewhere could make all client agents gossip these conditions at once.
         if self.cx.config.server {
@@ -26,6 +32,15 @@ impl Agent {
             if self.services.registrations.sync_failure().is_some() {
                 conditions.push(Condition::new(Level::Warning, Kind::CatalogSync));
             }
+            if self.diagnosis.gossip_port.is_blocked(self.cx.now) {
+                let detail = self.cx.config.gossip.address.to_string();
+                conditions.push(Condition { level: Level::Failing, kind: Kind::GossipPort, detail });
+            }
+        } else {
+            conditions.extend(self.catalog_condition());
+        }
+        if let Some(addresses) = self.diagnosis.server_ports.blocked() {
+            conditions.push(Condition { level: Level::Warning, kind: Kind::ServerPort, detail: addresses.to_string() });
         }
         conditions.extend(self.quota_condition());
         for name in self.small_servers() {
@@ -35,10 +50,76 @@ impl Agent {
             conditions.push(Condition { level: Level::Warning, kind: Kind::Datacenter, detail: name.to_owned() });
         }
         conditions.sort();
+        self.diagnosis.conditions.clone_from(&conditions);
+
+        // One server's firewall affects all client agents, so only servers gossip it.
+        conditions.retain(|condition| self.cx.config.server || condition.kind != Kind::ServerPort);
         if conditions != self.membership.conditions {
             self.membership.conditions = conditions;
             self.membership.update_tags(&self.cx);
         }
+    }
+
+    /// Runs a round of queries to the server ports, if one is due.
+    fn check_server_ports(&mut self) {
+        let now = self.cx.now;
+        if !self.diagnosis.server_ports.is_due(now) {
+            return;
+        }
+
+        // A suspect server has probably died.
+        let mut live = self.membership.alive_servers(&self.cx.config);
+        let is_alive = |name: &str| self.membership.gossip.member(name).is_some_and(|it| it.state == State::Alive);
+        live.retain(|server| server.id != self.cx.config.id && is_alive(server.name.as_str()));
+
+        if self.raft.is_leader() {
+            let raft = RaftView::new(&self.raft);
+            live.retain(|server| raft.members.is_member(server.id) && !raft.has_replied(server.id, ROUND));
+            self.diagnosis.server_ports.run_round(now, &live, true);
+            return;
+        }
+
+        let lacks_contact = self.lacks_leader_contact();
+        let queried = self.diagnosis.server_ports.run_round(now, &live, lacks_contact);
+        for server in live.iter().filter(|server| queried.contains(&server.id)) {
+            self.cx.send_to(server.id, server.address, Body::LeaderQuery);
+        }
+    }
+
+    /// Returns whether this agent knows no responsive leader, or waits in vain for a catalog update.
+    fn lacks_leader_contact(&self) -> bool {
+        if self.cx.config.server {
+            return self.raft.leader().is_none();
+        }
+        let router = &self.membership.router;
+        let local = &self.services.registrations;
+        let is_waiting = !local.is_in_sync() && local.sync_failure().is_none();
+        router.leader().is_none() || is_waiting && self.cx.now.since(router.last_heard()) > ROUND
+    }
+
+    /// Returns a client agent's warning that it cannot update the catalog, if it should gossip one.
+    fn catalog_condition(&mut self) -> Option<Condition> {
+        let is_cut_off = self.diagnosis.server_ports.is_cut_off() && !self.are_all_servers_cut_off();
+        let warning = &mut self.diagnosis.catalog_warning;
+        let is_refused = warning.observe_refusal(self.services.registrations.sync_failure().is_some());
+        let has_problem = is_cut_off || is_refused;
+        if !warning.poll(self.cx.now, has_problem, &self.membership.gossip, &self.cx.config.datacenter, &mut self.rng) {
+            return None;
+        }
+        if !has_problem {
+            // The warning keeps its cause until it is withdrawn.
+            return self.conditions().iter().find(|condition| condition.kind == Kind::CatalogSync).cloned();
+        }
+
+        let addresses = self.diagnosis.server_ports.blocked().filter(|_| is_cut_off);
+        let detail = addresses.map(ToString::to_string).unwrap_or_default();
+        Some(Condition { level: Level::Warning, kind: Kind::CatalogSync, detail })
+    }
+
+    /// Returns whether every live server reports a blocked server port itself.
+    fn are_all_servers_cut_off(&self) -> bool {
+        let mut servers = self.membership.router.ids().into_iter().filter_map(|id| self.membership.server_member(id));
+        servers.all(|server| advertises(&server.tags, Kind::ServerPort))
     }
 
     /// Returns the leader's warning about the size of the stored data, if one is due.
@@ -50,11 +131,9 @@ impl Agent {
         }
 
         let stored = self.store.sizes().charged();
-        // Refusals begin below the quota, when the next value no longer fits.
-        let margin = (self.cx.config.limits.value_bytes as u64).min(quota.bytes / 20);
         let (level, kind) = match quota.is_enforced {
             _ if quota.percent(stored) < WARNING_PERCENT => return None,
-            true if stored + margin + margin / 4 >= quota.bytes => (Level::Failing, Kind::Quota),
+            true if quota.refuses_keys(stored, self.cx.config.limits.value_bytes) => (Level::Failing, Kind::Quota),
             false if stored >= quota.bytes => (Level::Warning, Kind::QuotaSuspended),
             _ => (Level::Warning, Kind::Quota),
         };

@@ -73,6 +73,10 @@ impl Agent {
             self.advance_held();
             if was_alone && !self.membership.router.is_empty() {
                 self.services.registrations.handle_new_leader(now);
+                // Readiness needs an answer, and must not wait for the random delay of the first sync.
+                if !self.diagnosis.server_ports.has_answered {
+                    self.ask_for_leader();
+                }
             }
         }
         self.membership.router.handle_timeout(now, members);
@@ -202,6 +206,9 @@ impl Agent {
                 InternalCall::Coordinate if reply.is_err() => self.membership.handle_coordinate_refused(),
                 InternalCall::Coordinate => {}
                 InternalCall::Registrations(number) => {
+                    if let Err(error) = &reply {
+                        self.diagnosis.catalog_warning.note_error(error);
+                    }
                     self.services.registrations.handle_answer(self.cx.now, number, reply);
                     // A service may have adopted its tags from the catalog, so wake the queries on local state.
                     self.calls.wake_local();

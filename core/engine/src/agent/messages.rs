@@ -76,6 +76,7 @@ impl Agent {
             }
             Body::ForwardReply { origin, outcome, .. } if origin != self.calls.run_id => self.discard_answer(outcome),
             Body::ForwardReply { id, outcome, .. } => {
+                self.diagnosis.server_ports.has_answered = true;
                 if let Some(Audit::Decided(attribution)) = notes.audit {
                     self.handle_attribution(from, id, attribution);
                 }
@@ -85,7 +86,7 @@ impl Agent {
                     _ => self.handle_answer(from, id, outcome, verdict),
                 }
             }
-            Body::Announce => {}
+            Body::Announce => self.handle_reach(from, signal),
             Body::NoSpace if self.raft.members().is_member(from) => self.leadership.note_no_space(self.cx.now, from),
             Body::NoSpace => {}
             Body::Moved { id, address } if self.conflicting_address(id, address).is_none() => {
@@ -114,6 +115,7 @@ impl Agent {
             Some(Signal::Status(staleness, report)) => (Some(*staleness), report.as_ref()),
             _ => (None, None),
         };
+        self.diagnosis.server_ports.handle_answer(from, leader.is_some());
         self.handle_report(from, report);
         if !self.cx.config.server {
             if leader.is_some_and(|leader| leader.id == from) {

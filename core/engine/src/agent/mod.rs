@@ -21,8 +21,9 @@
 //! | `compat.rs` | the methods for drivers that predate packets |
 //! | `mod.rs` | [`Agent::handle`], [`Agent::poll`] and [`Agent::poll_timeout`]; [`crate::io`] defines their contract |
 //! | `batch.rs` | the steps that close a batch |
-//! | `conditions.rs` | the problems that this agent advertises |
+//! | `conditions.rs` | the problems that this agent advertises; `diagnosis/` has the monitors that find them |
 //! | `messages.rs` | messages from other agents |
+//! | `handover.rs` | replaces a leader whose gossip does not work |
 //! | `machines.rs` | polls the state machines and performs their actions |
 //! | `founding.rs` | starts a new cluster's log, empty or from a snapshot |
 //! | `admission.rs` | keeps other clusters out; `own_log.rs` has the logic that does not need the agent |
@@ -42,8 +43,10 @@ mod compat;
 mod conditions;
 mod context;
 mod copies;
+mod diagnosis;
 mod file_tasks;
 mod founding;
+mod handover;
 mod leadership;
 mod login;
 mod machines;
@@ -72,6 +75,7 @@ use calls::write::Lookahead;
 use calls::{Arrival, Caller, Calls};
 use context::Context;
 use copies::Copies;
+use diagnosis::Diagnosis;
 use founding::InitialSnapshot;
 use leadership::Leadership;
 use login::Logins;
@@ -131,6 +135,7 @@ pub struct Agent {
     services: Services,
     access: Access,
     logins: Logins,
+    diagnosis: Diagnosis,
     /// Recent activity, for the web UI. Empty on a client agent.
     activity_log: ActivityLog,
     peers: Peers,
@@ -225,6 +230,8 @@ impl Agent {
             snapshot: storage.snapshots.newest(),
             registered: services.registrations.counts(),
             sync_failure: None,
+            blocked_ports: None,
+            has_reached_server: false,
             quota: None,
             turnover: Turnover::default(),
             is_replacing: false,
@@ -249,6 +256,7 @@ impl Agent {
             services,
             access: Access::default(),
             logins: Logins::default(),
+            diagnosis: Diagnosis::default(),
             peers: Peers::default(),
             own_log: OwnLog::default(),
             initial_snapshot: None,
@@ -386,6 +394,7 @@ impl Agent {
         }
         self.perform_actions();
         self.poll_leadership();
+        self.poll_handover();
         self.maybe_announce();
         if self.raft.is_leader() {
             // Followers report their new addresses to the leader, but the leader must detect its own address change.

@@ -53,6 +53,13 @@ impl Quota {
         self.bytes.saturating_add(self.bytes / 4)
     }
 
+    /// Returns whether `stored` leaves no room for a large key. Refusals begin below the quota, when the next value no
+    /// longer fits. `value_bytes` is the size limit for values.
+    pub(crate) fn refuses_keys(self, stored: u64, value_bytes: usize) -> bool {
+        let margin = (value_bytes as u64).min(self.bytes / 20);
+        stored.saturating_add(margin + margin / 4) >= self.bytes
+    }
+
     /// Returns `bytes` as a percentage of the quota, rounded down.
     #[must_use]
     pub fn percent(self, bytes: u64) -> u64 {

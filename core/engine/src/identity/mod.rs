@@ -13,7 +13,7 @@ pub(crate) mod cluster;
 mod log;
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use uuid::Uuid;
 
@@ -133,6 +133,12 @@ pub enum Event {
          its services and sessions"
     )]
     AgentMissing(String),
+    /// This leader, which has the given gossip address, is transferring its leadership to the named server.
+    #[error(
+        "no other server answers this leader's gossip, so it cannot detect dead nodes: transferring leadership to \
+         server {1}. Check that the firewalls admit UDP and TCP to {0}"
+    )]
+    GossipBlocked(SocketAddr, String),
 }
 
 /// The reason why an agent is not ready. See [`View::readiness`](crate::view::View::readiness).
@@ -157,6 +163,9 @@ pub enum NotReady {
     /// The server is configured to join others, but has founded a cluster of its own, which another server refuses.
     #[error("this server is a cluster of its own, and another cluster refuses it: see `lictor status`")]
     Refused,
+    /// A client agent knows a live server, but no server has answered it since its start.
+    #[error("no server has answered this agent yet: check that it can connect to the server port, 8300 by default")]
+    NoAnswer,
 }
 
 #[cfg(test)]

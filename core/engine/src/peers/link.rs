@@ -52,6 +52,19 @@ pub(crate) enum Signal {
     Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
     /// Marks a forwarded registration as an agent's report of check results. It needs protocol 13.
     CheckReport,
+    /// Asks a follower whom its gossip reaches. It accompanies an announcement, from protocol 13.
+    ReachQuery,
+    /// Answers a [`ReachQuery`](Self::ReachQuery) in the same way.
+    Reach(Reach),
+}
+
+/// The members that answer a server's gossip pings. A greater reach makes a better leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Reach {
+    Nobody,
+    /// A client agent, but no other server.
+    Clients,
+    Servers,
 }
 
 /// Asks a server whether it still has all calls that the sender is waiting for.

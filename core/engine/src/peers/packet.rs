@@ -31,7 +31,10 @@ pub(crate) struct Header {
 impl Header {
     /// Returns the oldest protocol version that can represent this header.
     pub(crate) const fn needed(&self) -> Protocol {
-        if matches!(self.signal, Some(Signal::CheckReport)) { Protocol::V13 } else { Protocol::V11 }
+        match self.signal {
+            Some(Signal::CheckReport | Signal::ReachQuery | Signal::Reach(_)) => Protocol::V13,
+            _ => Protocol::V11,
+        }
     }
 }
 

@@ -71,6 +71,10 @@ pub(crate) struct AgentStatistics {
     pub(crate) registered: Counts,
     /// The reason why the servers refuse to sync the agent's services and checks to the catalog.
     pub(crate) sync_failure: Option<Arc<str>>,
+    /// The addresses of the servers that answer gossip, but not on their server port.
+    pub(crate) blocked_ports: Option<Arc<str>>,
+    /// Whether any server has answered this agent since its start.
+    pub(crate) has_reached_server: bool,
     /// Whether this server may have a predecessor in the raft configuration.
     pub(crate) is_replacing: bool,
     pub(crate) quota: Option<crate::api::storage::Quota>,
@@ -146,6 +150,8 @@ impl View {
                 == (other.statistics.dropped, other.statistics.registered)
             && self.statistics.quota == other.statistics.quota
             && self.statistics.sync_failure == other.statistics.sync_failure
+            && self.statistics.blocked_ports == other.statistics.blocked_ports
+            && self.statistics.has_reached_server == other.statistics.has_reached_server
     }
 
     /// Answers a call from this view, or returns `None` if the call must go to the agent's thread.
@@ -438,6 +444,9 @@ impl View {
         stats.extend(self.cluster_stats().map(|section| ("cluster".to_owned(), section)));
         if let Some(cause) = &self.statistics.sync_failure {
             stats.insert("catalog".to_owned(), section(&[("sync_failure", cause.to_string())]));
+        }
+        if let Some(addresses) = &self.statistics.blocked_ports {
+            stats.entry("peers".to_owned()).or_default().insert("blocked_ports".to_owned(), addresses.to_string());
         }
         stats.extend(self.pool_view.wan.clone().map(|wan| ("serf_wan".to_owned(), wan)));
         let consul = if self.config.server {

@@ -93,7 +93,7 @@ kinds! {
     AuditRotation = 'g', "audit-rotation", "Audit log rotation";
     /// The audit log has dropped records.
     AuditLoss = 'l', "audit-loss", "Lost audit records";
-    /// The servers reject the agent's registrations.
+    /// The servers reject the agent's registrations, or the agent cannot reach them.
     CatalogSync = 's', "catalog-sync", "Registrations";
     /// The stored data is near its quota, or has reached it.
     Quota = 'q', "storage-quota", "Storage quota";
@@ -103,6 +103,10 @@ kinds! {
     OpenScripts = 'x', "open-scripts", "Script checks";
     /// A server has less memory than a quorum of the servers, and too little for the stored data.
     SmallServer = 'm', "small-server", "Small server";
+    /// No other server answers a server's gossip, so the leader may be unable to fail dead nodes.
+    GossipPort = 'i', "gossip-port", "Gossip port";
+    /// A server answers gossip, but not on its server port.
+    ServerPort = 'n', "server-port", "Server port";
 }
 
 /// A current problem of one agent. The most important conditions sort first.
@@ -113,7 +117,8 @@ pub struct Condition {
     pub level: Level,
     /// The type.
     pub kind: Kind,
-    /// A certificate's expiry in Unix seconds, a datacenter's or server's name, a quota in bytes, or an empty string.
+    /// A certificate's expiry in Unix seconds, a datacenter's or server's name, a quota in bytes, addresses that are
+    /// separated by spaces, or an empty string.
     pub(crate) detail: String,
 }
 
@@ -137,6 +142,11 @@ impl Condition {
         let letter = if self.level == Level::Failing { letter.to_ascii_uppercase() } else { letter };
         format!("{letter}{}", self.detail.replace(',', ""))
     }
+}
+
+/// Returns whether a member's tags contain a condition of this kind.
+pub(crate) fn advertises(tags: &Tags, kind: Kind) -> bool {
+    Condition::of_tags(tags).any(|condition| condition.kind == kind)
 }
 
 /// Adds sorted conditions to a member's tags. If space is short, drops details and then conditions, starting with the

@@ -10,11 +10,14 @@ mod inspection;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod verdict;
 mod warnings;
 
 pub use backups::Backups;
-pub(crate) use condition::advertise;
 pub use condition::{Condition, Kind, Level};
+pub(crate) use condition::{advertise, advertises};
 pub use inspection::{Inspection, Validity};
 pub use summary::{Counts, FILTERED, PARTIAL, describe_writes, first_names};
-pub use warnings::{Observations, Warning, headline};
+pub use verdict::Verdict;
+pub(crate) use warnings::NAMED_AGENTS;
+pub use warnings::{Observations, UNUSED_PREFIX, Warning, headline};

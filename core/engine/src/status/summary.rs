@@ -78,6 +78,11 @@ pub fn describe_writes(servers: usize, unhealthy: usize, writes: Writes, toleran
 /// Formats a list such as "a, b, c and 3 more".
 #[must_use]
 pub fn first_names(names: &[impl AsRef<str>]) -> String {
-    let named = names.iter().take(NAMED).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
-    if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }
+    list_names(names, NAMED)
+}
+
+/// Formats a list of up to `limit` names, and counts the others.
+pub(super) fn list_names(names: &[impl AsRef<str>], limit: usize) -> String {
+    let named = names.iter().take(limit).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
+    if names.len() > limit { format!("{named} and {} more", names.len() - limit) } else { named }
 }

@@ -1,6 +1,7 @@
 //! Tests the path from an inspection through gossip tags to warnings.
 
 use super::*;
+use crate::api::operator::Writes;
 use crate::backup::{Clocks, Schedule};
 use crate::gossip::{Identity, Tags};
 use crate::time::{Duration, Instant};
@@ -99,4 +100,26 @@ fn hanging_first_listing_of_backups_fails_until_it_returns() {
     assert!(schedule.poll_report(at(60)).unwrap().failure.is_some());
     schedule.end_operation();
     assert_eq!(schedule.poll_report(at(61)).unwrap().failure, None);
+}
+
+#[test]
+fn verdict_does_not_claim_working_writes_at_the_quota() {
+    for (stored, is_refused) in [(900, false), (990, true)] {
+        let mut seen = Observations::default();
+        seen.add_storage(stored, 1000);
+        let verdict = Verdict::new(3, 0, Writes::Working, 1, None, &seen.warnings());
+        assert_eq!(verdict.refuses_keys, is_refused);
+        assert_eq!(verdict.is_healthy, !is_refused);
+        assert_eq!(verdict.consequence.starts_with("Writes work"), !is_refused);
+    }
+}
+
+#[test]
+fn ten_refused_agents_are_named_without_degrading_the_datacenter() {
+    let mut seen = Observations::default();
+    for name in 'a'..='l' {
+        seen.add_member(&name.to_string(), true, &[("lictor_warn".to_owned(), "s".to_owned())].into());
+    }
+    assert!(texts(&seen)[0].contains("of at least a, b, c, d, e, f, g, h, i, j and 2 more."));
+    assert!(Verdict::new(3, 0, Writes::Working, 1, None, &seen.warnings()).is_healthy);
 }

@@ -1,14 +1,22 @@
 //! Combines the conditions of all agents into one list of warnings, and words them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use super::backups::Backups;
 use super::condition::{Condition, Kind, Level};
-use super::summary::first_names;
-use crate::api::storage::{ByteSize, WARNING_PERCENT};
+use super::summary::{first_names, list_names};
+use crate::api::storage::{ByteSize, Quota, WARNING_PERCENT};
 use crate::backup::{self, Report};
+use crate::config::Limits;
 use crate::gossip::Tags;
 use crate::time::Duration;
+
+/// The maximum number of client agents that are named because they cannot update the catalog.
+pub(crate) const NAMED_AGENTS: usize = 10;
+
+/// A key prefix for the storage report that [`Observations::add_storage`] needs. It keeps the leader from scanning keys.
+pub const UNUSED_PREFIX: &str = "_lictor/status/";
 
 /// One problem, which several agents may share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +46,8 @@ pub fn headline(warnings: &[Warning]) -> Option<&'static str> {
         Kind::Datacenter => "A datacenter is unreachable.",
         Kind::CatalogSync => "Registrations are rejected.",
         Kind::Quota | Kind::QuotaSuspended => "The stored data has reached its quota.",
+        Kind::GossipPort => "Gossip between the servers is blocked.",
+        Kind::ServerPort => "A server port is blocked.",
         Kind::SmallServer => "A server has too little memory.",
         Kind::OpenScripts => "Every local user can run commands as an agent.",
     })
@@ -89,6 +99,10 @@ impl Observations {
             let text = format!("Number of records that this agent's audit log has lost since startup: {lost}");
             add(Level::Warning, Kind::AuditLoss, text);
         }
+        if let Some(addresses) = stat("peers", "blocked_ports") {
+            let condition = Condition { level: Level::Warning, kind: Kind::ServerPort, detail: addresses.clone() };
+            add(condition.level, condition.kind, condition.describe(name, self.time_of_day));
+        }
         if let Some(cause) = stat("catalog", "sync_failure") {
             add(Level::Warning, Kind::CatalogSync, format!("This agent is out of sync with the catalog: {cause}"));
         }
@@ -100,6 +114,31 @@ impl Observations {
             if source.is_empty() { "the primary datacenter".to_owned() } else { format!("datacenter {source}") };
         let text = format!("This datacenter is failing to replicate ACL tokens from {source}: {cause}");
         self.explained.push(Warning { level: Level::Failing, kind: Kind::Replication, nodes: Vec::new(), text });
+    }
+
+    /// Adds a server that is healthy according to the leader, but has failed in gossip. Such a server cannot gossip its
+    /// own conditions. `address` is its gossip address.
+    pub fn add_server_without_gossip(&mut self, name: &str, address: SocketAddr) {
+        let text = format!(
+            "Server {name} is running, but does not answer this agent's gossip at {address}. Check that the firewalls of \
+             both admit UDP and TCP to the gossip port."
+        );
+        self.explained.push(Warning {
+            level: Level::Warning,
+            kind: Kind::GossipPort,
+            nodes: vec![name.to_owned()],
+            text,
+        });
+    }
+
+    /// Adds the size of the stored data and its enforced quota, in bytes. The leader gossips this state, so only a caller
+    /// that cannot see the leader's tags needs this method.
+    pub fn add_storage(&mut self, stored: u64, quota: u64) {
+        if (Quota { bytes: quota, is_enforced: true }).refuses_keys(stored, Limits::default().value_bytes) {
+            let text =
+                Condition { level: Level::Failing, kind: Kind::Quota, detail: quota.to_string() }.describe_quota();
+            self.explained.push(Warning { level: Level::Failing, kind: Kind::Quota, nodes: Vec::new(), text });
+        }
     }
 
     /// Returns the state of scheduled snapshots, or `None` if no server saves them.
@@ -125,7 +164,15 @@ impl Observations {
         let mut warnings = self.explained.clone();
         for (condition, mut nodes) in groups {
             nodes.sort();
-            let text = condition.describe(&first_names(&nodes), self.time_of_day);
+            let who = match condition.kind {
+                // Further agents do not gossip this condition.
+                Kind::CatalogSync if nodes.len() >= NAMED_AGENTS => {
+                    format!("at least {}", list_names(&nodes, NAMED_AGENTS))
+                }
+                Kind::CatalogSync => nodes.join(", "),
+                _ => first_names(&nodes),
+            };
+            let text = condition.describe(&who, self.time_of_day);
             warnings.push(Warning { level: condition.level, kind: condition.kind, nodes, text });
         }
         if let Some(backups) = &self.backups {
@@ -164,6 +211,7 @@ impl Condition {
                 self.time_left(time_of_day).map_or_else(|| "expires soon or has expired".to_owned(), describe_expiry);
             format!("The {what} of {who} {when}. Replace {setting} and reload.")
         };
+        let at = if self.detail.is_empty() { String::new() } else { format!(" at {}", self.detail.replace(' ', ", ")) };
         match self.kind {
             Kind::OtherCluster => format!("An agent of another cluster was refused by {who}. {ASK}"),
             Kind::CertificateExpiry => expiry("TLS certificate", "cert_file"),
@@ -196,6 +244,18 @@ impl Condition {
                 };
                 format!("{name} is unreachable from {who}. Run `lictor members -wan` there to list its servers.")
             }
+            Kind::GossipPort => format!(
+                "No other server answers the gossip of {who}{at}, so dead nodes may keep their services and locks. Check \
+                 that the servers' firewalls admit UDP and TCP to the gossip port."
+            ),
+            Kind::ServerPort => format!(
+                "The server port{at} does not answer {who}, although gossip works. Check the firewalls and the TLS \
+                 settings."
+            ),
+            Kind::CatalogSync if !at.is_empty() => format!(
+                "The catalog gets no updates from {who}, because the server port{at} does not answer. Check the \
+                 firewalls and the TLS settings."
+            ),
             Kind::CatalogSync => format!("The servers reject the registrations of {who}. {ASK}"),
             Kind::Quota | Kind::QuotaSuspended => self.describe_quota(),
             Kind::SmallServer => {

@@ -6,12 +6,13 @@ use std::time::SystemTime;
 
 use lictor_core::api::agent::{Member, MemberStatus};
 use lictor_core::api::operator::{Health, ServerHealth, Writes};
-use lictor_core::status::describe_writes;
+use lictor_core::status::{self, Warning};
 use maud::{Markup, html};
 
 use super::health::Status;
 use super::reader::{Reader, Visitor};
 use super::urls::Page;
+use super::warnings;
 use super::widgets::{link, more, name, time};
 
 /// The maximum number of servers that the banner names.
@@ -71,7 +72,8 @@ impl<'b> Banner<'b> {
             Ok(Some(_)) => match reader.server_health().await {
                 Ok(health) => {
                     self.has_stopped = health.writes() == Writes::Failing;
-                    return by_autopilot(&health);
+                    let (warnings, _) = warnings::read(reader, Some(&health)).await;
+                    return by_autopilot(&health, &warnings);
                 }
                 Err(failure) if failure.is_refusal() => {
                     self.may_ask_autopilot = false;
@@ -93,15 +95,17 @@ impl<'b> Banner<'b> {
     }
 }
 
-fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
+fn by_autopilot(health: &Health, warnings: &[Warning]) -> (Verdict, Vec<Markup>) {
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
     let culprits =
         unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (describe_problem(server)) }).collect();
-    let mut verdict = Verdict::of(health.servers.len(), unhealthy.len(), health.writes(), health.failure_tolerance);
-    if let Some(cause) = &health.write_failure {
-        verdict.consequence = format!("Writes are failing: {cause}.");
-    }
-    (verdict, culprits)
+
+    let servers = health.servers.len();
+    let tolerance = health.failure_tolerance;
+    let failure = health.write_failure.as_ref().map(ToString::to_string);
+    let shared =
+        status::Verdict::new(servers, unhealthy.len(), health.writes(), tolerance, failure.as_deref(), warnings);
+    (Verdict::new(servers, unhealthy.len(), tolerance, shared), culprits)
 }
 
 /// Derives the banner's status and text from the gossip status of the voters. This needs no `operator` permission, but
@@ -132,9 +136,9 @@ async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
 }
 
 impl Verdict {
-    /// Builds the verdict from autopilot's report. `servers` is the total number of servers, and `tolerance` is the
+    /// Presents the verdict on the datacenter. `servers` is the total number of servers, and `tolerance` is the
     /// number of further failures that the cluster can survive.
-    fn of(servers: usize, unhealthy: usize, writes: Writes, tolerance: usize) -> Self {
+    fn new(servers: usize, unhealthy: usize, tolerance: usize, verdict: status::Verdict) -> Self {
         let finding = match (servers, unhealthy) {
             (1, 0) => "The cluster has one server.".to_owned(),
             (1, _) => "The only server is not healthy.".to_owned(),
@@ -143,14 +147,16 @@ impl Verdict {
             (_, 1) => format!("1 of {servers} servers is not healthy."),
             _ => format!("{unhealthy} of {servers} servers are not healthy."),
         };
-        let status = match (Some(tolerance).filter(|_| writes == Writes::Working), unhealthy) {
-            (Some(0), 0) if servers == 1 => Status::Unchecked,
-            (None, _) | (Some(0), 1..) => Status::Critical,
-            (Some(1..), 0) => Status::Passing,
+        let finding = verdict.headline.map(|headline| format!("{headline} ")).unwrap_or_default() + &finding;
+
+        let status = match (tolerance, unhealthy) {
+            _ if verdict.writes != Writes::Working || verdict.refuses_keys => Status::Critical,
+            (0, 1..) => Status::Critical,
+            (0, _) if verdict.is_healthy && servers == 1 => Status::Unchecked,
+            (1.., _) if verdict.is_healthy => Status::Passing,
             _ => Status::Warning,
         };
-        let consequence = describe_writes(servers, unhealthy, writes, tolerance);
-        Self { status, finding, consequence }
+        Self { status, finding, consequence: verdict.consequence }
     }
 }
 
@@ -208,7 +214,8 @@ mod tests {
                 "Writes work, and the cluster can tolerate 1 more server failure.",
             ),
         ] {
-            let verdict = Verdict::of(servers, unhealthy, writes, tolerance);
+            let shared = status::Verdict::new(servers, unhealthy, writes, tolerance, None, &[]);
+            let verdict = Verdict::new(servers, unhealthy, tolerance, shared);
             assert_eq!((verdict.status, &*verdict.consequence), (status, consequence), "{verdict:?}");
         }
     }

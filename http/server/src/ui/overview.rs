@@ -25,7 +25,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
         reader.nodes(),
         // A job has two events, but takes one row.
         reader.activity(2 * EVENTS, true),
-        warnings::read(reader),
+        warnings::read(reader, None),
     );
     let warned = html! {
         @if !warnings.is_empty() {

@@ -4,8 +4,9 @@ use std::time::UNIX_EPOCH;
 
 use lictor_api::Process as _;
 use lictor_core::api::agent::MemberStatus;
-use lictor_core::api::{Response, acl, agent};
-use lictor_core::status::{Level, Observations, Warning};
+use lictor_core::api::operator::Health;
+use lictor_core::api::{ReadOptions, Response, acl, agent, kv};
+use lictor_core::status::{Level, Observations, UNUSED_PREFIX, Warning};
 use maud::{Markup, html};
 
 use super::health::Status;
@@ -16,18 +17,18 @@ use super::widgets::clip;
 const TEXT_BYTES: usize = 1 << 10;
 
 /// Returns the warnings that the token may see, and whether the datacenter's members could be listed. No blocking query
-/// covers this data, so an open page shows changes at its next long poll.
-pub(super) async fn read(reader: &Reader<'_>) -> (Vec<Warning>, bool) {
+/// covers this data, so an open page shows changes at its next long poll. `health` is the leader's report, if known.
+pub(super) async fn read(reader: &Reader<'_>, health: Option<&Health>) -> (Vec<Warning>, bool) {
     // These calls may be denied or blocked, which must not make the page count as failed.
     let optional = Reader::new(reader.visitor);
     let ui = reader.visitor.ui;
     let mut seen = Observations::new(UNIX_EPOCH.elapsed().unwrap_or_default());
-    let mut has_members = false;
+    let mut members = None;
     if reader.visitor.is_local() {
-        let (members, own) =
+        let (listed, own) =
             tokio::join!(optional.members(false), optional.read_optional(agent::Request::AgentInfo.into()));
-        has_members = members.is_ok();
-        for member in members.unwrap_or_default() {
+        members = listed.ok();
+        for member in members.iter().flatten() {
             seen.add_member(&member.name, member.status == MemberStatus::Alive, &member.tags);
         }
         if let Ok(Response::AgentInfo(mut own)) = own {
@@ -43,7 +44,26 @@ pub(super) async fn read(reader: &Reader<'_>) -> (Vec<Warning>, bool) {
     {
         seen.add_replication_failure(status.source.as_deref().unwrap_or_default(), cause);
     }
-    (seen.warnings(), has_members)
+    // The leader's tags may be outdated, hidden from the token, or in another datacenter.
+    if let Some(leader) = health.and_then(|health| health.servers.iter().find(|server| server.leader)) {
+        let member = members.iter().flatten().find(|member| leader.node.as_ref() == Some(&member.name));
+        if member.is_none_or(|member| member.status != MemberStatus::Alive) {
+            observe_storage(&optional, &mut seen).await;
+        }
+    }
+    (seen.warnings(), members.is_some())
+}
+
+/// Asks the leader whether the stored data has reached its quota.
+async fn observe_storage(reader: &Reader<'_>, seen: &mut Observations) {
+    let page = Box::new(kv::PageRequest::sizes(UNUSED_PREFIX.into(), 1));
+    let request = kv::Request::Page { page, read: ReadOptions::default() };
+    if let Ok(Response::KvPage(read)) = reader.read_optional(request.into()).await
+        && let kv::PageItems::Sizes(report) = &read.value.items
+        && let Some((tables, quota)) = report.tables.zip(report.quota.filter(|quota| quota.is_enforced))
+    {
+        seen.add_storage(tables.charged(), quota.bytes);
+    }
 }
 
 /// Renders a warning as an item of a list of causes.

@@ -89,6 +89,16 @@ pub(crate) enum Signal {
     Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
     /// An addition of protocol 13.
     CheckReport,
+    ReachQuery,
+    Reach(Reach),
+}
+
+/// The members that answer a server's gossip, from protocol 13.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Reach {
+    Nobody,
+    Clients,
+    Servers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use lictor_sim::Cluster;
 
 use super::guarded::{ME, NODE, ROOT, checked, in_catalog, register, start_client, start_cluster};
 use super::service;
-use crate::support::{ClusterExt as _, DONE, SECOND};
+use crate::support::{ClusterExt as _, DONE, SECOND, run_inspected, warnings};
 
 const PROTOCOLS: [Protocol; 3] = [Protocol::V7, Protocol::V8, Protocol::NEWEST];
 
@@ -153,6 +153,20 @@ fn denied_service_is_out_of_sync_until_the_config_file_token_is_set() {
 fn unknown_agent_token_is_reported_as_the_sync_failure() {
     let cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("mistyped".into()));
     assert_eq!(failure(&cluster), "the servers refused this agent's request to read the catalog: ACL not found");
+}
+
+#[test]
+fn servers_name_a_refused_client_agent_until_its_token_works() {
+    let mut cluster = start_cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("mistyped".into()));
+    let is_named = |cluster: &Cluster| warnings(cluster, 1).iter().any(|it| it.nodes.iter().any(|node| node == NODE));
+    run_inspected(&mut cluster, 2);
+    assert!(!is_named(&cluster));
+    run_inspected(&mut cluster, 10);
+    assert!(is_named(&cluster));
+
+    set_token(&mut cluster, AgentToken::Agent, ROOT);
+    run_inspected(&mut cluster, 5);
+    assert!(!is_named(&cluster));
 }
 
 #[test]

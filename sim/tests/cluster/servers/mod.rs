@@ -4,6 +4,7 @@ mod absent_agents;
 mod acl;
 mod acl_effects;
 mod backups;
+mod blocked_ports;
 mod bootstrap;
 mod cached;
 mod casualties;

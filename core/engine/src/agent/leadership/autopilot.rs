@@ -27,6 +27,10 @@ pub(super) struct Autopilot {
     /// late by an election timeout or more. Autopilot ignores the silence of other servers before this time, because
     /// the leader itself may have been paused.
     awake_since: Instant,
+    /// The last time at which this leader ran.
+    last_run: Instant,
+    /// The time of each follower's last response before a stall of this leader, and the length of the stalls since.
+    excused: BTreeMap<PeerId, (Instant, Duration)>,
     seen: BTreeMap<PeerId, Seen>,
     /// The followers that were behind at the last check. Each value holds the follower's match index and the time when
     /// that index last advanced.
@@ -68,7 +72,14 @@ struct Condition {
 impl Autopilot {
     pub(super) fn new(now: Instant) -> Self {
         // Delay the first check, because a newly elected leader has not heard from any follower yet.
-        Self { next_check: now + LONGEST_PAUSE, awake_since: now, seen: BTreeMap::new(), behind: BTreeMap::new() }
+        Self {
+            next_check: now + LONGEST_PAUSE,
+            awake_since: now,
+            last_run: now,
+            excused: BTreeMap::new(),
+            seen: BTreeMap::new(),
+            behind: BTreeMap::new(),
+        }
     }
 
     /// Returns the time of the next check, or `None` in a single-server cluster.
@@ -79,6 +90,7 @@ impl Autopilot {
     /// Checks the servers if a check is due, and returns the resulting membership change.
     pub(super) fn poll_change(&mut self, cx: &AutopilotContext<'_>) -> Option<Change> {
         let AutopilotContext { now, config, raft, settings, .. } = *cx;
+        self.note_stall(cx);
         if self.next_check > now {
             return None;
         }
@@ -104,6 +116,31 @@ impl Autopilot {
             }
         }
         self.due(cx)
+    }
+
+    /// Returns for how long this leader has just been stalled. A running leader wakes for every heartbeat.
+    fn current_stall(&self, cx: &AutopilotContext<'_>) -> Duration {
+        cx.now.since(self.last_run).saturating_sub(cx.config.raft.heartbeat_interval)
+    }
+
+    /// Returns the part of a follower's silence in which this leader sent no heartbeats and read no responses.
+    fn excused_silence(&self, id: PeerId, heard: Instant, cx: &AutopilotContext<'_>) -> Duration {
+        let earlier = self.excused.get(&id).filter(|(known, _)| *known == heard).map_or(Duration::ZERO, |it| it.1);
+        (earlier + self.current_stall(cx)).min(cx.now.since(heard))
+    }
+
+    /// Records a stall that has just ended, so that it does not count against the followers.
+    fn note_stall(&mut self, cx: &AutopilotContext<'_>) {
+        let stall = self.current_stall(cx);
+        if !stall.is_zero() {
+            let followers = cx.raft.followers.into_iter().flatten();
+            self.excused =
+                followers.map(|(id, it)| (*id, (it.heard, self.excused_silence(*id, it.heard, cx)))).collect();
+            for (_, since) in self.behind.values_mut() {
+                *since = *since + stall;
+            }
+        }
+        self.last_run = cx.now;
     }
 
     /// Returns the membership change that is due, if any.
@@ -184,14 +221,17 @@ impl Autopilot {
         }
         let progress = raft.followers.and_then(|followers| followers.get(&id));
         let contact = progress.map_or(Duration::MAX, |progress| now.since(progress.heard));
+        let excused = progress.map_or(Duration::ZERO, |progress| self.excused_silence(id, progress.heard, cx));
+        let silence = contact.saturating_sub(excused);
         let last = progress.map_or(Index(0), Progress::matched);
         // A follower responds once per heartbeat, so the threshold must be at least three heartbeats.
         let timeout = settings.last_contact_threshold.max(config.raft.heartbeat_interval * 3);
         let is_stuck = |(known, since): &(Index, Instant)| {
-            *known == last && now.since(*since) >= (config.raft.election_timeout * 2).max(LONGEST_PAUSE)
+            *known == last
+                && now.since(*since + self.current_stall(cx)) >= (config.raft.election_timeout * 2).max(LONGEST_PAUSE)
         };
         let problem = first(&[
-            (contact > timeout, Problem::Silent),
+            (silence > timeout, Problem::Silent),
             (commits.has_no_space(id), Problem::DiskFull),
             (
                 progress.is_some_and(|progress| progress.snapshot().is_some() || progress.is_on_probation()),
@@ -210,7 +250,7 @@ impl Autopilot {
             problem,
             silent: last == Index(0) || contact > timeout,
             // Gossip detects failures sooner, but a server that still responds to raft is alive.
-            dead: contact >= config.limits.dead_after || (has_failed(id, cx) && contact > timeout),
+            dead: contact >= config.limits.dead_after || (has_failed(id, cx) && silence > timeout),
         }
     }
 }

@@ -53,7 +53,7 @@ use crate::api::operator::Health;
 use crate::api::{Call, Error, Reply, Response};
 use crate::config::Config;
 use crate::error::CommitFailure;
-use crate::gossip::{Gossip, Member, Status};
+use crate::gossip::{Gossip, Member, Name, Status};
 use crate::id::{Index, PeerId, Term};
 use crate::identity;
 use crate::io::{Notice, ServerEvent};
@@ -171,6 +171,13 @@ impl Leadership {
         }
         if let Some(event) = commits.poll_event() {
             cx.notify(Notice::Servers(event));
+        }
+    }
+
+    /// Sets the client agents whose answers show that this leader's pings get through.
+    pub(super) fn set_client_witnesses(&mut self, names: Vec<Name>) {
+        if let Some(tasks) = &mut self.tasks {
+            tasks.reconcile.verdicts.client_witnesses = names;
         }
     }
 

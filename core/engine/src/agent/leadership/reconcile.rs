@@ -98,7 +98,7 @@ pub(super) struct Reconcile {
     /// The index of the last snapshot restore that this task has seen. A restore replaces the catalog, so all members
     /// must then be reconciled again.
     restored_at: Option<Index>,
-    verdicts: Verdicts,
+    pub(super) verdicts: Verdicts,
     takeovers: Takeovers,
 }
 

@@ -43,6 +43,8 @@ pub(super) struct Verdicts {
     round_ends: Option<Instant>,
     /// The servers that were pinged in the current round, to show that pings get through.
     witnesses: Vec<Name>,
+    /// The client agents that are witnesses too, because the gossip of all followers is blocked.
+    pub(super) client_witnesses: Vec<Name>,
     /// The number of consecutive rounds that did not count.
     void_rounds: u32,
 }
@@ -176,6 +178,7 @@ impl Verdicts {
         let servers = gossip.listed_members().filter_map(|member| ServerInfo::of(member, &config.datacenter));
         let responsive = servers.filter(is_responsive);
         self.witnesses = responsive.map(|server| server.name).collect();
+        self.witnesses.extend_from_slice(&self.client_witnesses);
         for name in &self.witnesses {
             gossip.recheck(now, name, self.void_rounds > 0);
             if has_new_grace {

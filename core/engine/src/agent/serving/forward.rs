@@ -242,7 +242,7 @@ impl Agent {
     }
 
     /// Queries the servers for the leader, unless they were queried very recently.
-    pub(super) fn ask_for_leader(&mut self) {
+    pub(in crate::agent) fn ask_for_leader(&mut self) {
         let interval = self.cx.config.raft.heartbeat_interval;
         for id in self.membership.router.poll_leader_query(self.cx.now, interval) {
             self.send(id, Body::LeaderQuery);

@@ -284,6 +284,8 @@ impl Agent {
             snapshot: self.storage.snapshots.newest(),
             registered,
             sync_failure: self.services.registrations.sync_failure(),
+            blocked_ports: self.diagnosis.server_ports.blocked().cloned(),
+            has_reached_server: self.diagnosis.server_ports.has_answered,
             is_replacing: self.is_replacing,
             turnover: self.turnover,
             quota: self.quota(),

@@ -94,7 +94,8 @@ fn packets_match_their_samples() {
     use crate::peers::wire::{Content, Malformed, decode_content, encode_packet};
 
     let (_, envelope) = each_variant::<Envelope>().remove(0);
-    let frames = each_variant::<Header>().into_iter().map(|(name, header)| {
+    let headers = each_variant::<Header>().into_iter().filter(|(_, header)| header.needed() == Protocol::V11);
+    let frames = headers.map(|(name, header)| {
         let mut packet = Packet { envelope: envelope.clone(), header: Some(Box::new(header)) };
         let frame = encode_packet(&packet);
         // The sample claims an older version, which no sender of packets has.
@@ -105,6 +106,18 @@ fn packets_match_their_samples() {
         (name, frame.to_vec())
     });
     assert_same("version 11 of packets", include_str!("../../../samples/packets-11.txt"), frames);
+}
+
+#[test]
+fn signals_of_version_13_keep_their_encoding() {
+    use crate::peers::link::{Reach, Signal};
+    use crate::peers::wire::encode;
+
+    assert_eq!(encode(&Signal::CheckReport)[..], [4]);
+    assert_eq!(encode(&Signal::ReachQuery)[..], [5]);
+    for (number, reach) in (0..).zip([Reach::Nobody, Reach::Clients, Reach::Servers]) {
+        assert_eq!(encode(&Signal::Reach(reach))[..], [6, number]);
+    }
 }
 
 #[test]

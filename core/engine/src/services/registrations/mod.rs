@@ -105,7 +105,7 @@ pub(crate) use startup::SYNCING_TAG;
 use startup::Startup;
 use state_files::StateFiles;
 use sync::Sync;
-pub(crate) use sync::is_same_id;
+pub(crate) use sync::{is_same_id, is_transient};
 use tokens::Tokens;
 use writer::Writer;
 

@@ -659,7 +659,7 @@ pub(super) enum ReadAnswer {
 }
 
 /// Returns whether a request that failed with this error may succeed on retry.
-pub(super) fn is_transient(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     // A refusal by the quota concerns one item, and must not stop the results of other checks.
     !error.is_over_quota()
         && matches!(

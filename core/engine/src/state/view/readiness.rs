@@ -21,11 +21,16 @@ impl View {
     /// this one unready, as long as there is a leader.
     ///
     /// # Errors
-    /// Fails unless a server is a caught-up voter whose predecessor is gone, or a client agent knows a live server.
+    /// Fails unless a server is a caught-up voter whose predecessor is gone, or a client agent knows a live server
+    /// and has had an answer from any server since its start.
     pub fn readiness(&self, now: Instant) -> Result<(), NotReady> {
         let us = self.config.id;
         if !self.config.server {
-            return if self.pool_view.live_servers > 0 { Ok(()) } else { Err(NotReady::NoServers) };
+            return match self.pool_view.live_servers {
+                0 => Err(NotReady::NoServers),
+                _ if !self.statistics.has_reached_server => Err(NotReady::NoAnswer),
+                _ => Ok(()),
+            };
         }
         // A replacement has taken over its predecessor's name or address.
         let is_predecessor = |id| {
