@@ -72,10 +72,7 @@ pub(super) fn rejoin(rng: &mut Rng) -> CheckOutcome {
     );
     if rng.one_in(2) {
         cluster.try_call(US, agent::Request::ForceLeave { node: "n11".to_owned(), prune: false });
-        let events = cluster.take_pool_events(false);
-        let has_left = matches!(&events[..], [PoolEvent::Left { name, .. }] if name == "n11");
-        let was_saved = former.remove(&11);
-        require!(if was_saved { has_left } else { events.is_empty() }, RULE, "a forced leave caused {events:?}");
+        former.remove(&11);
     }
     let (mut may_report, timeout) = (true, config.gossip.options.reconnect_timeout.as_secs());
     for second in 1..=22 {

@@ -295,10 +295,11 @@ fn partitioned_halves_reconnect_after_restarting() {
     (1..=4).for_each(|n| cluster.power_off(n));
     (1..=4).for_each(|n| cluster.restart(n));
     cluster.run(SECOND * 100);
-    assert!((1..=4).all(|n| cluster.pool_members(n).len() == 2));
+    assert!((1..=4).all(|n| cluster.agent(n).gossip().live() == 2));
     cluster.heal();
-    cluster
-        .wait_for("all know each other", SECOND * 120, |cluster| (1..=4).all(|n| cluster.pool_members(n).len() == 4));
+    cluster.wait_for("all know each other", SECOND * 120, |cluster| {
+        (1..=4).all(|n| cluster.agent(n).gossip().live() == 4)
+    });
 }
 
 /// Checks that a pool finds a former member whose disk was wiped. All three members restart, and the two with intact
@@ -311,7 +312,7 @@ fn wiped_agent_is_found_by_its_former_pool() {
     cluster.restart(1);
     cluster.restart(2);
     cluster.wait_for("two meet again", SECOND * 60, |cluster| {
-        cluster.pool_members(1).len() == 2 && cluster.pool_members(2).len() == 2
+        cluster.agent(1).gossip().live() == 2 && cluster.agent(2).gossip().live() == 2
     });
     cluster.run(SECOND * 5);
     // The agents remember the third member across another restart.
@@ -320,8 +321,9 @@ fn wiped_agent_is_found_by_its_former_pool() {
     cluster.run(SECOND * 5);
     cluster.wipe(3);
     cluster.restart(3);
-    cluster
-        .wait_for("all know each other", SECOND * 120, |cluster| (1..=3).all(|n| cluster.pool_members(n).len() == 3));
+    cluster.wait_for("all know each other", SECOND * 120, |cluster| {
+        (1..=3).all(|n| cluster.agent(n).gossip().live() == 3)
+    });
 }
 
 #[test]

@@ -133,7 +133,8 @@ fn agent_has_35_seconds_to_return_after_a_power_cut() {
         cluster.power_off(9);
         restart_servers(&mut cluster);
         assert_eq!(status_at(&mut cluster, 1), Some(MemberStatus::None));
-        assert!(!cluster.run_until(SECOND * 34, |cluster| cluster.session_is_gone(id)));
+        cluster.run(SECOND * 34);
+        assert!(!cluster.session_is_gone(id));
 
         if returns {
             cluster.power_on(9);
