@@ -116,7 +116,9 @@ pub fn wait_for_voters(agent: &Agent, servers: &[&Agent]) {
     until("the pool knows the servers by their IDs", || {
         let members = agent.get("/v1/agent/members").json();
         let members = members.as_array()?;
-        let is_known = |peer: &Peer| members.iter().any(|it| it["Name"] == peer.name && it["Tags"]["id"] == peer.id);
+        // The status 0 marks a saved member that has not been seen since a restart.
+        let seen = || members.iter().filter(|it| it["Status"] != 0);
+        let is_known = |peer: &Peer| seen().any(|it| it["Name"] == peer.name && it["Tags"]["id"] == peer.id);
         wanted.iter().all(is_known).then_some(())
     });
     let names: Vec<_> = wanted.iter().map(|peer| peer.name.as_str()).collect();
