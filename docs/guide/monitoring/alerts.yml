@@ -98,6 +98,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has dropped audit records"
+      - alert: LictorPortBlocked
+        expr: lictor_cluster_blocked_ports > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reports a blocked port. Run lictor status there for its address."
       - alert: LictorDatacenterUnreachable
         expr: lictor_wan_unreachable_datacenters > 0
         for: 2m

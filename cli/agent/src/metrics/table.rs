@@ -89,6 +89,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of known remote datacenters in which this server sees no live server."),
         row(Gauge, "lictor.cluster.refused_agents", "", |r| one(r.agent.view.identity().refusals.len()),
             "Number of recent conflicts with agents of other clusters."),
+        row(Gauge, "lictor.cluster.blocked_ports", "", |r| one(r.findings.count(status::Kind::GossipPort) + r.findings.count(status::Kind::ServerPort)),
+            "Number of this agent's warnings about a blocked gossip or server port."),
     ]),
     ("Replication", &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),

@@ -24,6 +24,8 @@ pub(super) struct Banner<'b> {
     /// Whether to query autopilot. This flag is cleared once the token has been denied access, because each denied call
     /// wastes time on the leader.
     may_ask_autopilot: bool,
+    /// Whether to read the agent's own statistics. A failure clears this flag, because the agent reports each denial.
+    reads_statistics: bool,
     /// Whether the last status check found that writes have stopped. The banner styles such an outage differently from
     /// a warning.
     has_stopped: bool,
@@ -39,7 +41,7 @@ struct Verdict {
 
 impl<'b> Banner<'b> {
     pub(super) const fn new(visitor: Visitor<'b>) -> Self {
-        Self { visitor, may_ask_autopilot: true, has_stopped: false }
+        Self { visitor, may_ask_autopilot: true, reads_statistics: true, has_stopped: false }
     }
 
     pub(super) async fn render(&mut self) -> Markup {
@@ -72,8 +74,9 @@ impl<'b> Banner<'b> {
             Ok(Some(_)) => match reader.server_health().await {
                 Ok(health) => {
                     self.has_stopped = health.writes() == Writes::Failing;
-                    let (warnings, _) = warnings::read(reader, Some(&health)).await;
-                    return by_autopilot(&health, &warnings);
+                    let found = warnings::read(reader, Some(&health), self.reads_statistics).await;
+                    self.reads_statistics = found.has_statistics;
+                    return by_autopilot(&health, &found.warnings);
                 }
                 Err(failure) if failure.is_refusal() => {
                     self.may_ask_autopilot = false;

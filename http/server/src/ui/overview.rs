@@ -19,13 +19,13 @@ const NAMED: usize = 3;
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     let place = reader.place;
-    let (survey, services, nodes, recent, (warnings, has_members)) = tokio::join!(
+    let (survey, services, nodes, recent, warnings::Findings { warnings, has_members, .. }) = tokio::join!(
         Survey::take(reader, ROWS, Counts::includes),
         reader.services(),
         reader.nodes(),
         // A job has two events, but takes one row.
         reader.activity(2 * EVENTS, true),
-        warnings::read(reader, None),
+        warnings::read(reader, None, true),
     );
     let warned = html! {
         @if !warnings.is_empty() {

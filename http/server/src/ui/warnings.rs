@@ -16,22 +16,33 @@ use super::widgets::clip;
 /// The display limit for a warning's text, in bytes.
 const TEXT_BYTES: usize = 1 << 10;
 
-/// Returns the warnings that the token may see, and whether the datacenter's members could be listed. No blocking query
-/// covers this data, so an open page shows changes at its next long poll. `health` is the leader's report, if known.
-pub(super) async fn read(reader: &Reader<'_>, health: Option<&Health>) -> (Vec<Warning>, bool) {
+/// The result of [`read`].
+pub(super) struct Findings {
+    pub(super) warnings: Vec<Warning>,
+    /// Whether the datacenter's members could be listed.
+    pub(super) has_members: bool,
+    /// Whether the agent's own statistics could be read.
+    pub(super) has_statistics: bool,
+}
+
+/// Returns the warnings that the token may see. No blocking query covers this data, so an open page shows changes at its
+/// next long poll. `health` is the leader's report, if known.
+pub(super) async fn read(reader: &Reader<'_>, health: Option<&Health>, reads_statistics: bool) -> Findings {
     // These calls may be denied or blocked, which must not make the page count as failed.
     let optional = Reader::new(reader.visitor);
     let ui = reader.visitor.ui;
     let mut seen = Observations::new(UNIX_EPOCH.elapsed().unwrap_or_default());
     let mut members = None;
+    let mut has_statistics = false;
     if reader.visitor.is_local() {
-        let (listed, own) =
-            tokio::join!(optional.members(false), optional.read_optional(agent::Request::AgentInfo.into()));
-        members = listed.ok();
+        members = optional.members(false).await.ok();
         for member in members.iter().flatten() {
             seen.add_member(&member.name, member.status == MemberStatus::Alive, &member.tags);
         }
-        if let Ok(Response::AgentInfo(mut own)) = own {
+        if reads_statistics
+            && let Ok(Response::AgentInfo(mut own)) = optional.read_optional(agent::Request::AgentInfo.into()).await
+        {
+            has_statistics = true;
             for (name, section) in ui.hooks.statistics() {
                 own.stats.insert(name, serde_json::from_value(section).unwrap_or_default());
             }
@@ -51,7 +62,7 @@ pub(super) async fn read(reader: &Reader<'_>, health: Option<&Health>) -> (Vec<W
             observe_storage(&optional, &mut seen).await;
         }
     }
-    (seen.warnings(), members.is_some())
+    Findings { warnings: seen.warnings(), has_members: members.is_some(), has_statistics }
 }
 
 /// Asks the leader whether the stored data has reached its quota.
