@@ -17,6 +17,7 @@ use std::sync::PoisonError;
 use tempfile::TempPath;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
+use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::child::{Child, STARTING};
@@ -61,16 +62,28 @@ impl Tracked {
         env: &Env,
         errors: Option<PipeWriter>,
     ) -> io::Result<Self> {
-        let token = tasks.admit_command().ok_or_else(|| io::Error::other("the agent is stopping"))?;
+        let stopping = || io::Error::other("the agent is stopping");
+        let token = tasks.admit_command().ok_or_else(stopping)?;
         let (reader, writer) = io::pipe()?;
         let output = pipe::Receiver::from_owned_fd(reader.into())?;
         let errors = errors.map_or_else(|| writer.try_clone(), Ok)?;
 
+        let program: Vec<String> = program.iter().map(|word| (*word).to_owned()).collect();
+        let env = env.to_vec();
         let prepare = |command: &mut Command| {
-            command.envs(env.iter().cloned()).stdout(writer).stderr(errors);
+            command.envs(env).stdout(writer).stderr(errors);
         };
-        let child = Child::start_prepared(program, None, tasks.guard(), prepare).await?;
-        Ok(Self { running: Some(Running { child, output, _token: token }), tasks: tasks.clone() })
+
+        // The command runs before its guard has reported the start. A separate task awaits that report, so that a command
+        // that is cancelled meanwhile still gets its grace period.
+        let (report, started) = oneshot::channel();
+        let own = tasks.clone();
+        tasks.spawn(async move {
+            let child = Child::start_prepared(&program, None, own.guard(), prepare).await;
+            let running = child.map(|child| Running { child, output, _token: token });
+            let _ = report.send(running.map(|running| Self { running: Some(running), tasks: own }));
+        });
+        started.await.map_err(|_| stopping())?
     }
 
     pub(crate) fn child(&mut self) -> &mut Child {
