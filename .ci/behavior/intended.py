@@ -34,7 +34,7 @@ INTENDED = [
         Intended(
             release,
             r"lictor lock .*",
-            r"output\[(Error running handler: )?exit status \S+\] disappears",
+            r"output\.lines\[(Error running handler: )?exit status \S+\] disappears",
             "A failure was appended to the command's own output. Consul 1.10 reports it on standard error.",
         )
         for release in ("0.4.0", "0.5.0")

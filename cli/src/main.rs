@@ -116,6 +116,11 @@ fn run(args: Vec<OsString>) -> ExitCode {
         // This internal command runs the guard process. See the `guard` module.
         return guard::run(others);
     }
+    if let [first, program, arguments @ ..] = &args[..]
+        && *first == *lock::foreground::COMMAND
+    {
+        return lock::foreground::run(program, arguments);
+    }
     if args == [lock::sentinel::COMMAND] {
         return lock::sentinel::run();
     }

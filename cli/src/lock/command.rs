@@ -1,7 +1,7 @@
 //! Supervises the command while `lictor lock` holds the lock.
 
 use std::future::pending;
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::os::fd::AsFd as _;
 use std::process::ExitStatus;
 
@@ -11,6 +11,7 @@ use lictor_runtime::child::GRACE;
 use lictor_runtime::guard::Guard;
 use rustix::process::Signal;
 
+use super::foreground;
 use super::terminal::{Outcome, Terminal};
 use crate::child::{Child, describe_status};
 use crate::signals::{Signals, stop_this_process};
@@ -35,9 +36,12 @@ impl Command {
     ) -> io::Result<Self> {
         let stdin = io::stdin();
         let mut terminal = Terminal::open()?;
-        let child = Child::start(program, pass_stdin.then(|| stdin.as_fd()), variables, Some(guard)).await?;
+        let needs_terminal = pass_stdin && terminal.is_some() && foreground::owns_stdin();
+        let program = if needs_terminal { foreground::delayed(program)? } else { program.to_vec() };
+
+        let child = Child::start(&program, pass_stdin.then(|| stdin.as_fd()), variables, Some(guard)).await?;
         if let Some(terminal) = &mut terminal {
-            terminal.attach(&child, pass_stdin && stdin.is_terminal());
+            terminal.attach(&child, needs_terminal);
         }
         Ok(Self { terminal, child, is_signalled: false, verbose })
     }

@@ -1,6 +1,7 @@
 //! `lictor lock`: runs a command while holding a lock or a slot of a semaphore.
 
 mod command;
+pub(crate) mod foreground;
 pub(crate) mod sentinel;
 mod terminal;
 

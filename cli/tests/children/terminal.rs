@@ -84,6 +84,16 @@ fn command_borrows_the_terminal_from_a_calling_script() {
 }
 
 #[test]
+fn command_starts_in_the_foreground_only_with_pass_stdin() {
+    for (option, expected) in [("-pass-stdin", "1"), ("", "0")] {
+        let session = Session::start("read _ _ _ _ own _ _ front _ </proc/self/stat; echo $((own == front)) >result");
+        session.press(&format!("\"$LICTOR\" lock {option} -shell=false job sh worker\n"));
+        assert_eq!(session.fixture.line("result"), expected);
+        session.wait_for_release();
+    }
+}
+
+#[test]
 fn command_prompts_in_a_command_substitution() {
     let session = Session::start(PROMPTS);
     session.press("output=$(\"$LICTOR\" lock job sh worker)\n");
