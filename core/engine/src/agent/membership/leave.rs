@@ -90,6 +90,8 @@ impl Membership {
         self.timers.clear(&Due::Leave);
         self.enter_step(LeaveStep::Announcing { lan: true, wan: self.wan.is_some() });
         self.gossip.leave(cx.now);
+        // Watches must see the new status before the catalog changes, so that the leave starts no handler.
+        self.is_view_outdated = true;
         if let Some(wan) = &mut self.wan {
             wan.gossip.leave(cx.now);
         }
