@@ -52,6 +52,17 @@ fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
 }
 
 #[test]
+fn refused_service_is_deregistered_although_the_agent_cannot_read_it() {
+    let mut cluster = with_deleted_token(Protocol::NEWEST, "node");
+    update(&mut cluster, WARNING);
+    cluster.run(SECOND * 5);
+
+    assert_eq!(cluster.ask_as(ME, ROOT, Request::DeregisterService { id: "web".into() }), DONE);
+    assert!(cluster.run_until(SECOND, |cluster| cluster.agent(1).store().service(NODE, "web").is_none()));
+    assert!(cluster.run_until(SECOND, |cluster| cluster.agent(ME).local().is_in_sync()));
+}
+
+#[test]
 fn follower_relays_a_report_to_the_leader() {
     let mut cluster = start_with_servers(3, Protocol::NEWEST, |_| {});
     assert_eq!(cluster.ask_as(ME, "web", register(checked("", "web"))), DONE);

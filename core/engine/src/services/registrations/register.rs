@@ -355,7 +355,7 @@ impl Registrations {
     /// could delete another service's row by registering that row's ID and then deregistering it.
     fn deregistration(&self, item: &Item, token: &str, origin: Origin) -> Deregistered {
         let token = self.tokens.of(token, origin).to_owned();
-        Deregistered { token, uses_own_token: self.sync.is_unconfirmed(item), service: String::new() }
+        Deregistered { token, uses_own_token: self.sync.may_be_foreign(item), service: String::new() }
     }
 
     fn check_capacity(&self, valid: &ValidService) -> Result<(), Error> {

@@ -150,6 +150,9 @@ pub(super) struct Sync {
     /// The services and checks whose last catalog write was rejected. An item leaves this map when the item changes, or
     /// when the catalog turns out to match it. A check that uses reports stays until its own write succeeds.
     refusals: BTreeMap<Item, Refusal>,
+    /// The registered items that this agent has written to the catalog at least once.
+    written: BTreeSet<Item>,
+    /// Whether the results of a refused check are reported with the agent's token.
     pub(super) may_report: bool,
     /// The IDs of the registered checks for which a report is due.
     unreported: BTreeSet<String>,
@@ -187,6 +190,7 @@ impl Sync {
             deregistered: BTreeMap::new(),
             node: NodeRow::Differs,
             refusals: BTreeMap::new(),
+            written: BTreeSet::new(),
             may_report: false,
             unreported: BTreeSet::new(),
             waits: Waits::default(),
@@ -231,6 +235,9 @@ impl Sync {
 
     /// Marks an item for removal from the catalog.
     pub(super) fn mark_deregistered(&mut self, item: Item, deregistered: Deregistered) {
+        self.written.remove(&item);
+        self.cancel_report(&item);
+
         if self.deregistered.len() >= MAX_DEREGISTERED && !self.deregistered.contains_key(&item) {
             // The next comparison will find the item in the catalog and remove it.
             self.dirty.remove(&item);
@@ -238,7 +245,6 @@ impl Sync {
         }
         self.revision += 1;
         self.dirty.insert(item.clone(), self.revision);
-        self.cancel_report(&item);
         self.deregistered.insert(item, deregistered);
     }
 
@@ -299,6 +305,13 @@ impl Sync {
     /// may belong to a different service.
     pub(super) fn is_unconfirmed(&self, item: &Item) -> bool {
         self.is_dirty(item) || self.refusals.contains_key(item)
+    }
+
+    /// Returns whether only an item's own token may remove its row, which may belong to a different service.
+    pub(super) fn may_be_foreign(&self, item: &Item) -> bool {
+        // The row of an item whose token has stopped working is still its own, and only the agent's token can remove it.
+        let has_lost_token = self.refusals.contains_key(item) && self.written.contains(item);
+        self.is_unconfirmed(item) && !has_lost_token
     }
 
     pub(super) fn deregistered(&self, item: &Item) -> Option<&Deregistered> {
@@ -477,6 +490,9 @@ impl Sync {
             self.note_node(true);
         }
         for (item, revision) in &write.items {
+            if write.registers && !self.deregistered.contains_key(item) {
+                self.written.insert(item.clone());
+            }
             if self.dirty.get(item) == Some(revision) {
                 self.settle(item);
             }
