@@ -136,6 +136,13 @@ impl Child {
         self.group.signal(signal);
     }
 
+    /// Sends SIGCONT to the group if a member is stopped. A needless signal would abort some password prompts.
+    pub fn continue_if_stopped(&self) {
+        if members::any_stopped(self.group.id) {
+            self.signal(Signal::CONT);
+        }
+    }
+
     /// Sends SIGTERM and starts the grace period, unless that has already happened. The caller must then await
     /// [`ended`](Self::ended). Directly after a command has ended, this stops the processes that it has left running.
     pub fn terminate(&mut self) {

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::io;
 use std::os::fd::AsFd as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
 use api_client::lock;
@@ -109,6 +110,9 @@ impl Command {
             self.child.terminate();
             let _ = self.child.ended().await;
         }
+        if self.is_signalled || ended.as_ref().is_ok_and(|status| status.signal().is_some()) {
+            self.restore_terminal();
+        }
 
         let succeeded = report(ended);
         self.say("Child terminated, releasing lock");
@@ -124,14 +128,25 @@ impl Command {
         }
         self.child.terminate();
 
-        if self.child.outlasts_grace().await {
+        let is_killed = self.child.outlasts_grace().await;
+        if is_killed {
             self.say(&format!("Child did not exit after grace period of {}", duration::format(GRACE)));
             self.say(&format!("Killing child pid {}", self.child.id()));
-            return report(self.child.ended().await);
         }
-        let succeeded = report(self.child.ended().await);
-        self.say("Child terminated");
+        let ended = self.child.ended().await;
+        self.restore_terminal();
+
+        let succeeded = report(ended);
+        if !is_killed {
+            self.say("Child terminated");
+        }
         succeeded
+    }
+
+    fn restore_terminal(&self) {
+        if let Some(terminal) = &self.terminal {
+            terminal.restore_settings();
+        }
     }
 
     fn say(&self, step: &str) {

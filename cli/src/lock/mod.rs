@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use api_client::lock::{self, KEY, Lock, LockError, Semaphore, Sequencer, below};
 use clap::ArgAction;
+use futures_util::FutureExt as _;
 use lictor_core::duration;
 use lictor_runtime::guard::Guard;
 use rustix::process::Signal;
@@ -25,6 +26,8 @@ use crate::{flags, help, hint};
 
 /// The time that the agent has for its first answer under a shorter `-try`.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a wait that a signal has cancelled may take to destroy its session. The session otherwise expires.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between releasing the lock and deleting its key. The delay gives a waiting client time to acquire the
 /// lock, in which case the key is kept. Deleting the key would reset its `LockIndex`, the counter that distinguishes
 /// successive holders.
@@ -243,7 +246,14 @@ impl LockPlan {
         let signals = Signals::new(&client::not_ignored(&HANDLED));
         let mut signals = signals.map_err(|error| CommandError(format!("Lock setup failed: {error}")))?;
         self.say(|| "Attempting lock acquisition".to_owned());
-        let held = lock.acquire(self.timeout.unwrap_or(Duration::MAX), stopped(&mut signals)).await;
+        let held = {
+            let cancelled = stopped(&mut signals).shared();
+            tokio::select! {
+                biased;
+                held = lock.acquire(self.timeout.unwrap_or(Duration::MAX), cancelled.clone()) => held,
+                () = cancelled.then(|()| sleep(CLEANUP_TIMEOUT)) => Ok(None),
+            }
+        };
         let held = held.map_err(|error| failed("acquisition", error))?;
         let Some(held) = held else {
             return Err(CommandError("Shutdown triggered or timeout during lock acquisition".to_owned()));

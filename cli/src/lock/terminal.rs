@@ -11,6 +11,7 @@ use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::sys::signal::{SIGTTIN, SIGTTOU, SigSet, killpg};
+use nix::sys::termios::{SetArg, Termios, tcgetattr, tcsetattr};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 use rustix::process::{Signal, kill_current_process_group};
 use tokio::time::{Instant, sleep_until};
@@ -36,6 +37,8 @@ pub(super) struct Terminal {
     sentinel: Option<Sentinel>,
     /// The command's group, while it has the terminal.
     lent_to: Option<Pid>,
+    /// The terminal's settings at the time when the command got it.
+    settings: Option<Termios>,
     /// Whether the command was the last to need the terminal. If so, it gets the terminal again after a suspension.
     is_wanted: bool,
     /// The times at which SIGCONT is repeated, latest first.
@@ -55,8 +58,15 @@ impl Terminal {
         })?;
         let signals = Signals::new(&[Signal::CHILD, Signal::TTIN, Signal::TTOU])?;
 
-        let mut terminal =
-            Self { device, signals, sentinel: None, lent_to: None, is_wanted: false, continue_at: Vec::new() };
+        let mut terminal = Self {
+            device,
+            signals,
+            sentinel: None,
+            lent_to: None,
+            settings: None,
+            is_wanted: false,
+            continue_at: Vec::new(),
+        };
         terminal.sentinel = Some(Sentinel::start()?);
         Ok(Some(terminal))
     }
@@ -68,19 +78,42 @@ impl Terminal {
             sentinel.join(child.id());
         }
         self.is_wanted = is_wanted;
+        self.lend(child);
 
         // A command that was stopped before the sentinel joined now repeats its attempt.
-        self.resume(child);
+        child.continue_if_stopped();
+        self.continue_later();
     }
 
-    /// Continues the command, in the foreground if it needs the terminal and the job has it.
+    /// Continues the stopped command, in the foreground if it needs the terminal.
     pub(super) fn resume(&mut self, child: &Child) {
-        let group = Pid::from_raw(child.id());
-        if self.is_wanted && self.is_foreground(getpgrp()) && tcsetpgrp(&self.device, group).is_ok() {
-            self.lent_to = Some(group);
-        }
+        self.lend(child);
         child.signal(Signal::CONT);
+        self.continue_later();
+    }
+
+    /// Gives the terminal to the command, if the command needs it and the job has it.
+    fn lend(&mut self, child: &Child) {
+        if self.is_wanted && self.is_foreground(getpgrp()) {
+            let group = Pid::from_raw(child.id());
+            self.settings = tcgetattr(&self.device).ok();
+            self.lent_to = tcsetpgrp(&self.device, group).is_ok().then_some(group);
+        }
+    }
+
+    fn continue_later(&mut self) {
         self.continue_at = CONTINUE_AFTER.map(|delay| Instant::now() + delay).into();
+    }
+
+    /// Undoes an interrupted command's changes, such as a disabled echo. A shell does this only if a signal has ended
+    /// its own child.
+    pub(super) fn restore_settings(&self) {
+        if let Some(settings) = &self.settings
+            && self.lent_to.is_some_and(|group| self.is_foreground(group))
+        {
+            // This fails only after a hangup.
+            let _ = tcsetattr(&self.device, SetArg::TCSANOW, settings);
+        }
     }
 
     /// Returns the terminal to the job, and continues the job's processes that were waiting for it.
@@ -140,7 +173,7 @@ impl Terminal {
             }
             None if signal == Signal::CONT => {
                 self.continue_at.pop();
-                child.signal(Signal::CONT);
+                child.continue_if_stopped();
             }
             None => {}
         }
@@ -165,6 +198,8 @@ impl Terminal {
             } else {
                 // Like any background job that needs the terminal, the whole job stops until the user runs `fg`.
                 signal_job(signal);
+                // An outer `lictor lock` may pass the terminal on before this process has stopped.
+                self.continue_later();
             }
         } else if self.lent_to.is_some() {
             thread::sleep(RESTORE_TIME);

@@ -136,6 +136,20 @@ fn second_signal_ends_the_agents_grace_period() {
 }
 
 #[test]
+fn signal_ends_a_waiting_lock_although_the_agent_is_frozen() {
+    let fixture = Fixture::start(&json!({}), IGNORES);
+    let lock = |name| Process(fixture.command(LICTOR).args(["lock", name, "job", "sh worker"]).spawn().unwrap());
+    let _holder = lock("-name=holder");
+    fixture.line("pid");
+    let mut waiter = lock("-name=waiter");
+    until("the second session exists", || fixture.get("session/list").contains("waiter").then_some(()));
+
+    kill_process(Pid::from_child(&fixture.agent.0), Signal::STOP).unwrap();
+    waiter.terminate();
+    waiter.wait();
+}
+
+#[test]
 fn command_that_ends_by_itself_may_leave_a_process() {
     let fixture = Fixture::start(&json!({}), "");
     assert!(

@@ -74,7 +74,12 @@ impl Drop for Session {
 #[test]
 fn command_borrows_the_terminal_from_a_calling_script() {
     // `timeout` ignores SIGTTOU, so only its child stops.
-    for arguments in ["job sh worker", "-pass-stdin job sh worker", "-shell=false job timeout 60 sh worker"] {
+    for arguments in [
+        "job sh worker",
+        "-pass-stdin job sh worker",
+        "outer \"$LICTOR\" lock job sh worker",
+        "-shell=false job timeout 60 sh worker",
+    ] {
         let session = Session::start(PROMPTS);
         session.press(&format!("sh -c '\"$LICTOR\" lock {arguments}; read b; echo $b >later'\n"));
         session.answer_prompt();
@@ -115,6 +120,15 @@ fn ctrl_c_reaches_the_calling_script_and_stops_the_command() {
             session.wait_for_release();
         }
     }
+}
+
+#[test]
+fn interrupted_prompt_leaves_the_settings_unchanged() {
+    let session = Session::start(PROMPTS);
+    session.press("stty -g >before; \"$LICTOR\" lock job sh worker; stty -g >after\n");
+    session.fixture.line("asking");
+    session.press(CTRL_C);
+    assert_eq!(session.fixture.line("after"), session.fixture.line("before"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Detects that a process group has no running member.
+//! Inspects the members of a process group.
 //!
 //! No system call waits for a group, and on Linux, `kill` also finds zombies. A group usually has some: the guard does not
 //! reap the leader, and the init process of a container may never reap orphans. This module therefore polls `/proc`.
@@ -40,14 +40,27 @@ fn has_own_proc() -> bool {
     fs::read_link("/proc/self").is_ok_and(|target| target == Path::new(&std::process::id().to_string()))
 }
 
+/// Returns whether a member of `group` is stopped. Without `/proc`, assumes that one is.
+pub(super) fn any_stopped(group: Pid) -> bool {
+    let group = group.as_raw_nonzero().get();
+    let is_stopped = |stat: &str| stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('T'));
+    !has_own_proc() || processes().filter_map(stat).any(|stat| is_stopped(&stat) && live_group(&stat) == Some(group))
+}
+
 fn find_member(group: i32) -> Option<i32> {
-    let entries = fs::read_dir("/proc").ok()?;
-    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find(|process| runs_in(*process, group))
+    processes().find(|process| runs_in(*process, group))
 }
 
 fn runs_in(process: i32, group: i32) -> bool {
-    fs::read(format!("/proc/{process}/stat"))
-        .is_ok_and(|stat| live_group(&String::from_utf8_lossy(&stat)) == Some(group))
+    stat(process).is_some_and(|stat| live_group(&stat) == Some(group))
+}
+
+fn processes() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc").into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+}
+
+fn stat(process: i32) -> Option<String> {
+    Some(String::from_utf8_lossy(&fs::read(format!("/proc/{process}/stat")).ok()?).into_owned())
 }
 
 /// Parses `/proc/PID/stat`, and returns the process group, or `None` for a zombie.
