@@ -20,7 +20,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         Leadership::Lost { .. } | Leadership::Unreachable(_) => None,
     };
     let (summary, servers) = screen::servers(cluster);
-    let (alive, failed) = screen::count_clients(cluster);
+    let screen::Clients { alive, failed, unseen } = screen::count_clients(cluster);
     let refusals = cluster.warnings.iter().filter(|warning| warning.kind == Kind::OtherCluster);
     let counts = cluster.catalog.as_ref().map(|catalog| &catalog.counts);
     json!({
@@ -33,7 +33,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         "Leader": health.and_then(|health| health.servers.iter().find(|it| it.leader)).map(|leader| &leader.name),
         "FailureTolerance": health.map(|health| health.failure_tolerance),
         "Servers": servers.iter().map(|row| server(row)).collect::<Vec<_>>(),
-        "Clients": { "Alive": alive, "Failed": failed },
+        "Clients": { "Alive": alive, "Failed": failed, "Unseen": unseen },
         "Services": counts.map(|counts| counts.services),
         "ServiceStates": counts.map(|counts| states(&counts.service_states)),
         "NodeStates": counts.map(|counts| states(&counts.node_states)),

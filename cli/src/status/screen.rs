@@ -163,7 +163,13 @@ fn rows_from_leader(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String
 fn rows_from_gossip(cluster: &Cluster, voters: Option<&[Voter]>) -> Vec<Vec<String>> {
     let known = cluster.servers().map(|server| {
         let role = voters.map_or("server", |voters| role(voters.iter().any(|voter| voter.is(server))));
-        let state = if server.has_failed() { "FAILED" } else { "alive" };
+        let state = if server.has_failed() {
+            "FAILED"
+        } else if server.is_unseen() {
+            "unknown"
+        } else {
+            "alive"
+        };
         [&server.name, &server.addr, role, state, server.version()].map(str::to_owned).to_vec()
     });
     let unknown = voters.into_iter().flatten().filter(|voter| !cluster.servers().any(|server| voter.is(server)));
@@ -181,20 +187,29 @@ const fn role(is_voter: bool) -> &'static str {
     if is_voter { "voter" } else { "non-voter" }
 }
 
-/// Returns the number of alive client agents and the number of failed ones.
-pub(super) fn count_clients(cluster: &Cluster) -> (usize, usize) {
-    let clients = || cluster.members.iter().filter(|member| !member.is_server());
-    (clients().filter(|it| it.is_alive()).count(), clients().filter(|it| it.has_failed()).count())
+/// The numbers of client agents by state.
+pub(super) struct Clients {
+    pub(super) alive: usize,
+    pub(super) failed: usize,
+    /// The saved members that the queried agent has not seen since its start.
+    pub(super) unseen: usize,
+}
+
+pub(super) fn count_clients(cluster: &Cluster) -> Clients {
+    let count = |fits: fn(&Member) -> bool| cluster.members.iter().filter(|it| !it.is_server() && fits(it)).count();
+    Clients { alive: count(Member::is_alive), failed: count(Member::has_failed), unseen: count(Member::is_unseen) }
 }
 
 fn clients(cluster: &Cluster) -> String {
-    let (alive, failed) = count_clients(cluster);
-    let all = counted(alive + failed, "client agent");
-    match (alive, failed) {
-        (0, 0) => "No client agents.".to_owned(),
-        (1, 0) => format!("{all}, alive."),
-        (_, 0) => format!("{all}, all alive."),
-        _ => format!("{all}, {failed} FAILED."),
+    let Clients { alive, failed, unseen } = count_clients(cluster);
+    let all = counted(alive + failed + unseen, "client agent");
+    match (alive, failed, unseen) {
+        (0, 0, 0) => "No client agents.".to_owned(),
+        (1, 0, 0) => format!("{all}, alive."),
+        (_, 0, 0) => format!("{all}, all alive."),
+        (_, _, 0) => format!("{all}, {failed} FAILED."),
+        (_, 0, _) => format!("{all}, {unseen} not yet seen."),
+        _ => format!("{all}, {failed} FAILED, {unseen} not yet seen."),
     }
 }
 
@@ -235,7 +250,7 @@ const fn verb(count: usize, one: &'static str, several: &'static str) -> &'stati
 impl Cluster {
     /// Returns the servers in the pool that have not left.
     fn servers(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.is_server() && (member.is_alive() || member.has_failed()))
+        self.members.iter().filter(|member| member.is_server() && member.status_name() != "left")
     }
 
     /// Returns the gossip member of a raft server. A replacement may have taken over the server's name and address.
@@ -253,6 +268,7 @@ trait MemberExt {
     /// Returns whether the member is alive or is leaving.
     fn is_alive(&self) -> bool;
     fn has_failed(&self) -> bool;
+    fn is_unseen(&self) -> bool;
     fn version(&self) -> &str;
 }
 
@@ -267,6 +283,10 @@ impl MemberExt for Member {
 
     fn has_failed(&self) -> bool {
         self.status_name() == "failed"
+    }
+
+    fn is_unseen(&self) -> bool {
+        self.status_name() == "none"
     }
 
     fn version(&self) -> &str {
@@ -395,6 +415,13 @@ mod tests {
         let page =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/monitoring.md")).unwrap();
         assert!(page.contains(&screen), "{screen}");
+    }
+
+    #[test]
+    fn unseen_client_agents_are_counted() {
+        let mut cluster = cluster("h");
+        cluster.members.last_mut().unwrap().status = 0;
+        assert_eq!(clients(&cluster), "1 client agent, 1 not yet seen.");
     }
 
     #[test]

@@ -161,7 +161,13 @@ impl Observations {
         }
         let mut groups: Vec<_> = groups.into_values().collect();
         groups.sort();
+
+        // A client agent's warning about the catalog may already name the blocked ports.
         let mut warnings = self.explained.clone();
+        for (_, nodes) in groups.iter().filter(|(it, _)| it.kind == Kind::CatalogSync && !it.detail.is_empty()) {
+            warnings.retain(|it| it.kind != Kind::ServerPort || !it.nodes.iter().any(|node| nodes.contains(node)));
+        }
+
         for (condition, mut nodes) in groups {
             nodes.sort();
             let who = match condition.kind {
@@ -247,6 +253,11 @@ impl Condition {
             Kind::GossipPort => format!(
                 "No other server answers the gossip of {who}{at}, so dead nodes may keep their services and locks. Check \
                  that the servers' firewalls admit UDP and TCP to the gossip port."
+            ),
+            // The answers may be addressed to this agent's own server port.
+            Kind::ServerPort if self.detail.contains(' ') => format!(
+                "Check the firewall and the TLS settings of {who}: gossip works, but no answer arrives from the \
+                 servers{at}."
             ),
             Kind::ServerPort => format!(
                 "The server port{at} does not answer {who}, although gossip works. Check the firewalls and the TLS \
