@@ -4,6 +4,7 @@
 //! carries the verdict, so a live target refutes it immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use super::member::{Name, State, Status};
 use super::message::Message;
@@ -53,17 +54,32 @@ impl Gossip {
     /// Pings a member, whatever its state. With `uses_all_paths`, also pings it over a stream and through other members.
     /// [`take_answered`](Self::take_answered) reports the answer.
     pub fn recheck(&mut self, now: Instant, name: &Name, uses_all_paths: bool) {
+        let Some(member) = self.listed_member(name.as_str()).filter(|_| *name != self.name) else { return };
+        let has_verdict = !member.state.is_live() && !member.is_from_saved_list();
+        let verdict = self.claim_message(member, &self.name).filter(|_| has_verdict);
+        self.send_recheck(now, name, member.address, verdict, uses_all_paths);
+    }
+
+    /// Pings a name like [`recheck`](Self::recheck), but at the address of an earlier holder of that name.
+    pub fn recheck_at(&mut self, now: Instant, name: &Name, address: SocketAddr, uses_all_paths: bool) {
+        self.send_recheck(now, name, address, None, uses_all_paths);
+    }
+
+    fn send_recheck(
+        &mut self,
+        now: Instant,
+        name: &Name,
+        address: SocketAddr,
+        verdict: Option<Message>,
+        uses_all_paths: bool,
+    ) {
         self.now = now;
         let timeout = self.options.probe_interval * ANSWER_WITHIN;
         while let Some(oldest) = self.rechecks.pending.first_entry().filter(|it| now.since(it.get().1) > timeout) {
             oldest.remove();
         }
-        let Some(member) = self.listed_member(name.as_str()).filter(|_| *name != self.name) else { return };
-        let address = member.address;
-        let is_saved = member.is_from_saved_list();
-        let verdict = self.claim_message(member, &self.name).filter(|_| !member.state.is_live() && !is_saved);
         // The allowed networks may have changed since the address was saved.
-        if is_saved && self.allowlist.rejects(now, address) {
+        if self.allowlist.rejects(now, address) {
             return;
         }
 

@@ -6,12 +6,17 @@
 //! discovers the replacement again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 
 use crate::api::catalog::Node;
 use crate::api::health::SERF_CHECK_ID;
 use crate::gossip::{Member, Name};
 use crate::id::Index;
 use crate::state::store::Store;
+use crate::time::{Duration, Instant};
+
+/// The time in which gossip resolves a conflict between two running agents with one name.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of former holders that are remembered for one name.
 const MAX_FORMER: usize = 8;
@@ -32,6 +37,8 @@ pub(super) struct NameHolders {
 #[derive(Debug)]
 struct Holders {
     current: String,
+    /// The gossip address of the current holder.
+    address: SocketAddr,
     /// The earlier IDs, latest first. A restore can bring back their sessions.
     former: VecDeque<String>,
 }
@@ -40,6 +47,8 @@ struct Holders {
 #[derive(Debug)]
 struct Replacement {
     previous_id: String,
+    /// The gossip address of the previous agent, or `None` after a restore.
+    previous_address: Option<SocketAddr>,
     /// The store's visible index when this server learned of the replacement.
     noticed_at: Option<Index>,
 }
@@ -49,17 +58,21 @@ impl NameHolders {
     pub(super) fn note_member(&mut self, member: &Member) {
         let Some(id) = member.id() else { return };
         self.reaped.remove(&member.name);
-        let first = || Holders { current: id.to_owned(), former: VecDeque::new() };
+        let first = || Holders { current: id.to_owned(), address: member.address, former: VecDeque::new() };
         let holders = self.holders.entry(member.name.clone()).or_insert_with(first);
         // The record of a failed agent may be older than the holder that this server has saved.
-        if holders.current == id || !member.status().is_live() {
+        if !member.status().is_live() {
+            return;
+        }
+        let previous_address = Some(std::mem::replace(&mut holders.address, member.address));
+        if holders.current == id {
             return;
         }
 
         let previous_id = std::mem::replace(&mut holders.current, id.to_owned());
         holders.former.push_front(previous_id.clone());
         holders.former.truncate(MAX_FORMER);
-        self.open.entry(member.name.clone()).or_insert(Replacement { previous_id, noticed_at: None });
+        self.open.entry(member.name.clone()).or_insert(Replacement { previous_id, previous_address, noticed_at: None });
         self.compared = None;
     }
 
@@ -86,7 +99,10 @@ impl NameHolders {
         if is_restored {
             for (name, holders) in &self.holders {
                 if let Some(node) = store.node(name.as_str()).filter(|node| holders.former.contains(&node.id)) {
-                    self.open.insert(name.clone(), Replacement { previous_id: node.id.clone(), noticed_at: None });
+                    self.open.insert(
+                        name.clone(),
+                        Replacement { previous_id: node.id.clone(), previous_address: None, noticed_at: None },
+                    );
                 }
             }
         }
@@ -107,6 +123,14 @@ impl NameHolders {
     /// Returns the ID of the replaced agent, if the name's replacement is open.
     pub(super) fn previous_id(&self, name: &Name) -> Option<&str> {
         self.open.get(name).map(|replacement| replacement.previous_id.as_str())
+    }
+
+    /// Returns the other address at which the agent that `member` has replaced may still run. A server that has just
+    /// started admits whichever agent it meets first, even a misconfigured duplicate.
+    pub(super) fn rival_address(&self, now: Instant, member: &Member) -> Option<SocketAddr> {
+        // The timeout matters if both addresses lead to the newcomer.
+        let address = self.open.get(&member.name)?.previous_address;
+        address.filter(|address| *address != member.address && member.age(now) < CONFLICT_TIMEOUT)
     }
 
     /// Returns the create index up to which a node's sessions belong to a replaced agent, or `None` if the node has no

@@ -2,7 +2,7 @@
 
 use lictor_core::api::agent::{self, MemberStatus};
 use lictor_core::api::catalog::{self, Node, Registration};
-use lictor_core::api::{Response, session};
+use lictor_core::api::{Response, operator, session};
 use lictor_core::config::Config;
 use lictor_core::id::SessionId;
 use lictor_sim::Cluster;
@@ -127,13 +127,35 @@ fn duplicate_that_cannot_reach_the_holder_ends_no_session() {
 }
 
 #[test]
+fn duplicate_that_restarted_servers_meet_first_ends_no_session() {
+    for seed in 0..sweep(3, 12) {
+        let (mut cluster, id) = with_holder(seed);
+        (1..=3).for_each(|host| cluster.power_off(host));
+        cluster.isolate(9);
+        (1..=3).for_each(|host| cluster.power_on(host));
+        start_namesake(&mut cluster, 8);
+        cluster.run_until_leader();
+        cluster.heal();
+        cluster.partition(&[8], &[9]);
+        cluster.run(SECOND * 3);
+
+        cluster.power_off(8);
+        cluster.run(SECOND * 60);
+        assert!(!cluster.session_is_gone(id), "seed {seed}");
+    }
+}
+
+#[test]
 fn agent_has_35_seconds_to_return_after_a_power_cut() {
     for returns in [true, false] {
         let (mut cluster, id) = with_holder(1);
         cluster.power_off(9);
         restart_servers(&mut cluster);
         assert_eq!(status_at(&mut cluster, 1), Some(MemberStatus::None));
-        cluster.run(SECOND * 34);
+        // The next leader continues the wait.
+        cluster.run(SECOND * 24);
+        cluster.call(1, operator::Request::TransferLeader { to: None });
+        cluster.run(SECOND * 10);
         assert!(!cluster.session_is_gone(id));
 
         if returns {

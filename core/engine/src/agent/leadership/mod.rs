@@ -69,6 +69,8 @@ use crate::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
     known: KnownLeader,
+    /// The time at which this server first knew a leader after its start.
+    first_led: Option<Instant>,
     tasks: Option<LeaderTasks>,
     pub(super) lock_delays: LockDelays,
     pub(super) result_expiry: result_expiry::ResultExpiry,
@@ -102,13 +104,16 @@ impl Leadership {
     /// Returns the leader and the term if they have changed since the last batch.
     pub(super) fn observe_leader(&mut self, raft: &RaftView<'_>) -> Option<KnownLeader> {
         let known = KnownLeader { term: raft.term, leader: raft.leader, is_us: raft.is_leader() };
+        if known.leader.is_some() {
+            self.first_led.get_or_insert(raft.now);
+        }
         let before = std::mem::replace(&mut self.known, known);
         (before != known).then_some(known)
     }
 
     /// Starts the leader's tasks. `needed_by_log` is the protocol version that the unapplied log entries require.
     pub(super) fn become_leader(&mut self, cx: &Context, needed_by_log: Protocol) {
-        self.tasks = Some(LeaderTasks::new(&cx.config, needed_by_log, cx.now));
+        self.tasks = Some(LeaderTasks::new(&cx.config, needed_by_log, cx.now, self.first_led.unwrap_or(cx.now)));
         self.key_expiry.stop();
     }
 
@@ -256,7 +261,7 @@ impl Leadership {
         store: &Store,
     ) -> Vec<Proposal> {
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
-        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip);
+        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip, holders);
         let needed = tasks.upgrade.needed(store);
         let mut proposals = Vec::new();
         for correction in
@@ -273,7 +278,7 @@ impl Leadership {
             }
         }
         // Begin to check the verdicts that this pass has found.
-        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip);
+        tasks.reconcile.check_verdicts(cx.now, &cx.config, raft, gossip, holders);
         proposals
     }
 
@@ -447,7 +452,7 @@ struct LeaderTasks {
 
 impl LeaderTasks {
     /// Creates the tasks for a newly elected leader.
-    fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
+    fn new(config: &Config, needed_by_log: Protocol, now: Instant, first_led: Instant) -> Self {
         Self {
             autopilot: Autopilot::new(now),
             commits: CommitMonitor::new(now),
@@ -455,7 +460,7 @@ impl LeaderTasks {
             session_timers: SessionTimers::default(),
             reaper: Reaper::new(config.limits.tombstone_ttl),
             restoration: Restoration::default(),
-            reconcile: Reconcile::new(now),
+            reconcile: Reconcile::new(now, first_led),
             bootstrap_tokens: BootstrapTokens::new(config, now),
             read_only_policy: ReadOnlyPolicy::default(),
             first_settings: FirstSettings::new(config),

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::takeovers::{Decision, Sender, TakeoverContext, Takeovers};
+use super::takeovers::{Decision, Sender, TakeoverContext, Takeovers, awaits_rival};
 use super::verdicts::Verdicts;
 use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
@@ -41,6 +41,9 @@ pub(super) const MISSING_FOR: Duration = Duration::from_secs(120);
 /// How long a verdict waits if it may concern the node's previous agent. Gossip admits a live newcomer sooner, which
 /// cancels the verdict.
 const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
+
+/// The shortest time for which a new leader pings an unseen member itself.
+const MIN_UNSEEN_GRACE: Duration = Duration::from_secs(5);
 
 /// The retry delay after the leader fails to propose a correction to the catalog or the raft configuration. The retry
 /// checks all members again.
@@ -79,6 +82,8 @@ pub(super) enum Correction {
 #[derive(Debug)]
 pub(super) struct Reconcile {
     elected: Instant,
+    /// How long this leader pings an unseen member before it confirms the failure.
+    unseen_grace: Duration,
     next_full: Instant,
     /// The names of the members to check.
     due: BTreeSet<String>,
@@ -121,9 +126,12 @@ impl<'a> ReconcileContext<'a> {
 }
 
 impl Reconcile {
-    pub(super) fn new(now: Instant) -> Self {
+    /// Creates the task. `first_led` is the time at which this server first knew a leader after its start.
+    pub(super) fn new(now: Instant, first_led: Instant) -> Self {
         Self {
             elected: now,
+            // Earlier leaders have been pinging the same members.
+            unseen_grace: UNSEEN_GRACE.saturating_sub(now.since(first_led)).max(MIN_UNSEEN_GRACE),
             next_full: now + FULL_PASS_INTERVAL,
             due: BTreeSet::new(),
             proposed: Index(0),
@@ -181,8 +189,15 @@ impl Reconcile {
     }
 
     /// Pings the members whose failure is not in the catalog yet, and schedules the correction of confirmed failures.
-    pub(super) fn check_verdicts(&mut self, now: Instant, config: &Config, raft: &RaftView<'_>, gossip: &mut Gossip) {
-        let confirmed = self.verdicts.poll(now, config, raft, gossip);
+    pub(super) fn check_verdicts(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        raft: &RaftView<'_>,
+        gossip: &mut Gossip,
+        holders: &NameHolders,
+    ) {
+        let confirmed = self.verdicts.poll(now, config, raft, gossip, holders);
         self.due.extend(confirmed.iter().map(ToString::to_string));
     }
 
@@ -312,6 +327,10 @@ impl Reconcile {
         let is_outdated = self.takeovers.is_outdated(member, cx.for_takeovers(now));
         let (command, needs_evidence) = match member.status() {
             Status::Alive | Status::Leaving if is_outdated => return revive_keeping_node(member, store),
+            Status::Alive | Status::Leaving if awaits_rival(member, &mut self.verdicts, cx.for_takeovers(now)) => {
+                self.due.insert(name.to_owned());
+                return None;
+            }
             Status::Alive | Status::Leaving => {
                 return former_server(member, cx).or_else(|| live(member, config, store));
             }
@@ -353,7 +372,7 @@ impl Reconcile {
         if command.is_none() {
             self.verdicts.forget(name);
         }
-        command.filter(|_| self.verdicts.confirm(now, &unseen.name, UNSEEN_GRACE))
+        command.filter(|_| self.verdicts.confirm(now, &unseen.name, self.unseen_grace))
     }
 
     /// Returns the raft membership change that a gossip member requires, if any.

@@ -6,8 +6,10 @@
 //! The leader learns of a newcomer in one of two ways:
 //!
 //! - Gossip lists the name with another ID (see [`NameHolders`]).
-//! - The newcomer registers its node, some seconds before gossip admits it. It may be a misconfigured duplicate, so the
-//!   leader first pings the listed agent. Afterwards, gossip's record is *outdated*: it describes the previous agent.
+//! - The newcomer registers its node, some seconds before gossip admits it. Afterwards, gossip's record is *outdated*:
+//!   it describes the previous agent.
+//!
+//! The newcomer may be a misconfigured duplicate, so the leader pings the previous agent before it ends any session.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -133,6 +135,9 @@ impl Takeovers {
                 self.0.remove(&member.name);
             }
             let up_to = cx.holders.replaced_up_to(stored)?;
+            if awaits_rival(member, verdicts, cx) {
+                return Some(Decision::Wait);
+            }
             self.0.insert(member.name.clone(), takeover(&stored.id));
             return Some(Decision::EndSessions(dependent_sessions(cx.store, &node.name, up_to)));
         }
@@ -188,6 +193,14 @@ impl Takeovers {
     fn is_taken_by(&self, name: &Name, id: &str) -> bool {
         self.0.get(name).is_some_and(|takeover| takeover.to == id)
     }
+}
+
+/// Returns whether a member that gossip has admitted must wait for its node, because the previous agent has sessions
+/// and may still run. Pings that agent.
+pub(super) fn awaits_rival(member: &Member, verdicts: &mut Verdicts, cx: TakeoverContext<'_>) -> bool {
+    cx.holders.rival_address(cx.now, member).is_some()
+        && cx.store.sessions_of_check(member.name.as_str(), SERF_CHECK_ID).next().is_some()
+        && verdicts.challenge(cx.now, &member.name) != Presence::Silent
 }
 
 /// Returns the member with this name, unless it is the leader, which knows that it has not been replaced.

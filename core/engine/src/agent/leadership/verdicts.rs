@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::config::Config;
 use crate::gossip::{Gossip, Name};
@@ -121,6 +122,7 @@ impl Verdicts {
         config: &Config,
         raft: &RaftView<'_>,
         gossip: &mut Gossip,
+        holders: &NameHolders,
     ) -> Vec<Name> {
         if self.accused.is_empty() {
             self.round_ends = None;
@@ -155,12 +157,19 @@ impl Verdicts {
             self.void_rounds = 0;
         }
 
-        self.begin_round(now, config, raft, gossip);
+        self.begin_round(now, config, raft, gossip, holders);
         let confirmed = self.accused.iter().filter(|(_, evidence)| evidence.is_confirmed(now));
         confirmed.map(|(name, _)| name.clone()).collect()
     }
 
-    fn begin_round(&mut self, now: Instant, config: &Config, raft: &RaftView<'_>, gossip: &mut Gossip) {
+    fn begin_round(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        raft: &RaftView<'_>,
+        gossip: &mut Gossip,
+        holders: &NameHolders,
+    ) {
         let mut has_new_grace = false;
         for (name, evidence) in &mut self.accused {
             has_new_grace |= evidence.last_ping.is_none() && evidence.is_in_grace(now);
@@ -168,7 +177,7 @@ impl Verdicts {
                 evidence.is_urgent(now) || evidence.last_ping.is_none_or(|at| now.since(at) >= GRACE_PING_INTERVAL);
             if evidence.is_pinged {
                 evidence.last_ping = Some(now);
-                gossip.recheck(now, name, evidence.silent_rounds == 1 && self.void_rounds <= 1);
+                ping_holders(now, gossip, holders, name, evidence.silent_rounds == 1 && self.void_rounds <= 1);
             }
         }
 
@@ -192,6 +201,18 @@ impl Verdicts {
         let is_stuck = self.void_rounds > SILENT_ROUNDS * 2
             || self.accused.values().all(|evidence| evidence.silent_rounds > SILENT_ROUNDS);
         self.round_ends = Some(now + ROUND_INTERVAL.min(probe_interval / 2) * if is_stuck { 3 } else { 1 });
+    }
+}
+
+/// Pings the agents that would lose the node's sessions. During a replacement, those still belong to the previous agent.
+fn ping_holders(now: Instant, gossip: &mut Gossip, holders: &NameHolders, name: &Name, uses_all_paths: bool) {
+    let Some(member) = gossip.listed_member(name.as_str()) else { return };
+    let rival = holders.rival_address(now, member);
+    if rival.is_none() || !member.status().is_live() {
+        gossip.recheck(now, name, uses_all_paths);
+    }
+    if let Some(address) = rival {
+        gossip.recheck_at(now, name, address, uses_all_paths);
     }
 }
 

@@ -7,6 +7,7 @@ use crate::agent::action::{Action, Served};
 use crate::agent::context::Context;
 use crate::agent::leadership::{Leadership, Proposal};
 use crate::agent::membership::{self, Membership};
+use crate::agent::name_holders::NameHolders;
 use crate::agent::raft_view::RaftView;
 use crate::agent::services::Services;
 use crate::agent::storage::Storage;
@@ -84,14 +85,18 @@ fn new_leader_proposes_its_own_node_once_it_has_caught_up() {
     let (mut cx, members) = server();
     let mut gossip = membership::gossip(&cx.config, Rng::seeded(1), cx.now);
     let mut store = Store::default();
+    let holders = NameHolders::default();
     let (mut leadership, raft) = (Leadership::default(), leading(&members));
     leadership.become_leader(&cx, Protocol::default());
-    assert_eq!(leadership.reconcile(&mut cx, &RaftView { is_caught_up: false, ..raft }, &mut gossip, &store), []);
-    let proposals = leadership.reconcile(&mut cx, &raft, &mut gossip, &store);
+    assert_eq!(
+        leadership.reconcile(&mut cx, &RaftView { is_caught_up: false, ..raft }, &mut gossip, &holders, &store),
+        []
+    );
+    let proposals = leadership.reconcile(&mut cx, &raft, &mut gossip, &holders, &store);
     let [Proposal::Command(command)] = &proposals[..] else { panic!("{proposals:?}") };
     store.apply(Index(2), (**command).clone());
     assert!(store.node("n1").is_some());
-    assert_eq!(leadership.reconcile(&mut cx, &raft, &mut gossip, &store), []);
+    assert_eq!(leadership.reconcile(&mut cx, &raft, &mut gossip, &holders, &store), []);
 }
 
 #[test]
