@@ -10,6 +10,7 @@ use crate::api::agent::{Definitions, Execution, Settings};
 use crate::api::catalog::Meta;
 use crate::api::operator::Autopilot;
 use crate::api::rate_limit::RateLimits;
+use crate::api::storage::DEFAULT_VALUE_BYTES;
 use crate::disk::wal;
 use crate::gossip;
 use crate::id::PeerId;
@@ -650,7 +651,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            value_bytes: 512 << 10,
+            value_bytes: DEFAULT_VALUE_BYTES,
             key_bytes: 64 << 10,
             open_calls: 16_384,
             blocked_queries: 65_536,

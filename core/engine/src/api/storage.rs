@@ -9,6 +9,9 @@ use super::kv::Key;
 /// The memory that a server needs apart from its stored data: for threads, buffers and the tail of the log.
 const BASE_MEMORY: u64 = 128 << 20;
 
+/// The default size limit for a value.
+pub(crate) const DEFAULT_VALUE_BYTES: usize = 512 << 10;
+
 /// The percentage of the quota at which warnings begin.
 pub const WARNING_PERCENT: u64 = 80;
 

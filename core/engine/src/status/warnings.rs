@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use super::backups::Backups;
 use super::condition::{Condition, Kind, Level};
 use super::summary::{first_names, list_names};
-use crate::api::storage::{ByteSize, Quota, WARNING_PERCENT};
+use crate::api::storage::{ByteSize, DEFAULT_VALUE_BYTES, Quota, WARNING_PERCENT};
 use crate::backup::{self, Report};
-use crate::config::Limits;
 use crate::gossip::Tags;
 use crate::time::Duration;
 
@@ -134,7 +133,7 @@ impl Observations {
     /// Adds the size of the stored data and its enforced quota, in bytes. The leader gossips this state, so only a caller
     /// that cannot see the leader's tags needs this method.
     pub fn add_storage(&mut self, stored: u64, quota: u64) {
-        if (Quota { bytes: quota, is_enforced: true }).refuses_keys(stored, Limits::default().value_bytes) {
+        if (Quota { bytes: quota, is_enforced: true }).refuses_keys(stored, DEFAULT_VALUE_BYTES) {
             let text =
                 Condition { level: Level::Failing, kind: Kind::Quota, detail: quota.to_string() }.describe_quota();
             self.explained.push(Warning { level: Level::Failing, kind: Kind::Quota, nodes: Vec::new(), text });
