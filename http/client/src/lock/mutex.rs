@@ -69,7 +69,7 @@ impl Lock {
     /// `timeout`.
     ///
     /// The first attempt completes even with a zero timeout. It fails with an error if it takes longer than both
-    /// `timeout` and ten seconds. These times count from the creation of the session.
+    /// `timeout` and ten seconds. The session is created first, under the same limit.
     pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<Guard>, LockError> {
         self.acquire_within_or_until(timeout, pending()).await
     }
@@ -87,7 +87,7 @@ impl Lock {
         cancelled: impl Future<Output = ()>,
     ) -> Result<Option<Guard>, LockError> {
         let wait = |session: String| async move { self.wait_within(&session, timeout, cancelled).await };
-        let held = Tenure::begin(&self.client, &self.options, wait).await?;
+        let held = Tenure::begin_within(&self.client, &self.options, timeout, wait).await?;
         Ok(held.map(|(tenure, token)| Guard::spawn(&self.client, self.clone(), tenure, self.key.clone(), Some(token))))
     }
 

@@ -78,7 +78,7 @@ impl Semaphore {
     /// `timeout`.
     ///
     /// The first attempt completes even with a zero timeout. It fails with an error if it takes longer than both
-    /// `timeout` and ten seconds. These times count from the creation of the session.
+    /// `timeout` and ten seconds. The session is created first, under the same limit.
     pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<Guard>, LockError> {
         self.acquire_within_or_until(timeout, pending()).await
     }
@@ -97,7 +97,9 @@ impl Semaphore {
     ) -> Result<Option<Guard>, LockError> {
         self.check_limit()?;
         let wait = |session: String| async move { self.wait_within(&session, timeout, cancelled).await };
-        let Some((tenure, ())) = Tenure::begin(&self.client, &self.options, wait).await? else { return Ok(None) };
+        let Some((tenure, ())) = Tenure::begin_within(&self.client, &self.options, timeout, wait).await? else {
+            return Ok(None);
+        };
         let key = self.key(tenure.session());
         Ok(Some(Guard::spawn(&self.client, self.clone(), tenure, key, None)))
     }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use super::error::LockError;
 use super::options::{LockOptions, PAUSE, lock_client};
 use super::retries::Retries;
+use super::wait_limit::FIRST_ATTEMPT;
 use crate::client::Client;
 use crate::endpoints::session::NewSession;
+use crate::error::Error;
 use crate::race::race;
 
 /// The divisor for the renewal timeout. One renewal request may take at most `ttl / RETRY_FRACTION`.
@@ -42,7 +44,21 @@ impl Tenure {
         E: From<LockError>,
         F: Future<Output = Result<Option<T>, E>>,
     {
-        let mut lease = Lease::create(lock_client(client), options).await?;
+        Self::begin_within(client, options, Duration::MAX, wait).await
+    }
+
+    /// Like [`begin`](Self::begin), for an acquisition with this timeout.
+    pub(super) async fn begin_within<T, E, F>(
+        client: &Client,
+        options: &LockOptions,
+        timeout: Duration,
+        wait: impl FnOnce(String) -> F,
+    ) -> Result<Option<(Self, T)>, E>
+    where
+        E: From<LockError>,
+        F: Future<Output = Result<Option<T>, E>>,
+    {
+        let mut lease = Lease::create(lock_client(client), options, timeout.max(FIRST_ATTEMPT)).await?;
         let waited = race(wait(lease.id.clone()), async {
             lease.keep_alive().await;
             Err(LockError::SessionLost.into())
@@ -129,22 +145,33 @@ struct Lease {
 }
 
 impl Lease {
-    async fn create(client: Client, options: &LockOptions) -> Result<Self, LockError> {
+    async fn create(client: Client, options: &LockOptions, limit: Duration) -> Result<Self, LockError> {
         let mut session = NewSession::new(&options.name).ttl(options.ttl);
         if let Some(delay) = options.lock_delay {
             session = session.lock_delay(delay);
         }
         let mut retries = Retries::new(&client, options.retries);
-        let (sent, id) = loop {
-            let sent = client.now();
-            match client.sessions().create(&session).await {
-                Ok(id) => break (sent, id),
-                // If the failed request did create a session, that session holds nothing and expires.
-                Err(error) if error.status().is_some() => retries.after(LockError::Session(error)).await?,
-                // This is the lock's first request, so report a wrong address immediately.
-                Err(error) => return Err(LockError::Session(error)),
+        // A refusal, such as the lack of a leader, explains more than the timeout of its retry.
+        let mut cause = Error::Timeout(limit);
+        let creating = async {
+            loop {
+                let sent = client.now();
+                match client.sessions().create(&session).await {
+                    Ok(id) => return Some((sent, id)),
+                    Err(error) => cause = error,
+                }
+                // This is the lock's first request, so report a wrong address immediately. If a failed request did
+                // create a session, that session holds nothing and expires.
+                let may_recover = cause.status().is_some() && cause.is_transient();
+                if !may_recover || !retries.pause().await {
+                    return None;
+                }
             }
         };
+        let created =
+            if limit == Duration::MAX { creating.await } else { client.timeout(limit, creating).await.flatten() };
+        let (sent, id) = created.ok_or(LockError::Session(cause))?;
+
         let mut lease = Self { client, id, ttl: options.ttl, expiry: Expiry::default(), due: sent };
         lease.renewed(sent);
         Ok(lease)

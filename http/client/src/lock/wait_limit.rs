@@ -10,8 +10,9 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::race::race;
 
-/// The time that the first attempt gets under a shorter timeout. It exceeds an agent's wait for a leader.
-const FIRST_ATTEMPT: Duration = Duration::from_secs(10);
+/// The time that the session's creation and the first attempt each get under a shorter timeout. It exceeds an agent's
+/// wait for a leader.
+pub(super) const FIRST_ATTEMPT: Duration = Duration::from_secs(10);
 
 /// The timeout of one acquisition.
 #[derive(Debug)]

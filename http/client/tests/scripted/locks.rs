@@ -183,3 +183,11 @@ async fn a_lost_race_for_a_free_slot_is_repeated_after_the_timeout() {
     let (_, client) = Script::start(lost.into_iter().chain(won));
     assert!(client.semaphore("s", 2).acquire_within(Duration::ZERO).await.unwrap().is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn session_creation_has_a_deadline_and_keeps_its_cause() {
+    let (_, client) = Script::start([("session/create", status(500, 0, "No cluster leader"))]);
+    let error = client.lock("l").acquire_within(Duration::from_secs(1)).await.unwrap_err();
+    assert!(error.to_string().contains("No cluster leader"), "{error}");
+    assert_eq!(client.now().as_secs(), 10);
+}
