@@ -53,7 +53,9 @@ fn new_directory_refuses_other_users_and_an_old_one_warns() {
     assert_eq!(put_as_other_user(&agent, REGISTER, SCRIPT, &[]), " 200");
     agent.end(Signal::KILL);
     let agent = Agent::start(&options);
-    assert!(!has_script(&agent));
+    let checks = agent.get("/v1/agent/checks").json();
+    assert_eq!(checks["script"]["Status"], "critical");
+    assert!(checks["script"]["Output"].as_str().unwrap().contains("enable_script_checks"));
     agent.end(Signal::KILL);
 
     // Earlier releases did not write this file.

@@ -84,9 +84,17 @@ pub(crate) enum Verdict {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Signal {
     Probe(Probe),
-    Status { contact_ms: u64, applied: Index, report: Option<Report> },
+    Status {
+        contact_ms: u64,
+        applied: Index,
+        report: Option<Report>,
+    },
     Chunk(Chunk),
-    Pull { run_id: u64, call: CallId, chunks: Vec<u32> },
+    Pull {
+        run_id: u64,
+        call: CallId,
+        chunks: Vec<u32>,
+    },
     /// An addition of protocol 13.
     CheckReport,
     ReachQuery,

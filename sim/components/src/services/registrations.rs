@@ -103,7 +103,7 @@ pub(super) fn limited_token(rng: &mut Rng) -> CheckOutcome {
     check_script_after_restart(rng, cluster)
 }
 
-/// Checks that a restart with stricter settings keeps a script check only if its token had `agent:write`.
+/// Checks that a restart with stricter settings allows a script check only if its token had `agent:write`.
 fn check_script_after_restart(rng: &mut Rng, mut cluster: Cluster) -> CheckOutcome {
     let (id, args, token) = ("script".to_owned(), vec!["true".to_owned()], *rng.pick(&[WEB, "root"]));
     let script = CheckDefinition { name: id.clone(), id, args, interval: millis(1_000) * 60, ..Default::default() };
@@ -121,10 +121,11 @@ fn check_script_after_restart(rng: &mut Rng, mut cluster: Cluster) -> CheckOutco
 
     let files: BTreeMap<_, _> = cluster.files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect();
     let mut config = Config::clone(cluster.agents[0].view().config());
-    for (policy, is_kept) in [(ApiScripts::Allowed, true), (ApiScripts::NeedAgentWrite, token != WEB)] {
+    for (policy, is_allowed) in [(ApiScripts::Allowed, true), (ApiScripts::NeedAgentWrite, token != WEB)] {
         config.local.api_scripts = policy;
         let restored = Registrations::new(&config, &files, Rng::seeded(0), cluster.now);
-        same!(RULE, restored.check("script").is_some(), is_kept, "whether {policy:?} keeps the script of {token}");
+        let is_stopped = restored.check("script").map(|check| check.output.contains("enable_script_checks"));
+        same!(RULE, is_stopped, Some(!is_allowed), "whether {policy:?} stops the script of {token}");
     }
     Ok(())
 }

@@ -182,7 +182,8 @@ fn scripts_over_the_api_follow_the_settings() {
 fn persisted_scripts_obey_stricter_settings_after_a_restart() {
     let mut cluster = start_cluster(Protocol::NEWEST, |config| config.local.api_scripts = ApiScripts::Allowed);
     for token in ["operator", "web"] {
-        let [request, ..] = ways_to_register(&CheckDefinition { id: token.into(), ..script() });
+        let [request, ..] =
+            ways_to_register(&CheckDefinition { id: token.into(), args: vec![token.into()], ..script() });
         assert_eq!(cluster.ask_as(ME, token, request), DONE);
     }
     for (policy, left) in [
@@ -191,8 +192,14 @@ fn persisted_scripts_obey_stricter_settings_after_a_restart() {
         (ApiScripts::Allowed, &["operator", "web"]),
     ] {
         cluster.power_off(ME);
+        cluster.take_check_runs();
         start_client(&mut cluster, |config| config.local.api_scripts = policy);
-        assert_eq!(cluster.agent(ME).local().checks().map(|check| &*check.id).collect::<Vec<_>>(), left, "{policy:?}");
+        let runs = cluster.take_check_runs();
+        for id in ["operator", "web"] {
+            let check = cluster.agent(ME).local().check(id).unwrap();
+            assert_eq!(check.status, "critical");
+            assert_eq!(format!("{runs:?}").contains(id), left.contains(&id), "{policy:?}");
+        }
     }
 }
 
