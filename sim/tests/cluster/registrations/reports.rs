@@ -53,13 +53,18 @@ fn results_arrive_and_the_refusal_stays_visible_until_a_new_token() {
 
 #[test]
 fn refused_service_is_deregistered_although_the_agent_cannot_read_it() {
-    let mut cluster = with_deleted_token(Protocol::NEWEST, "node");
-    update(&mut cluster, WARNING);
-    cluster.run(SECOND * 5);
+    for restarts in [false, true] {
+        let mut cluster = with_deleted_token(Protocol::NEWEST, "node");
+        update(&mut cluster, WARNING);
+        if restarts {
+            cluster.restart(ME);
+        }
+        cluster.run(SECOND * 5);
 
-    assert_eq!(cluster.ask_as(ME, ROOT, Request::DeregisterService { id: "web".into() }), DONE);
-    assert!(cluster.run_until(SECOND, |cluster| cluster.agent(1).store().service(NODE, "web").is_none()));
-    assert!(cluster.run_until(SECOND, |cluster| cluster.agent(ME).local().is_in_sync()));
+        assert_eq!(cluster.ask_as(ME, ROOT, Request::DeregisterService { id: "web".into() }), DONE);
+        assert!(cluster.run_until(SECOND, |cluster| cluster.agent(1).store().service(NODE, "web").is_none()));
+        assert!(cluster.run_until(SECOND, |cluster| cluster.agent(ME).local().is_in_sync()));
+    }
 }
 
 #[test]

@@ -181,8 +181,16 @@ impl Services {
                 default_to_caller_token(&mut definition.token);
                 self.registrations.apply_check(now, &definition)
             }
-            agent::Request::DeregisterService { id } => self.registrations.apply_service_removal(&id),
-            agent::Request::DeregisterCheck { id } => self.registrations.apply_check_removal(&id),
+            agent::Request::DeregisterService { ref id } => {
+                let change = self.registrations.apply_service_removal(id)?;
+                self.registrations.remove_as_caller(&request, token);
+                Ok(change)
+            }
+            agent::Request::DeregisterCheck { ref id } => {
+                let change = self.registrations.apply_check_removal(id)?;
+                self.registrations.remove_as_caller(&request, token);
+                Ok(change)
+            }
             agent::Request::ServiceMaintenance { id, enable, reason } => {
                 self.registrations.apply_maintenance(now, Some(&id), enable, (&reason, token))
             }

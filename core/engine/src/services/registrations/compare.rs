@@ -12,7 +12,7 @@ use super::sync::{
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use crate::api::health::{self, SERF_CHECK_ID, SERVER_SERVICE};
-use crate::api::{Error, ReadOptions, Reply, Request, Response};
+use crate::api::{Error, ReadOptions, Reply, Request, Response, agent};
 use crate::peers::wire;
 use crate::time::Instant;
 
@@ -239,6 +239,20 @@ impl Registrations {
         }
         let request = self.registration(registered, checks);
         (self.write(now, service, items, true), token, request)
+    }
+
+    /// Lets the token of a deregistration request remove an unconfirmed item from the catalog. The item's own token may
+    /// have been deleted, and no comparison finds a row that the agent's token cannot read.
+    pub(crate) fn remove_as_caller(&mut self, request: &agent::Request, token: &str) {
+        let item = match request {
+            agent::Request::DeregisterService { id } => Item::Service(id.clone()),
+            agent::Request::DeregisterCheck { id } => Item::Check(id.clone()),
+            _ => return,
+        };
+        // Only an agent that enforces the rules knows that the caller's token is sufficient.
+        if self.enforces_rules && !token.is_empty() {
+            self.sync.replace_removal_token(&item, token);
+        }
     }
 
     /// Returns a write that deregisters a service or a check. For a check, `of` is the ID of its service.

@@ -318,6 +318,13 @@ impl Sync {
         self.deregistered.get(item)
     }
 
+    /// Replaces the token of a pending removal for which the agent's token must not be used.
+    pub(super) fn replace_removal_token(&mut self, item: &Item, token: &str) {
+        if let Some(removal) = self.deregistered.get_mut(item).filter(|removal| removal.uses_own_token) {
+            token.clone_into(&mut removal.token);
+        }
+    }
+
     pub(super) fn deregistered_items(&self) -> Vec<Item> {
         self.deregistered.keys().cloned().collect()
     }
