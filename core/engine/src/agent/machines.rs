@@ -74,7 +74,7 @@ impl Agent {
             if was_alone && !self.membership.router.is_empty() {
                 self.services.registrations.handle_new_leader(now);
                 // Readiness needs an answer, and must not wait for the random delay of the first sync.
-                if !self.diagnosis.server_ports.has_answered {
+                if !self.diagnosis.server_ports.has_answered && !self.membership.is_leaving() {
                     self.ask_for_leader();
                 }
             }
