@@ -8,7 +8,9 @@ use lictor_core::id::SessionId;
 use lictor_sim::Cluster;
 use lictor_sim::cluster::{client, peer_id};
 use lictor_tests::sweep;
+use uuid::Uuid;
 
+use super::restores::{restore, save};
 use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
 
 /// Creates a default session as soon as the agent can.
@@ -81,6 +83,19 @@ fn replacement_ends_only_the_sessions_that_depend_on_the_old_agent() {
         cluster.run(SECOND * 70);
         assert!(!cluster.session_is_gone(new) && !cluster.session_is_gone(unbound), "seed {seed}");
     }
+}
+
+#[test]
+fn restore_before_gossip_admits_the_newcomer_keeps_its_session() {
+    let (mut cluster, _) = with_holder(1);
+    cluster.wipe(9);
+    start_namesake(&mut cluster, 8);
+    let new = create_session(&mut cluster, 8);
+
+    let steps = save(&mut cluster);
+    assert_eq!(restore(&mut cluster, Uuid::from_u128(1), &steps), DONE);
+    cluster.run(SECOND * 30);
+    assert!(!cluster.session_is_gone(new));
 }
 
 #[test]

@@ -223,7 +223,7 @@ impl Reconcile {
         }
         match self.restored_at {
             None => self.takeovers.inherit(cx.for_takeovers(now)),
-            Some(index) if index != store.restored_at() => self.takeovers = Takeovers::default(),
+            Some(index) if index != store.restored_at() => self.takeovers.handle_restore(store),
             Some(_) => {}
         }
         // This also makes a new leader's first pass a full one.

@@ -77,6 +77,11 @@ impl Takeovers {
         }
     }
 
+    /// Forgets the takeovers that a restore has undone. The others still keep gossip from bringing back the previous ID.
+    pub(super) fn handle_restore(&mut self, store: &Store) {
+        self.0.retain(|name, takeover| store.node(name.as_str()).is_some_and(|node| node.id == takeover.to));
+    }
+
     /// Forgets the takeovers that gossip has had time to learn of.
     pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|_, takeover| now.since(takeover.at) < ADMISSION_TIMEOUT);
