@@ -70,7 +70,7 @@ impl Takeovers {
     pub(super) fn inherit(&mut self, cx: TakeoverContext<'_>) {
         for member in cx.gossip.listed_members().filter(|member| member.name != *cx.gossip.name()) {
             let Some((id, node)) = member.id().zip(cx.store.node(member.name.as_str())) else { continue };
-            let is_older = node.modify_index <= cx.store.restored_at() || cx.holders.replaced_up_to(node).is_some();
+            let is_older = cx.store.is_from_bootstrap(node.modify_index) || cx.holders.replaced_up_to(node).is_some();
             if node.id != id && !node.id.is_empty() && !is_older {
                 self.0.insert(member.name.clone(), Takeover { from: id.to_owned(), to: node.id.clone(), at: cx.now });
             }
