@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Check;
 use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID, SERVER_SERVICE};
+use lictor_core::id::Index;
 use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 
@@ -41,6 +42,10 @@ struct Reporter {
     refused: Instant,
     /// The last time at which the agent had no obstacle to advertise, or could not advertise it.
     unobstructed: Instant,
+    /// The modify index of the catalog's row for [`CHECK`], and the number of restores.
+    check_version: (Option<Index>, usize),
+    /// The last time at which that version changed.
+    check_changed: Instant,
     /// The time since which the catalog has been wrong about each service, by rule and service ID.
     wrong: BTreeMap<(&'static str, String), Instant>,
 }
@@ -92,6 +97,13 @@ impl Reporter {
             || sample.leader.raft().is_transferring();
         self.is_settled = !may_fail && (self.is_settled || agent.local().is_in_sync());
 
+        let model = &world.record.model;
+        let row = model.latest().check(&world.hosts[host].config.name, CHECK);
+        let version = (row.map(|check| check.modify_index), model.restores().len());
+        if std::mem::replace(&mut self.check_version, version) != version {
+            self.check_changed = now;
+        }
+
         let is_refused = agent.local().sync_failure().is_some();
         if is_refused {
             self.refused = now;
@@ -118,8 +130,12 @@ impl Reporter {
             let is_controlled = service == SERVICE && is_controlled(world, host, agent);
             let promptly = if is_controlled { CHECK_INTERVAL + WRITES_WITHIN } else { WRITES_WITHIN };
             let refused = if is_controlled && may_report_status(world, host) { Instant::ZERO } else { self.refused };
-            // The agent finds the changes of others at its next comparison.
-            let repaired = sample.overwritten_at(&config.name).map(|at| at + config.local.sync_interval * 9 / 4);
+
+            // The agent finds the changes of others at its next comparison. A write that left the row alone is no excuse.
+            let changed = if is_controlled { self.check_changed } else { world.now() };
+            let overwritten = sample.overwritten_at(&config.name).map(|at| at.min(changed));
+            let repaired = overwritten.map(|at| at + config.local.sync_interval * 9 / 4);
+
             let since = began.max(self.disturbed).max(refused).max(repaired.unwrap_or_default());
             let limit = if self.is_settled && refused < began { promptly } else { RETRIES_WITHIN };
             require!(
@@ -168,15 +184,16 @@ fn wrong_instances(world: &World, host: usize, agent: &Agent) -> Vec<(&'static s
     for service in state.services_of(node).filter(|service| service.id != SERVER_SERVICE) {
         let concerns =
             |check: &&Check| check.service_id.is_empty() || check.service_id.eq_ignore_ascii_case(&service.id);
-        let is_controlled = service.id == SERVICE && is_controlled(world, host, agent);
-        let is_dead = is_controlled && world.is_service_down(host)
-            || local.service(&service.id).is_none()
-            || actual.iter().any(concerns);
+        let is_dead = local.service(&service.id).is_none() || actual.iter().any(concerns);
 
-        if is_dead && !listed.iter().any(concerns) {
+        if service.id == SERVICE && is_controlled(world, host, agent) {
+            // A critical check of the node must not hide a lost result.
+            let is_down = world.is_service_down(host);
+            if is_down != listed.iter().any(|check| check.id == CHECK) {
+                wrong.push((if is_down { LEAVES } else { RETURNS }, service.id.clone()));
+            }
+        } else if is_dead && !listed.iter().any(concerns) {
             wrong.push((LEAVES, service.id.clone()));
-        } else if is_controlled && !is_dead && listed.iter().any(|check| check.id == CHECK) {
-            wrong.push((RETURNS, service.id.clone()));
         }
     }
     wrong
