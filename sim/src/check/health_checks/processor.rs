@@ -14,7 +14,7 @@ use crate::kernel::World;
 use crate::require;
 
 /// The number of checks on the processor.
-pub(crate) const CHECKS: usize = 20;
+const CHECKS: usize = 20;
 
 const ADDRESS: &str = "dense.app:80";
 const TIMEOUT: Duration = Duration::from_millis(900);

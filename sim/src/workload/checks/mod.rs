@@ -45,10 +45,9 @@ pub(super) const KIND: Kind = Kind {
     build: |plan, settings| {
         let mut settings: Settings = read(settings)?;
         settings.most_checks.take_if(|_| plan.has_access_control());
-        // The service in the configuration files has no token, and needs capacity for its checks.
+        // The service in the configuration files has no token.
         let has_tokens = plan.has_access_control() || plan.has("tokens") || plan.has("login");
-        let has_capacity = settings.most_checks.is_none() && settings.parallel_runs > processor::CHECKS;
-        let dense_host = settings.dense_host.filter(|_| has_capacity && !has_tokens).map(|it| it % plan.hosts.len());
+        let dense_host = settings.dense_host.filter(|_| !has_tokens).map(|it| it % plan.hosts.len());
         if settings.parallel_runs == 0 || settings.reap_ms == 0 {
             return Err("`parallel_runs` and `reap_ms` must be at least 1".to_owned());
         }
@@ -84,8 +83,8 @@ struct Settings {
     /// A low limit on the number of checks per agent, or `None` for the default. The limit is ignored if access control
     /// is enabled, because the access control workloads need capacity for their checks.
     most_checks: Option<usize>,
-    /// The host that has many checks on one processor, modulo the number of hosts. It is ignored with access control or
-    /// low limits.
+    /// The host that has many checks on one processor, modulo the number of hosts. That host keeps the default limits
+    /// on checks. The setting is ignored with access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dense_host: Option<usize>,
 }
@@ -273,12 +272,14 @@ impl Workload for Checks {
         let local = &mut config.local;
         if self.processor.as_ref().is_some_and(|processor| processor.host == host) {
             local.definitions.services.push(processor::service());
+        } else {
+            local.probes = self.settings.parallel_runs;
+            local.checks = self.settings.most_checks.unwrap_or(local.checks);
         }
-        local.probes = self.settings.parallel_runs;
+
         local.reap_interval = Duration::from_millis(self.settings.reap_ms);
         local.min_deregister_after = local.reap_interval;
         local.output_interval = Duration::from_millis(self.settings.output_ms);
-        local.checks = self.settings.most_checks.unwrap_or(local.checks);
         local.script_checks = self.settings.scripts != Scripts::None;
         local.api_scripts =
             if self.settings.scripts == Scripts::FromFiles { ApiScripts::Refused } else { ApiScripts::Allowed };
