@@ -13,6 +13,9 @@ use crate::plan::Plan;
 /// The time by which the cluster has formed, and its agents have services and sessions.
 const START_MS: u64 = 12_000;
 
+/// The same time for a rotation. Agents start before their tokens exist, so their first sync waits for a retry.
+const ROTATION_START_MS: u64 = 46_000;
+
 /// A duration that outlasts an election and the time limit for a dead agent.
 const OVERDUE_MS: u64 = 53_000;
 
@@ -53,44 +56,45 @@ impl Incident {
         let any = Target::Host(rng.below(plan.hosts.len() as u64) as usize);
         // Most machines of a fleet run client agents.
         let target = *rng.pick(&[last, any]);
-        let soon = START_MS + rng.between(1_000, 3_000);
+        let start_ms = if self == Self::Rotation { ROTATION_START_MS } else { START_MS };
+        let soon = start_ms + rng.between(1_000, 3_000);
 
         let mut faults = Vec::new();
         let ms = match self {
             Self::QuickSuccessor | Self::LateSuccessor => {
                 let down_ms = if self == Self::QuickSuccessor { rng.below(2_000) } else { rng.between(2_000, 12_000) };
-                faults.push(ScheduledFault::new(START_MS, Successor { target, down_ms, moves: rng.one_in(2) }));
+                faults.push(ScheduledFault::new(start_ms, Successor { target, down_ms, moves: rng.one_in(2) }));
                 if rng.one_in(3) {
                     let server = Target::Host(rng.below(plan.servers() as u64) as usize);
-                    let at_ms = START_MS + down_ms + rng.below(300);
+                    let at_ms = start_ms + down_ms + rng.below(300);
                     faults.push(ScheduledFault::new(at_ms, Handover { target: server, ms: 1_000 }));
                 }
                 down_ms + 15_000
             }
             Self::LostMachine => {
-                faults.push(ScheduledFault::new(START_MS, Blackout { target, down_ms: OVERDUE_MS }));
+                faults.push(ScheduledFault::new(start_ms, Blackout { target, down_ms: OVERDUE_MS }));
                 OVERDUE_MS
             }
             Self::LateBoot => {
                 let down_ms = *rng.pick(&[10_000, 30_000, 30_000]);
-                faults.push(ScheduledFault::new(START_MS, Blackout { target, down_ms }));
+                faults.push(ScheduledFault::new(start_ms, Blackout { target, down_ms }));
                 down_ms + 5_000
             }
             Self::DeafLeader => {
                 let blocked = BlockedPort { target: Target::Leader, port: Port::Gossip, ms: OVERDUE_MS };
-                faults.push(ScheduledFault::new(START_MS, blocked));
+                faults.push(ScheduledFault::new(start_ms, blocked));
                 faults.push(ScheduledFault::new(soon, PowerCut { target: last, down_ms: OVERDUE_MS - 3_000 }));
                 OVERDUE_MS
             }
             Self::AnyPort => {
                 let port = *rng.pick(&[Port::Gossip, Port::Server, Port::Server]);
                 let ms = if port == Port::Server && target == last { 70_000 } else { 25_000 };
-                faults.push(ScheduledFault::new(START_MS, BlockedPort { target, port, ms }));
+                faults.push(ScheduledFault::new(start_ms, BlockedPort { target, port, ms }));
                 faults.push(ScheduledFault::new(soon, DeadService { target, ms }));
                 ms
             }
             Self::Rotation => {
-                faults.push(ScheduledFault::new(START_MS, RotatedToken { ms: 17_000 }));
+                faults.push(ScheduledFault::new(start_ms, RotatedToken { ms: 17_000 }));
                 faults.push(ScheduledFault::new(soon, DeadService { target, ms: 7_000 }));
                 if rng.one_in(3) {
                     faults.push(ScheduledFault::new(soon + 6_500, Crash { target, down_ms: 100 }));
@@ -100,7 +104,7 @@ impl Incident {
         };
 
         plan.faults = faults;
-        plan.fault_ms = START_MS + ms;
+        plan.fault_ms = start_ms + ms;
         plan.rare_choices = false;
         plan.network.loss_ppm = 0;
         plan.network.damage_ppm = 0;

@@ -36,7 +36,9 @@ const WARNING: &str = "catalog-sync";
 struct Reporter {
     /// The last time at which the agent or its links to the working voters were disturbed.
     disturbed: Instant,
-    /// Whether the agent has been in sync since any of its requests may have failed. It then waits for no retry.
+    /// The last time at which one of the agent's requests may have failed.
+    may_have_failed: Instant,
+    /// Whether the agent waits for no retry, because it has been in sync since then, or has had the time for one.
     is_settled: bool,
     /// The last time at which the servers refused one of the agent's writes.
     refused: Instant,
@@ -58,8 +60,11 @@ pub(super) struct Instances {
 
 impl Instances {
     /// Records an event that can fail the request of any agent, such as a closed connection of a forwarding server.
-    pub(super) fn note_possible_failure(&mut self) {
-        self.reporters.iter_mut().for_each(|reporter| reporter.is_settled = false);
+    pub(super) fn note_possible_failure(&mut self, now: Instant) {
+        for reporter in &mut self.reporters {
+            reporter.may_have_failed = now;
+            reporter.is_settled = false;
+        }
     }
 
     pub(super) fn check(&mut self, sample: &Sample<'_>) -> CheckOutcome {
@@ -94,8 +99,13 @@ impl Reporter {
         // A client agent may first try a server outside the quorum.
         let may_fail = self.disturbed == now
             || is_client && quorum.voters.len() < world.plan.servers()
-            || sample.leader.raft().is_transferring();
-        self.is_settled = !may_fail && (self.is_settled || agent.local().is_in_sync());
+            || sample.leader.raft().is_transferring()
+            || world.plan.has_access_control() && !has_agent_token(world, host);
+        if may_fail {
+            self.may_have_failed = now;
+        }
+        let has_retried = now.since(self.may_have_failed) > RETRIES_WITHIN;
+        self.is_settled = !may_fail && (self.is_settled || has_retried || agent.local().is_in_sync());
 
         let model = &world.record.model;
         let row = model.latest().check(&world.hosts[host].config.name, CHECK);
@@ -164,10 +174,14 @@ fn is_controlled(world: &World, host: usize, agent: &Agent) -> bool {
 
 /// Returns whether the servers accept the status of an existing check with the agent's own token.
 fn may_report_status(world: &World, host: usize) -> bool {
-    let state = world.record.model.latest();
-    let config = &world.hosts[host].config;
-    state.protocol.min(config.protocol) >= Protocol::V13
-        && config.acl.agent_token.as_ref().is_some_and(|token| state.acl.token(token).is_some())
+    let protocol = world.record.model.latest().protocol.min(world.hosts[host].config.protocol);
+    protocol >= Protocol::V13 && has_agent_token(world, host)
+}
+
+/// Returns whether this datacenter stores the agent's own token.
+fn has_agent_token(world: &World, host: usize) -> bool {
+    let token = world.hosts[host].config.acl.agent_token.as_ref();
+    token.is_some_and(|token| world.record.model.latest().acl.token(token).is_some())
 }
 
 /// Returns the services of a host whose health the catalog misstates, each with the rule that this may break.

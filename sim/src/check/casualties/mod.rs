@@ -128,9 +128,9 @@ impl Checker for Casualties {
         Ok(())
     }
 
-    fn handle_inputs(&mut self, _: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
+    fn handle_inputs(&mut self, world: &mut World, _: usize, inputs: &[Incoming]) -> CheckOutcome {
         if inputs.iter().any(|input| matches!(input, Incoming::Input(Input::Disconnected { .. }))) {
-            self.instances.note_possible_failure();
+            self.instances.note_possible_failure(world.now());
         }
         Ok(())
     }

@@ -4,9 +4,11 @@ use lictor_sim::{Plan, Simulation};
 
 /// Runs three servers and the client agent n4 under these faults, and asserts that `rule` was checked without an exemption.
 fn passes(scenario: &str, duration: &str, faults: &str, rule: &str) {
+    // The hostile client's writes would excuse some services.
+    let access = if scenario.ends_with("+acl") { r#""access": { "pause": "90s" },"# } else { "" };
     let plan = format!(
         r#"{{ "scenario": "{scenario}", "client_agents": 1, "clients": 1, "raft_multiplier": 5,
-              "duration": "{duration}", "recovery": "2s", "faults": [{faults}] }}"#
+              "duration": "{duration}", "recovery": "2s", {access} "faults": [{faults}] }}"#
     );
     let report = Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")).run();
 
@@ -43,8 +45,8 @@ fn dead_machine_fails_although_the_leader_is_deaf() {
 
 #[test]
 fn service_with_a_deleted_token_leaves_discovery_and_returns() {
-    let faults = r#"{ "at": "10s", "rotated_token": true, "for": "15s" }, { "at": "12s", "dead_service": "n4" }"#;
-    passes("mixed+acl", "25s", faults, "casualty/service-leaves");
+    let faults = r#"{ "at": "46s", "rotated_token": true, "for": "15s" }, { "at": "48s", "dead_service": "n4" }"#;
+    passes("mixed+acl", "61s", faults, "casualty/service-leaves");
 }
 
 #[test]
