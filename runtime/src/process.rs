@@ -115,7 +115,7 @@ impl Running {
             // A command that prints during its cleanup would die of a closed pipe, and block on a full one.
             let discarding = async {
                 let _ = tokio::io::copy(&mut self.output, &mut tokio::io::sink()).await;
-                pending().await
+                pending::<()>().await;
             };
             tokio::select! {
                 _ = self.child.ended() => {}

@@ -93,7 +93,7 @@ impl Case {
         match self {
             Self::LockTerminated | Self::WatchTerminated => client.as_mut().unwrap().wait(),
             Self::ExecInterrupted | Self::CheckTimedOut => {
-                until("the worker ends", || state(&worker).is_none().then_some(()))
+                until("the worker ends", || state(&worker).is_none().then_some(()));
             }
             _ => fixture.agent.wait(),
         }
