@@ -36,6 +36,8 @@ pub(crate) struct Visibility {
 struct Host {
     /// The call of the current step, and the agent's rows before it.
     arrival: Option<(CallId, BTreeMap<Key, Row>)>,
+    /// Whether two of those rows shared a catalog row, which outlives the removal of one of them.
+    had_twins: bool,
     calls: BTreeMap<CallId, Followed>,
     /// The period for which the agent has been out of sync, or `None` while it is in sync.
     backlog: Option<Backlog>,
@@ -134,7 +136,7 @@ impl Host {
         };
         let mut expected = BTreeMap::new();
         for key in before.keys().chain(after.keys()) {
-            if self.backlog.is_none() && before.get(key) != after.get(key) && !is_side_effect(key) {
+            if self.backlog.is_none() && !self.had_twins && before.get(key) != after.get(key) && !is_side_effect(key) {
                 expected.insert(key.clone(), after.get(key).cloned());
             }
         }
@@ -175,6 +177,7 @@ impl Checker for Visibility {
             && agent.poll_timeout().is_none_or(|due| due > world.hosts[host].clock.local(world.now()))
         {
             known.arrival = Some((*id, local_rows(agent.local())));
+            known.had_twins = has_twins(agent);
         }
         Ok(())
     }
