@@ -28,6 +28,7 @@ use super::catalog::written_nodes;
 use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::event_log::text::span;
+use crate::kernel::disturbances::Cause;
 use crate::kernel::{Answer, OpenCall, World};
 use crate::require;
 use crate::tally::exempts;
@@ -260,6 +261,10 @@ impl Bystanders {
                 Some(Failure::Reported) => {}
                 _ if !is_unreported => drop(self.failures.insert(host, Failure::Reported)),
                 _ if !is_able => drop(self.failures.remove(&host)),
+                // A suspended leader cannot send the pings that confirm a failure.
+                Some(Failure::Known(_, since)) if world.is_host_disturbed(leader, &[Cause::Suspended], since) => {
+                    self.failures.remove(&host);
+                }
                 // The leader proposes corrections only after its earlier ones are applied.
                 _ if status.applied < status.last.index => {}
                 Some(Failure::Known(term, since)) if term == status.term => require!(
