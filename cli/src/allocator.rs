@@ -8,6 +8,11 @@ use libmimalloc_sys::{mi_collect, mi_malloc, mi_option_set, mi_option_t, mi_real
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, getrlimit};
 
+// The linker reads the archive of `build.rs` first, and then needs nothing from that of `libmimalloc-sys`. In any other
+// order, `+whole-archive` makes the link fail with duplicate symbols, so the wrong allocator is never used silently.
+#[link(name = "lictor_mimalloc", kind = "static", modifiers = "+whole-archive")]
+unsafe extern "C" {}
+
 /// The alignment that mimalloc gives to every block.
 const NATURAL_ALIGNMENT: usize = align_of::<usize>();
 
@@ -74,6 +79,20 @@ pub(crate) fn fit_data_limit() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn page_size() -> usize {
+        // SAFETY: the function takes no pointer. It rounds a huge size up to whole pages of the system.
+        unsafe { libmimalloc_sys::mi_good_size((1 << 20) + 1) - (1 << 20) }
+    }
+
+    #[test]
+    fn large_pages_are_disabled() {
+        // SAFETY: the function takes no pointer. With large pages, it would round up to the size class of 320 KiB.
+        assert_eq!(
+            unsafe { libmimalloc_sys::mi_good_size(260 << 10) },
+            (260_usize << 10).next_multiple_of(page_size())
+        );
+    }
 
     #[test]
     fn option_number_is_that_of_the_eager_commit() {
