@@ -18,7 +18,7 @@ jobs:
   crates:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: rustup update stable
@@ -43,7 +43,7 @@ jobs:
     env:
       MACHINE: ${{ matrix.machine }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: rustup update stable
@@ -66,7 +66,7 @@ jobs:
           docker compose -f cli/packaging/container/compose.yaml down --volumes
           version=$(lictor version -format=json | jq -r .Lictor.Version)
           docker save localhost/lictor:latest | gzip >"dist/lictor-$version-image-$MACHINE.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.machine }}
           path: dist/lictor*
@@ -79,7 +79,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           merge-multiple: true
       - name: Create a draft release

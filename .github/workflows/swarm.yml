@@ -22,7 +22,7 @@ jobs:
         shard: [1, 2, 3, 4]
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: rustup update stable
@@ -41,7 +41,7 @@ jobs:
             while read -r scenario seed; do
               target/debug/lictor-sim plan --scenario "$scenario" --seed "$seed" >"target/failure-$scenario-$seed.json"
             done
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: failure()
         with:
           name: failures-shard-${{ matrix.shard }}-attempt-${{ github.run_attempt }}
