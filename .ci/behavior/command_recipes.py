@@ -55,7 +55,7 @@ NOT_RUN = {
 
 UNSUPPORTED = Recipe(fails="the command is not supported")
 MEASUREMENTS = Recipe(detail=Detail.FIELDS)
-OFFLINE = "it needs the directory of a stopped server"
+OFFLINE = "it needs the data directory of an agent"
 
 RECIPES = {
     "acl auth-method create": Recipe(("-name=fresh -type=jwt -config=@jwt.json",), scratch.AUTH_METHODS),
@@ -142,6 +142,7 @@ RECIPES = {
     "operator raft": Recipe(("-list-peers",)),
     "operator raft list-peers": Recipe(),
     "operator raft recover": Recipe(("-data-dir=absent",), scratch.FILES, fails=OFFLINE),
+    "operator datacenter-id": Recipe(("-data-dir=absent",), scratch.FILES, fails=OFFLINE),
     "operator raft remove-peer": Recipe(("-address=192.0.2.9:8300",), scratch.NO_TRACE, fails=ONE_SERVER),
     "operator raft transfer-leader": Recipe(area=scratch.NO_TRACE, fails=ONE_SERVER),
     "operator storage": MEASUREMENTS,

@@ -1,5 +1,5 @@
 //! Periodically reports the state of the certificates, the audit log and script checks to the agent, and logs the
-//! resulting warnings.
+//! resulting warnings and the datacenter ID.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +9,13 @@ use lictor_runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::{info, warn};
+use uuid::Uuid;
 
 /// The interval between inspections.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The interval at which a lasting warning is logged again.
+/// The interval at which a lasting warning or the datacenter ID is logged again.
 const REMINDER: Duration = Duration::from_hours(24);
 
 /// The conditions that this module logs. The others are logged where they occur, with their causes.
@@ -55,16 +56,27 @@ impl Inspector {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut logged = BTreeMap::new();
+            let mut logged_id = None;
             loop {
                 let inspection = inspect();
                 let Some(conditions) = agent.report_inspection(inspection.clone()).await else { return };
                 let findings = Findings { inspection, conditions };
                 log(&findings, &mut logged);
+                log_datacenter_id(agent.view().identity().datacenter_id, &mut logged_id);
                 publish.send_replace(findings);
                 sleep(PERIOD).await;
             }
         });
         Self { findings, _task: task }
+    }
+}
+
+/// Logs a new datacenter ID, which the operator needs for a rebuild. Repeats the line, because old logs get deleted.
+fn log_datacenter_id(id: Option<Uuid>, logged: &mut Option<(Uuid, Instant)>) {
+    let Some(id) = id else { return };
+    if logged.is_none_or(|(known, at)| known != id || at.elapsed() >= REMINDER) {
+        info!("agent: Datacenter ID: {id}");
+        *logged = Some((id, Instant::now()));
     }
 }
 

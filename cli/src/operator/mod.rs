@@ -1,6 +1,7 @@
 //! `lictor operator`: tools for cluster operators.
 
 mod autopilot;
+mod datacenter_id;
 mod raft;
 mod recover;
 mod storage;
@@ -33,6 +34,7 @@ enum Commands {
     Autopilot(Box<autopilot::Args>),
     Storage(Box<storage::Args>),
     Top(Box<top::Args>),
+    DatacenterId(datacenter_id::Args),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -41,6 +43,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Some(Commands::Autopilot(args)) => autopilot::run(*args),
         Some(Commands::Storage(args)) => error::status(storage::run(*args)),
         Some(Commands::Top(args)) => error::status(top::run(*args)),
+        Some(Commands::DatacenterId(args)) => error::status(datacenter_id::run(args)),
         None => error::status(Err(help::after("A subcommand must be specified", &["operator"]))),
     }
 }

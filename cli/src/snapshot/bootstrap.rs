@@ -11,7 +11,8 @@ use lictor_core::recovery::bootstrap::Options;
 use lictor_core::store::Store;
 use uuid::Uuid;
 
-use super::{load, only_file, open_seekable};
+use super::summary::Counts;
+use super::{Loaded, load, only_file, open_seekable};
 use crate::error::{self, CommandError};
 
 /// Prepares a stopped server to start a new cluster from a snapshot
@@ -28,8 +29,8 @@ pub(crate) struct Args {
     /// Data directory of the server: a new directory, or the one that Consul has used.
     #[arg(long, value_name = "path")]
     data_dir: PathBuf,
-    /// Datacenter ID of the lost Lictor cluster, so that its client agents accept the new servers. `lictor status` on a
-    /// client agent shows the ID.
+    /// Datacenter ID of the lost Lictor cluster, so that its client agents accept the new servers. To find the ID, run
+    /// `lictor operator datacenter-id` on a client agent.
     #[arg(long, value_name = "UUID", value_parser = Uuid::try_parse)]
     datacenter_id: Option<Uuid>,
     /// Number of indexes to skip. If the lost cluster accepted writes after the snapshot, skip more than that many, so
@@ -47,15 +48,11 @@ pub(super) fn run(args: Args) -> ExitCode {
 fn bootstrap(args: Args) -> Result<(), CommandError> {
     let file = open_seekable(&only_file(args.file)?)?;
     let invalid = |why| CommandError(format!("Error verifying snapshot: {why}"));
-    let (store, left_out) = load(&file).map_err(invalid)?;
+    let Loaded { store, left_out, .. } = load(&file).map_err(|error| invalid(error.to_string()))?;
     let checksum = checksum(&file).map_err(|error| invalid(error.to_string()))?;
-    let summary = format!(
-        "index: {}, keys: {}, nodes: {}, sessions: {}",
-        store.visible_index(),
-        store.kv_len(),
-        store.nodes().count(),
-        store.sessions().count()
-    );
+    let Counts { keys, nodes, sessions, .. } = Counts::new(&store);
+    let summary = format!("index: {}, keys: {keys}, nodes: {nodes}, sessions: {sessions}", store.visible_index());
+
     let mut options = Options::default();
     options.datacenter_id = args.datacenter_id;
     options.min_index = Index(store.visible_index().0.saturating_add(args.bump_index));

@@ -1,15 +1,16 @@
-//! `lictor snapshot inspect`: displays a snapshot's metadata.
+//! `lictor snapshot inspect`: displays a snapshot's metadata, date and counts.
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{BufReader, Seek as _};
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
-use lictor_http::archive::consul::{self, LeftOut};
-use lictor_http::archive::{self, Meta};
+use lictor_core::store::Store;
+use lictor_http::archive::Meta;
+use lictor_http::archive::consul::LeftOut;
 use serde_json::json;
 
-use super::{keys, load, only_file, open_seekable};
+use super::summary::{self, Counts};
+use super::{Loaded, keys, load, only_file, open_seekable};
 use crate::error;
 use crate::format::Format;
 use crate::table::table;
@@ -31,6 +32,10 @@ const DEFAULT_DEPTH: u16 = 2;
 pub(crate) struct Args {
     #[command(flatten)]
     format: Format,
+    /// Also show the date, and the numbers of keys, nodes, service instances, checks, sessions and tokens. These are
+    /// always shown on a terminal and in JSON.
+    #[arg(long)]
+    detailed: bool,
     /// Also show the number and size of the keys, grouped by prefix.
     #[arg(long)]
     kvdetails: bool,
@@ -50,8 +55,11 @@ pub(super) fn run(mut args: Args) -> ExitCode {
         Ok(file) => file,
         Err(why) => return error::status(Err(why)),
     };
-    match inspect(&args, &file) {
-        Ok(()) => ExitCode::SUCCESS,
+    match load(&file) {
+        Ok(snapshot) => {
+            print(&args, &snapshot);
+            ExitCode::SUCCESS
+        }
         Err(why) => {
             complain!("Error verifying snapshot: {why}");
             ExitCode::from(INVALID_SNAPSHOT)
@@ -59,43 +67,43 @@ pub(super) fn run(mut args: Args) -> ExitCode {
     }
 }
 
-fn inspect(args: &Args, file: &File) -> Result<(), String> {
-    let (meta, left_out) = verified(file).map_err(|error| error.to_string())?;
-    let mut text = format_meta(&meta) + "\n";
-    if let Some(left_out) = &left_out {
-        text += &format!("Saved by Consul. Unsupported data that a restore would skip: {}\n", none_if_empty(left_out));
-    }
+fn print(args: &Args, Loaded { meta, store, left_out }: &Loaded) {
+    let date = summary::date(&meta.id);
+    let counts = Counts::new(store);
     let mut json = json!({
         "Meta": meta,
+        "Date": date,
+        "Counts": counts,
         "SavedBy": if left_out.is_some() { "consul" } else { "lictor" },
         "Unsupported": left_out.as_ref().filter(|left_out| !left_out.is_empty()).map(ToString::to_string),
     });
+
+    let mut text = format_meta(meta);
+    // Scripts get the same lines as from Consul, unless they ask for more.
+    if args.detailed || io::stdout().is_terminal() {
+        text += &format_rows([("Date", date.unwrap_or_else(|| "unknown".to_owned()))]);
+        text += &format_rows(counts.rows().map(|(name, count)| (name, count.to_string())));
+    }
+    text.push('\n');
+    if let Some(left_out) = left_out {
+        text += &format!("Saved by Consul. Unsupported data that a restore would skip: {}\n", none_if_empty(left_out));
+    }
+
     if args.kvdetails || args.kvdepth.is_some() || args.kvfilter.is_some() {
-        let groups = key_groups(args, file)?;
+        let groups = key_groups(args, store);
         text += &keys::formatted(&groups);
-        (json["StatsKV"], json["TotalSizeKV"]) = (json!(groups), json!(keys::total_size(&groups)));
+        json["StatsKV"] = json!(groups);
+        json["TotalSizeKV"] = json!(keys::total_size(&groups));
     }
     args.format.print(&json, |_| text);
-    Ok(())
 }
 
-fn key_groups(args: &Args, file: &File) -> Result<Vec<keys::Group>, String> {
-    let (store, _) = load(file)?;
-    let (entries, prefix) = (store.contents().entries, args.kvfilter.as_deref().unwrap_or_default());
+fn key_groups(args: &Args, store: &Store) -> Vec<keys::Group> {
+    let entries = store.contents().entries;
+    let prefix = args.kvfilter.as_deref().unwrap_or_default();
     let sizes = entries.iter().map(|entry| (&entry.key[..], entry.value.len()));
     let depth = usize::from(args.kvdepth.unwrap_or(DEFAULT_DEPTH));
-    Ok(keys::grouped(sizes.filter(|(key, _)| key.starts_with(prefix.as_bytes())), depth))
-}
-
-/// Verifies an archive as the agent does before a restore. For a Consul archive, also reports any unsupported data.
-fn verified(mut file: &File) -> Result<(Meta, Option<LeftOut>), archive::Error> {
-    let is_consul_archive = consul::is_one(BufReader::new(file));
-    file.rewind().map_err(archive::Error::Io)?;
-    if !is_consul_archive {
-        return archive::verify_state(BufReader::new(file), u64::MAX).map(|meta| (meta, None));
-    }
-    let verified = consul::verify(BufReader::new(file), u64::MAX, &std::env::temp_dir());
-    verified.map(|(meta, left_out)| (meta, Some(left_out)))
+    keys::grouped(sizes.filter(|(key, _)| key.starts_with(prefix.as_bytes())), depth)
 }
 
 fn none_if_empty(left_out: &LeftOut) -> String {
@@ -110,7 +118,11 @@ fn format_meta(meta: &Meta) -> String {
         ("Term", meta.term.to_string()),
         ("Version", meta.version.to_string()),
     ];
-    table(&rows.map(|(name, value)| vec![format!("{name:<11}"), value]))
+    format_rows(rows)
+}
+
+fn format_rows(rows: impl IntoIterator<Item = (&'static str, String)>) -> String {
+    table(&rows.into_iter().map(|(name, value)| vec![format!("{name:<11}"), value]).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

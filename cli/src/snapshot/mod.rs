@@ -5,6 +5,7 @@ mod inspect;
 mod keys;
 mod restore;
 mod save;
+mod summary;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -13,7 +14,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use lictor_core::snapshot::{Decoder, Snapshot};
-use lictor_core::store::Store;
+use lictor_core::store::{Candidate, Store};
 use lictor_http::archive;
 use lictor_http::archive::consul::{self, LeftOut};
 
@@ -80,15 +81,28 @@ fn open_seekable(name: &OsStr) -> Result<File, CommandError> {
     copy().map_err(|error| CommandError(format!("Error copying standard input to a temporary file: {error}")))
 }
 
-/// Decodes the state in an archive of either format. For a Consul archive, also returns the unsupported data.
-fn load(mut file: &File) -> Result<(Store, Option<LeftOut>), String> {
-    file.rewind().map_err(|error| error.to_string())?;
-    if !consul::is_one(BufReader::new(file)) {
-        return Ok((decode(file)?.store, None));
+/// The content of a verified archive.
+struct Loaded {
+    meta: archive::Meta,
+    store: Store,
+    /// The unsupported data of a Consul archive, or `None` for a Lictor archive.
+    left_out: Option<LeftOut>,
+}
+
+/// Decodes an archive of either format, and verifies it as the agent does before a restore.
+fn load(mut file: &File) -> Result<Loaded, archive::Error> {
+    let is_consul_archive = consul::is_one(BufReader::new(file));
+    file.rewind().map_err(archive::Error::Io)?;
+    if is_consul_archive {
+        let (meta, store, left_out) = consul::load(BufReader::new(file), u64::MAX, &std::env::temp_dir())?;
+        return Ok(Loaded { meta, store, left_out: Some(left_out) });
     }
-    file.rewind().map_err(|error| error.to_string())?;
-    let loaded = consul::load(BufReader::new(file), u64::MAX, &std::env::temp_dir());
-    loaded.map(|(_, store, left_out)| (store, Some(left_out))).map_err(|error| error.to_string())
+
+    let mut candidate = Candidate::default();
+    let feed = |chunk: &[u8]| candidate.feed(chunk).map_err(|error| error.to_string());
+    let meta = archive::read(BufReader::new(file), u64::MAX, feed)?;
+    let store = candidate.finish().map_err(archive::Error::State)?;
+    Ok(Loaded { meta, store, left_out: None })
 }
 
 /// Decodes the state in a Lictor archive.

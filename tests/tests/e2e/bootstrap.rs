@@ -63,6 +63,31 @@ fn lost_cluster_is_rebuilt_for_its_client_agents() {
 }
 
 #[test]
+fn datacenter_id_is_available_without_servers() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let stored_id = |name: &str| {
+        let mut command = Command::new(binary::lictor());
+        let output = command.current_dir(root).args(["operator", "datacenter-id", "-data-dir", name]).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    };
+
+    let lost = Agent::start(&server_of(1, "lost", root));
+    let agent = Agent::start(&joining(client("c1", root), &lost));
+    let id = cluster_stat(&agent, "datacenter_id");
+    lost.end(Signal::KILL);
+    wait_for_log(&agent, &format!("Datacenter ID: {id}"));
+    assert_eq!(until("the running agent has stored the ID", || stored_id("c1").ok()).trim_end(), id);
+    agent.end(Signal::KILL);
+    assert_eq!(stored_id("c1").unwrap().trim_end(), id);
+
+    assert!(stored_id("lost").unwrap_err().contains("not the data directory of a client agent"));
+    std::fs::write(root.join("c1/agent/cluster"), "damaged").unwrap();
+    assert!(stored_id("c1").unwrap_err().contains("not a Lictor state file"));
+}
+
+#[test]
 fn servers_never_mix_different_snapshots() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();

@@ -194,6 +194,11 @@ fn snapshots_pass_through_pipes() {
         let shown: Value = serde_json::from_str(&shown).unwrap_or_else(|_| panic!("{shown}"));
         assert_eq!(shown["SavedBy"], format);
         assert_eq!(shown["StatsKV"], json!([{ "Name": "app/web", "Count": 1, "Sum": 14 }]));
+        assert_eq!(shown["Counts"]["Keys"], 2);
+        assert!(shown["Date"].as_str().unwrap().starts_with("20"), "{shown}");
+
+        let (_, shown) = shell(&format!("{save} | lictor snapshot inspect -detailed -"));
+        assert!(shown.contains("\nDate         20") && shown.contains("\nKeys         2\n"), "{shown}");
     }
     let (status, shown) = shell("lictor snapshot save - | lictor snapshot restore -");
     assert!(status == 0 && shown.starts_with("Restored snapshot\nSaved and verified"), "{shown}");

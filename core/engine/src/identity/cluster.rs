@@ -26,6 +26,9 @@ pub(crate) const PARENT_LOG_TAG: &str = "log_id_parent";
 /// The tags of a [`Cluster`]. Gossip compares them by the rule of [`Cluster::conflicts_with`].
 pub(crate) const LABEL_TAGS: &[&str] = &[DATACENTER_ID_TAG, LOG_ID_TAG, IN_MEMORY_TAG];
 
+/// The state file that holds a client agent's [`Cluster`].
+pub(crate) const CLUSTER_FILE: &str = "cluster";
+
 /// The cluster that an agent belongs to. The default value stands for an agent that has no cluster yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cluster {

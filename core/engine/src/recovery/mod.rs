@@ -35,6 +35,7 @@
 
 pub mod bootstrap;
 mod catch_up;
+mod client_cluster;
 mod failure;
 mod log_mark;
 mod peers;
@@ -43,6 +44,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
+pub use client_cluster::{client_cluster_file, client_datacenter_id};
 pub use failure::Failure;
 pub use log_mark::{LOG_MARK, LogMark};
 pub use set_aside::set_log_aside;

@@ -18,15 +18,13 @@ use crate::agent::file_tasks::WhenDurable;
 use crate::agent::stored::Stored;
 use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{Member, Tags};
+use crate::identity::cluster::CLUSTER_FILE;
 use crate::identity::{
     Cluster, Event, Identity, LABEL_TAGS, LogIdentity, LogOrigin, PARENT_LOG_TAG, Refusal, Side, prevailing_log,
 };
 use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS, ServerInfo, protocol_in};
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
-
-/// The state file that holds a client agent's cluster.
-const FILE: &str = "cluster";
 
 /// How long a refusal is shown after its last occurrence.
 const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(600);
@@ -71,7 +69,7 @@ impl Membership {
         if cx.config.server {
             return false;
         }
-        let stored: Cluster = cx.read_state(files, FILE).unwrap_or_default();
+        let stored: Cluster = cx.read_state(files, CLUSTER_FILE).unwrap_or_default();
         let datacenter = cx.config.datacenter_id.filter(|id| stored.datacenter != Some(*id));
         self.affiliation.file.durable = stored;
         self.affiliation.bound =
@@ -99,7 +97,7 @@ impl Membership {
             self.update_cluster(cx);
         }
         if !cx.config.server {
-            self.affiliation.file.save(cx, FILE, &self.affiliation.bound, WhenDurable::Cluster);
+            self.affiliation.file.save(cx, CLUSTER_FILE, &self.affiliation.bound, WhenDurable::Cluster);
         }
     }
 
