@@ -406,11 +406,14 @@ impl Host {
     ///
     /// Like the production driver, this function syncs the directories before the first repair. Recovery relies on the
     /// directory listing, and a killed process may have renamed a file without syncing the directory.
-    pub(crate) fn start(&mut self, now: Instant) -> Result<(), Refusal> {
+    ///
+    /// The power loss can undo unsynced log writes of the previous process. If it does, returns the remaining state.
+    pub(crate) fn start(&mut self, now: Instant) -> Result<Option<Persisted>, Refusal> {
         let mut recovered = match self.recovered.take() {
             Some(recovered) => recovered,
             None => self.read_log()?,
         };
+        let mut survived = None;
         if self.disk_rng.one_in(8) {
             let done = self.disk_rng.below(recovered.repairs.len() as u64 + 1) as usize;
             if done > 0 {
@@ -418,7 +421,8 @@ impl Host {
             }
             self.disk.repair(&recovered.repairs[..done]);
             self.disk.lose_power(&mut self.disk_rng);
-            recovered = self.read_log()?;
+            let before = std::mem::replace(&mut recovered, self.read_log()?);
+            survived = (before.log.entries != recovered.log.entries).then(|| persisted(&recovered));
         }
         if self.config.rare_choices && self.generation.is_multiple_of(2) {
             // Simulated logs are too short to reach the real limit.
@@ -444,7 +448,7 @@ impl Host {
         self.view = Some(agent.view().clone());
         self.agent = Some(agent);
         self.generation += 1;
-        Ok(())
+        Ok(survived)
     }
 
     /// Stops the process, and drops all its pending inputs.

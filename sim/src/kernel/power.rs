@@ -33,13 +33,14 @@ impl World {
             self.hosts[host].discard_persisted();
         }
         match (self.watch_marks(host, |target| target.start(now)), self.hosts[host].refuses) {
-            (Ok(()), false) => {}
+            (Ok(None), false) => {}
+            (Ok(Some(survived)), false) => self.record.raft.stopped(server, &survived)?,
             (Err(why), true) => {
                 log_event!(self, Kind::Action, "{} refuses to start: {why}", name(host));
                 self.stats.damage.refused_starts += 1;
                 return Ok(());
             }
-            (Ok(()), true) => {
+            (Ok(_), true) => {
                 return Err(violation!(
                     "disk/damage-detected",
                     [Server(server), Disk],
