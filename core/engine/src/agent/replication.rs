@@ -72,7 +72,9 @@ impl Agent {
     /// Proposes a membership change that the leader has decided on by itself. An outdated entry with the same address does
     /// not prevent such a change. A removal that would end the quorum fails with `TooSoon`.
     pub(super) fn correct_members(&mut self, change: Change) -> Result<Position, ChangeError> {
-        if !RaftView::new(&self.raft).keeps_quorum(change, &self.cx.config) {
+        // Raft's own time is that of its last input, which would make old replies look recent.
+        let raft = RaftView { now: self.cx.now, ..RaftView::new(&self.raft) };
+        if !raft.keeps_quorum(change, &self.cx.config) {
             return Err(ChangeError::TooSoon);
         }
         match (self.change_members(change), change) {
