@@ -3,10 +3,11 @@
 use lictor_core::api::{Consistency, Error, ReadOptions, Response, kv};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Input;
+use lictor_core::protocol::Protocol;
 use lictor_core::rpc::Body;
 use lictor_core::time::Duration;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{address, peer_id};
+use lictor_sim::cluster::{address, client, peer_id};
 use lictor_tests::sweep;
 
 use super::client_agents::{ME, with_client};
@@ -138,6 +139,25 @@ fn reads_and_waiting_queries_leave_an_outdated_server() {
         others(server).into_iter().for_each(|n| cluster.kill(n));
         assert_eq!(value(&cluster.ask(ME, get("k", Consistency::Stale))), None, "only the outdated server is left");
     }
+}
+
+#[test]
+fn reads_leave_a_lagging_server_that_cannot_report_its_staleness() {
+    let mut cluster = Cluster::servers_with(2, 3, |config| config.protocol = Protocol::V10);
+    cluster.start(client(ME));
+    cluster.join(ME, 1);
+    cluster.run(SECOND * 5);
+    let server = chosen_server(&mut cluster);
+
+    // A leader with a full disk hands over at its first write.
+    cluster.fill_disk(server, true);
+    for text in ["1", "2"] {
+        let _ = cluster.put_at(others(server)[0], "k", text);
+        cluster.run(SECOND * 5);
+    }
+
+    assert_eq!(value(&cluster.ask(server, get("k", Consistency::Stale))), None);
+    assert_eq!(value(&cluster.ask(ME, get("k", Consistency::Stale))).as_deref(), Some("2"));
 }
 
 #[test]

@@ -52,12 +52,14 @@ impl Agent {
             return false;
         };
         // The token cache judges the age of an answer itself, and asks the leader if necessary.
-        let may_wait = !open.has_met_outdated
-            && open.call.request.is_idempotent()
-            && !matches!(open.call.request, Request::Acl(_));
+        let is_acl = matches!(open.call.request, Request::Acl(_));
+        let may_wait = !open.has_met_outdated && open.call.request.is_idempotent() && !is_acl;
         let Some(router) = self.membership.router_of(&self.cx.config, server).filter(|it| it.has_choice()) else {
             return false;
         };
+        if !is_acl {
+            router.note_outdated_reply(self.cx.now, server, meta.last_contact);
+        }
         let until = if router.first() == Some(server) { self.survey(server) } else { Some(self.cx.now) };
         let Some(until) = until.filter(|until| may_wait && self.cx.now <= *until) else { return false };
         if let Some(open) = self.calls.get_mut(ticket) {
@@ -67,20 +69,23 @@ impl Agent {
         true
     }
 
-    /// Handles a server's answer to a leader query. Servers before protocol 11 do not report their staleness.
+    /// Handles a server's answer to a leader query. Before protocol 11, the answer does not report the server's
+    /// staleness, so only its replies show that it has a leader but is behind.
     pub(in crate::agent) fn handle_staleness(&mut self, server: PeerId, has_leader: bool, reported: Option<Staleness>) {
         let now = self.cx.now;
         let fresh_for = self.timeout_of_routed();
         let limit = staleness_limit(&self.cx.config);
-        let staleness = Duration::from_millis(reported.map_or(0, |reported| reported.contact_ms));
-        self.note_staleness(server, staleness);
-        let freshness = match staleness {
-            age if !has_leader || age > limit => Freshness::Outdated,
-            age if age > limit / 2 => Freshness::Doubtful,
-            _ => Freshness::Current,
-        };
-        let applied = reported.map(|reported| reported.applied);
+        let staleness = reported.map(|reported| Duration::from_millis(reported.contact_ms));
+        self.note_staleness(server, staleness.unwrap_or_default());
+
         let Some(router) = self.membership.router_of(&self.cx.config, server) else { return };
+        let freshness =
+            match staleness.or_else(|| router.staleness_of_reply(now, fresh_for, server)).unwrap_or_default() {
+                age if !has_leader || age > limit => Freshness::Outdated,
+                age if age > limit / 2 => Freshness::Doubtful,
+                _ => Freshness::Current,
+            };
+        let applied = reported.map(|reported| reported.applied);
         let left = router.handle_freshness(now, fresh_for, server, freshness, applied);
         for ticket in left.iter().flat_map(|server| self.dependent_calls(*server)).collect::<Vec<_>>() {
             lictor_base::reached!("a waiting query leaves an outdated server");
